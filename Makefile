@@ -8,8 +8,9 @@ UP_FLAGS ?=
 NEEDED := gcc:gcc /usr/include/stdio.h:libc6-dev containerd:containerd ctr:containerd runc:runc \
 	/usr/lib/cni/ptp:containernetworking-plugins iptables:iptables nft:nftables ip:iproute2 \
 	docker-registry:docker-registry skopeo:skopeo umoci:umoci curl:curl pgrep:procps
-# The browser of the tests, and the tool that tells it whom to trust.
-TEST_NEEDED := chromium-headless-shell:chromium-headless-shell certutil:libnss3-tools
+# The browser of the tests, the tool that tells it whom to trust, and WireGuard whatever the kernel.
+TEST_NEEDED := chromium-headless-shell:chromium-headless-shell certutil:libnss3-tools \
+	wg:wireguard-tools wireguard-go:wireguard-go
 # What the figures are put beside.
 BENCH_NEEDED := etcd:etcd-server haproxy:haproxy wrk:wrk
 
@@ -96,13 +97,13 @@ soak-shop: packages images
 soak:
 	cargo run --release -p rkube-store --features sim --example soak -- $(or $(MINUTES),10) $(or $(SEED),1000)
 
-## Tests that need what many machines lack (quotas, cgroup v2, NFS, firewalld), in an emulated machine of Debian's
+## Tests that need what many machines lack (quotas, cgroup v2, NFS, firewalld, WireGuard), in an emulated machine of Debian's
 # Cargo hands each test program to the machine, where the checkout lies at the same path.
 vm: NEEDED += mmdebstrap:mmdebstrap qemu-system-$(shell uname -m):qemu-system-x86
 vm: packages images
 	tests/vm/build.sh target/vm
 	cargo test --config "target.'cfg(all())'.runner = '$(CURDIR)/tests/vm/run.sh'" \
-		-p rkube-net -p rkube-kubelet --lib --test kubelet -- --ignored
+		-p rkube-net -p rkube-kubelet --lib --test kubelet --test machines -- --ignored
 
 ## Historical bugs put back one at a time: does the simulator find them? See tests/mutants
 mutants:

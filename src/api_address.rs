@@ -9,7 +9,7 @@ use rkube_apiserver::ApiServer;
 use rkube_net::NetError;
 use rkube_net::addresses::{Addresses, News, Redirect};
 use rkube_process::host;
-use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -21,15 +21,19 @@ pub fn keep(
     stop: CancellationToken,
 ) -> Option<BoxFuture<'static, ()>> {
     let address = args.api_address?;
-    let own = match args.bind_address {
-        ip if ip.is_unspecified() => host::address(),
-        ip => ip,
+    let config = server.config();
+    let own = match config.bind_address {
+        ip if !ip.is_unspecified() => ip,
+        _ if address.is_ipv4() => host::address(),
+        _ => config.advertise_address,
     };
-    let IpAddr::V4(own) = own else {
-        tracing::error!("--api-address is for servers that listen at an IPv4 address");
+    if own.is_ipv4() != address.is_ipv4() {
+        tracing::error!(
+            "--api-address {address} is not of the family of this server's address {own}"
+        );
         return None;
-    };
-    let at = |ip: Ipv4Addr| SocketAddrV4::new(ip, args.secure_port);
+    }
+    let at = |ip: IpAddr| SocketAddr::new(ip, args.secure_port);
     let (from, to, lost) = (at(address), at(own), server.out_of_touch());
     // The server is ready all the same.
     let tasks = server.diagnostics().node_tasks();
@@ -44,8 +48,8 @@ pub fn keep(
 
 /// Until this member stops.
 async fn serve(
-    from: SocketAddrV4,
-    to: SocketAddrV4,
+    from: SocketAddr,
+    to: SocketAddr,
     mut lost: watch::Receiver<bool>,
     stop: &CancellationToken,
 ) -> Result<(), NetError> {
@@ -60,14 +64,14 @@ async fn serve(
 
 /// Until this member is out of touch or stops.
 async fn serve_in_touch(
-    from: SocketAddrV4,
-    to: SocketAddrV4,
+    from: SocketAddr,
+    to: SocketAddr,
     lost: &mut watch::Receiver<bool>,
     stop: &CancellationToken,
 ) -> Result<(), NetError> {
     let _redirect = Redirect::start(from, to).await?;
     let mut addresses = Addresses::of_process();
-    addresses.set([*from.ip()].into()).await?;
+    addresses.set([from.ip()].into()).await?;
     loop {
         let event = tokio::select! {
             event = addresses.wait() => event,

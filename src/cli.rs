@@ -1,11 +1,13 @@
 //! What `rkube` understands on its command line. Every setting is also an environment variable
 //! (`RKUBE_…`) and a key of the file that `--config` names (see [`crate::config_file`]).
 
+use crate::cluster_network::ClusterNetwork;
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
+use rkube_api::family::Dual;
 use rkube_kubectl::duration::parse_flag;
 use rkube_node::NodeArgs;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -48,9 +50,9 @@ pub enum Command {
     /// A cluster on this machine: a control plane and some nodes, until Ctrl-C
     Up(UpArgs),
     /// One member of the control plane, and a node unless --no-agent
-    Server(ServerArgs),
+    Server(Box<ServerArgs>),
     /// One node
-    Agent(AgentArgs),
+    Agent(Box<AgentArgs>),
     /// Tokens with which nodes and members join
     #[command(subcommand)]
     Token(TokenCommand),
@@ -81,17 +83,6 @@ pub struct DataDir {
     /// Where all data is kept
     #[arg(long, env = "RKUBE_DATA_DIR", default_value = DATA_DIR, value_name = "DIR")]
     pub data_dir: PathBuf,
-}
-
-/// Ranges of addresses; the same for all members and nodes.
-#[derive(Clone, Debug, Args)]
-pub struct ClusterNetwork {
-    /// Pods' addresses; each node gets a /24 of it
-    #[arg(long, env = "RKUBE_CLUSTER_CIDR", default_value = "10.42.0.0/16")]
-    pub cluster_cidr: Ipv4Net,
-    /// Services' addresses
-    #[arg(long, env = "RKUBE_SERVICE_CIDR", default_value = "10.43.0.0/16")]
-    pub service_cidr: Ipv4Net,
 }
 
 /// How long things may take before the cluster acts.
@@ -126,7 +117,7 @@ pub struct ServerArgs {
     pub network: ClusterNetwork,
     #[command(flatten)]
     pub patience: Patience,
-    /// The address to listen on
+    /// The address to listen on; 0.0.0.0 is all of them in the cluster's families
     #[arg(long, env = "RKUBE_BIND_ADDRESS", default_value = "0.0.0.0")]
     pub bind_address: IpAddr,
     /// The port of the API
@@ -140,7 +131,7 @@ pub struct ServerArgs {
     /// A free address of the members' network, at which one member at a time serves the API: clients that use it
     /// survive their member; the same for all members
     #[arg(long, env = "RKUBE_API_ADDRESS", value_name = "IP")]
-    pub api_address: Option<Ipv4Addr>,
+    pub api_address: Option<IpAddr>,
     /// A further name or address for the server's certificate; may be repeated
     #[arg(long, env = "RKUBE_TLS_SAN", value_delimiter = ',')]
     pub tls_san: Vec<String>,
@@ -219,9 +210,9 @@ pub struct UpArgs {
     /// The port of the API
     #[arg(long, env = "RKUBE_SECURE_PORT", default_value_t = 6443)]
     pub secure_port: u16,
-    /// The network of the nodes; the first address is this machine's
-    #[arg(long, env = "RKUBE_NODE_SUBNET", default_value = "10.99.0.0/24")]
-    pub node_subnet: Ipv4Net,
+    /// The network of the nodes, that of IPv6 only if the cluster has it; the first address is this machine's
+    #[arg(long, env = "RKUBE_NODE_SUBNET", default_value = "10.99.0.0/24,fd00:10:99::/64")]
+    pub node_subnet: Dual<IpNet>,
     /// Also run a registry, filled with the OCI images in this folder (NAME_TAG each)
     #[arg(long, value_name = "DIR")]
     pub registry_images: Option<PathBuf>,

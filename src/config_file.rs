@@ -9,6 +9,8 @@ use std::ffi::OsString;
 
 /// The subcommands that take a configuration file.
 const WITH_FILE: [&str; 3] = ["up", "server", "agent"];
+/// Flags that take a value for each family of addresses at once: repeated, the last one alone would count.
+const OF_FAMILIES: [&str; 4] = ["cluster-cidr", "service-cidr", "node-ip", "node-subnet"];
 
 /// The arguments with those of the configuration file put in, if one is named.
 pub fn expand(args: Vec<OsString>) -> Result<Vec<OsString>> {
@@ -65,6 +67,10 @@ fn flags(text: &str, is_set: impl Fn(&str) -> bool) -> Result<Vec<String>> {
         match value {
             Value::Bool(true) => flags.push(format!("--{key}")),
             Value::Bool(false) | Value::Null => {}
+            Value::Sequence(items) if OF_FAMILIES.contains(&key) => {
+                let items: Vec<String> = items.iter().map(scalar).collect::<Result<_>>()?;
+                flags.push(format!("--{key}={}", items.join(",")));
+            }
             Value::Sequence(items) => {
                 for item in items {
                     flags.push(format!("--{key}={}", scalar(item)?));
@@ -97,5 +103,11 @@ mod tests {
         assert_eq!(config_path(&args(&["rkube", "--config", "x", "up"])).as_deref(), Some("x"));
         assert_eq!(config_path(&args(&["rkube", "up", "--config=y"])).as_deref(), Some("y"));
         assert_eq!(config_path(&args(&["rkube", "up"])), None);
+    }
+
+    #[test]
+    fn a_list_of_ranges_is_one_flag() {
+        let flags = flags("cluster-cidr: [10.1.0.0/16, 'fd00::/56']", |_| false).unwrap();
+        assert_eq!(flags, ["--cluster-cidr=10.1.0.0/16,fd00::/56"]);
     }
 }

@@ -5,6 +5,7 @@ mod api_address;
 mod cleanup;
 mod cli;
 mod client;
+mod cluster_network;
 mod config_file;
 mod hollow;
 mod kubeconfig;
@@ -81,8 +82,8 @@ fn try_main() -> Result<()> {
 async fn dispatch(cli: Cli) -> Result<()> {
     match cli.command {
         Command::Up(args) => up::run(args).await,
-        Command::Server(args) => server::run(args).await,
-        Command::Agent(args) => agent::run(args).await,
+        Command::Server(args) => server::run(*args).await,
+        Command::Agent(args) => agent::run(*args).await,
         Command::Token(command) => token::run(command).await,
         Command::Member(command) => member::run(command).await,
         Command::Snapshot(command) => snapshot::run(command).await,

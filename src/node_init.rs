@@ -25,7 +25,7 @@ pub fn run(args: &NodeInitArgs) -> Result<()> {
     }
     signals.thread_block().context("blocking signals")?;
     sethostname(&args.hostname).context("setting the host name")?;
-    for dir in ["/run/containerd", "/var/lib/cni"] {
+    for dir in ["/run/containerd", "/run/wireguard", "/var/lib/cni"] {
         mount_empty(dir)?;
     }
     share(args.kubelet_dir.as_deref())?;

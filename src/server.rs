@@ -6,12 +6,14 @@
 
 use crate::cli::{LoadBalancer, ServerArgs};
 use crate::{api_address, member_join, peers, scheduler_file, shutdown};
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail, ensure};
 use prometheus_client::registry::Registry;
+use rkube_api::family::{Family, OfFamily};
 use rkube_apiserver::member_requests::warning_of_two;
 use rkube_apiserver::store_setup::Role;
 use rkube_apiserver::{ApiServer, ApiServerConfig, Identity};
 use rkube_controller::{ControllersConfig, Parts, SERVICE_LB};
+use rkube_net::devices;
 use rkube_process::{folder, host};
 use rkube_runtime::client::instrument;
 use rkube_runtime::leader::lead;
@@ -19,6 +21,7 @@ use rkube_runtime::{
     Caches, HeldTerm, LeaderScope, Metrics, Recorder, SystemClock, Tasks, TermScope,
 };
 use rkube_scheduler::{DEFAULT_SCHEDULER, Scheduler, SchedulerConfig};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -28,10 +31,19 @@ use tokio_util::task::TaskTracker;
 pub async fn run(args: ServerArgs) -> Result<()> {
     let stop = shutdown::token()?;
     let scheduler = scheduler_file::read(args.scheduler.scheduler_config.as_deref())?;
-    let config = api_config(&args);
+    args.network.check()?;
+    let config = api_config(&args, advertise_address(&args).await?);
     member_join::ensure_member(&args.peers, &config).await?;
     folder::make_private(&config.store_dir())?;
     let server = ApiServer::start(config).await.context("starting the API server")?;
+    let families = args.network.families();
+    if let Some(made_with) = server.families().filter(|made_with| *made_with != families) {
+        server.shutdown().await;
+        bail!(
+            "this cluster was made with {made_with} and can't have {families}: start it with the --ip-family or the \
+             ranges that it had, or make a new one"
+        );
+    }
     let listener = server.listen().await?;
     let linked = CancellationToken::new();
     let peers = tokio::spawn(peers::start(&server, linked.clone()).await?);
@@ -80,15 +92,34 @@ fn warn_of_two(server: &ApiServer) {
     }
 }
 
-fn api_config(args: &ServerArgs) -> ApiServerConfig {
+/// Where nodes and pods reach this server: in the family of the Service `kubernetes`, which leads there.
+async fn advertise_address(args: &ServerArgs) -> Result<IpAddr> {
+    let families = args.network.families();
+    let own = args.advertise_address.unwrap_or_else(host::address);
+    let family = families.primary();
+    // Members may meet by IPv6 though their pods have none.
+    if own.family() == family || !families.has(Family::V6) {
+        return Ok(own);
+    }
+    ensure!(
+        args.advertise_address.is_none(),
+        "--advertise-address {own}: the cluster's first family is {family}"
+    );
+    let other = devices::with_other_family(own).await?.get(family);
+    other.with_context(|| {
+        format!("the device of {own} has no address of {family}: name one with --advertise-address")
+    })
+}
+
+fn api_config(args: &ServerArgs, advertise_address: IpAddr) -> ApiServerConfig {
     let mut config = ApiServerConfig::new(&args.data.data_dir);
     config.member_name = host::name(&args.node.kubelet.node_name);
     config.peer_port = args.peers.peer_port;
     config.encryption_key = args.peers.encryption_key_file.clone();
-    config.bind_address = args.bind_address;
+    config.bind_address = args.network.families().listen_address(args.bind_address);
     config.secure_port = args.secure_port;
-    config.advertise_address = args.advertise_address.unwrap_or_else(host::address);
-    config.api_address = args.api_address.map(Into::into);
+    config.advertise_address = advertise_address;
+    config.api_address = args.api_address;
     config.extra_sans = args.tls_san.clone();
     config.watch_history = Duration::from_secs(args.watch_history);
     config.default_not_ready_toleration_seconds =
@@ -96,8 +127,8 @@ fn api_config(args: &ServerArgs) -> ApiServerConfig {
     config.default_unreachable_toleration_seconds =
         args.patience.default_unreachable_toleration_seconds;
     config.node_grace = Duration::from_secs(args.patience.node_monitor_grace_period);
-    config.cluster_cidr = args.network.cluster_cidr.to_string();
-    config.service_cidr = args.network.service_cidr.to_string();
+    config.cluster_cidr = args.network.cluster_cidr;
+    config.service_cidr = args.network.service_cidr;
     config
 }
 

@@ -1,9 +1,11 @@
 //! Addresses of load balancers: the pool they come from, and what a Service's status says of its own.
 
+use crate::family::{Dual, Family, nth};
+use ipnet::{IpAddrRange, IpNet, Ipv4AddrRange, Ipv6AddrRange};
 use k8s_openapi::api::core::v1::{ConfigMap, LoadBalancerIngress, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 /// Namespace and name of the ConfigMap with the pool.
@@ -13,7 +15,7 @@ const ADDRESSES: &str = "addresses";
 const INGRESS: &str = "ingress";
 /// The condition of a Service that says whether nodes serve its load balancer, and why not.
 pub const CONDITION: &str = "rkube.dev/ServedByNodes";
-/// The condition's reason for a Service with an address of its own. Its message begins with the address.
+/// The condition's reason for a Service with an address of its own. Its message begins with the addresses.
 pub const OWN_ADDRESS: &str = "OwnAddress";
 
 /// Where a Service's load balancer is, by its status.
@@ -28,13 +30,13 @@ pub fn condition(service: &Service) -> Option<&Condition> {
     conditions.iter().find(|condition| condition.type_ == CONDITION)
 }
 
-/// The address from the pool that a Service has; none if somebody else has given it another one since.
-pub fn own_address(service: &Service) -> Option<Ipv4Addr> {
+/// The addresses from the pool that a Service has; none if somebody else has given it others since.
+pub fn own_addresses(service: &Service) -> Option<Dual<IpAddr>> {
     let condition = condition(service).filter(|c| c.reason == OWN_ADDRESS)?;
-    let [entry] = ingress(service) else { return None };
-    let ip = entry.ip.as_deref()?;
-    let is_meant = condition.message.split(' ').next() == Some(ip);
-    ip.parse().ok().filter(|_| is_meant)
+    let meant: Dual<IpAddr> = condition.message.split(' ').next()?.parse().ok()?;
+    let shown: BTreeSet<Option<IpAddr>> =
+        ingress(service).iter().map(|entry| entry.ip.as_ref()?.parse().ok()).collect();
+    (shown == meant.iter().map(Some).collect()).then_some(meant)
 }
 
 /// What the ConfigMap says, with what is wrong in either entry, to be read after the ConfigMap's name.
@@ -42,8 +44,8 @@ pub fn own_address(service: &Service) -> Option<Ipv4Addr> {
 pub struct Settings {
     /// Addresses for Services, if there are any.
     pub pool: Option<Result<Pool, String>>,
-    /// The address at which all Ingresses are reached, in place of the nodes' own.
-    pub ingress: Option<Result<Ipv4Addr, String>>,
+    /// The address at which all Ingresses are reached, one a family, in place of the nodes' own.
+    pub ingress: Option<Result<Dual<IpAddr>, String>>,
 }
 
 impl Settings {
@@ -53,7 +55,7 @@ impl Settings {
     }
 
     /// The address of Ingresses, after this one: a slip of the pen changes nothing.
-    pub fn ingress_after(&self, last: Option<Ipv4Addr>) -> Option<Ipv4Addr> {
+    pub fn ingress_after(&self, last: Option<Dual<IpAddr>>) -> Option<Dual<IpAddr>> {
         match self.ingress {
             Some(Ok(ip)) => Some(ip),
             Some(Err(_)) => last,
@@ -62,7 +64,10 @@ impl Settings {
     }
 
     fn of(data: &BTreeMap<String, String>) -> Self {
-        let ingress = data.get(INGRESS).map(|text| address(text.trim()));
+        let ingress = data.get(INGRESS).map(|text| {
+            text.split(',').try_for_each(|part| address(part.trim()).map(drop))?;
+            text.parse()
+        });
         let taken = ingress.as_ref().and_then(|ip| ip.as_ref().ok()).copied();
         let unknown = data.keys().find(|key| ![ADDRESSES, INGRESS].contains(&key.as_str()));
         let pool = match unknown {
@@ -77,70 +82,78 @@ impl Settings {
 
 /// Addresses for load balancers, one each.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Pool(Vec<RangeInclusive<u32>>);
+pub struct Pool {
+    /// Both ends of each are of one family.
+    ranges: Vec<RangeInclusive<IpAddr>>,
+    /// Those of Ingresses, which may lie in them.
+    without: Option<Dual<IpAddr>>,
+}
 
 impl Pool {
-    fn read(text: &str, without: Option<Ipv4Addr>) -> Result<Self, String> {
+    fn read(text: &str, without: Option<Dual<IpAddr>>) -> Result<Self, String> {
         let parts = text.split([',', ' ', '\t', '\r', '\n']).filter(|part| !part.is_empty());
         let ranges = parts.map(range).collect::<Result<Vec<_>, _>>()?;
-        if ranges.is_empty() {
-            return Err(format!("its entry {ADDRESSES:?} names no address"));
+        match ranges.is_empty() {
+            true => Err(format!("its entry {ADDRESSES:?} names no address")),
+            false => Ok(Pool { ranges, without }),
         }
-        let parted = ranges.into_iter().flat_map(|range| match without.map(Ipv4Addr::to_bits) {
-            Some(ip) if range.contains(&ip) => vec![*range.start()..=ip - 1, ip + 1..=*range.end()],
-            _ => vec![range],
-        });
-        Ok(Pool(parted.filter(|range| !range.is_empty()).collect()))
     }
 
     /// Whether an address is among them.
-    pub fn contains(&self, ip: Ipv4Addr) -> bool {
-        self.0.iter().any(|range| range.contains(&ip.to_bits()))
+    pub fn contains(&self, ip: IpAddr) -> bool {
+        let is_left_out = self.without.is_some_and(|all| all.iter().any(|one| one == ip));
+        !is_left_out && self.ranges.iter().any(|range| range.contains(&ip))
     }
 
-    /// The first one that is not taken.
-    pub fn free(&self, taken: &BTreeSet<Ipv4Addr>) -> Option<Ipv4Addr> {
-        let mut all = self.0.iter().cloned().flatten().map(Ipv4Addr::from_bits);
-        all.find(|ip| !taken.contains(ip))
+    /// Those of a family, in their order.
+    pub fn addresses(&self, family: Family) -> impl Iterator<Item = IpAddr> {
+        let ranges = self.ranges.iter().filter(move |range| Family::of(*range.start()) == family);
+        let all = ranges.filter_map(|range| between(*range.start(), *range.end())).flatten();
+        all.filter(|ip| self.contains(*ip))
     }
 }
 
-fn address(text: &str) -> Result<Ipv4Addr, String> {
-    match text.parse::<Ipv4Addr>() {
-        Ok(ip)
-            if ip.is_loopback()
-                || ip.is_multicast()
-                || ip.is_broadcast()
-                || ip.octets()[0] == 0 =>
-        {
-            Err(format!("{ip} is no machine's address"))
-        }
-        Ok(ip) => Ok(ip),
-        Err(_) => Err(format!(
-            "{text:?} is no IPv4 address; it takes 192.168.1.240-192.168.1.250, 192.168.1.240/28 and single ones"
-        )),
+/// None if they are of two families.
+fn between(first: IpAddr, last: IpAddr) -> Option<IpAddrRange> {
+    match (first, last) {
+        (IpAddr::V4(first), IpAddr::V4(last)) => Some(Ipv4AddrRange::new(first, last).into()),
+        (IpAddr::V6(first), IpAddr::V6(last)) => Some(Ipv6AddrRange::new(first, last).into()),
+        _ => None,
+    }
+}
+
+fn address(text: &str) -> Result<IpAddr, String> {
+    let ip: IpAddr = text.parse().map_err(|_| {
+        format!("{text:?} is no IP address; it takes 192.168.1.240-192.168.1.250, 192.168.1.240/28 and single ones")
+    })?;
+    let is_reserved = match ip {
+        IpAddr::V4(ip) => ip.is_broadcast() || ip.octets()[0] == 0,
+        IpAddr::V6(ip) => ip.is_unicast_link_local() || ip.octets()[0] == 0,
+    };
+    match is_reserved || ip.is_loopback() || ip.is_multicast() {
+        true => Err(format!("{ip} is no machine's address")),
+        false => Ok(ip),
     }
 }
 
 /// `FIRST-LAST`, `ADDRESS/LENGTH` without the addresses that mean the whole network, or one address.
-fn range(text: &str) -> Result<RangeInclusive<u32>, String> {
-    let address = |text: &str| address(text).map(Ipv4Addr::to_bits);
+fn range(text: &str) -> Result<RangeInclusive<IpAddr>, String> {
     let (first, last) = if let Some((first, last)) = text.split_once('-') {
         (address(first)?, address(last)?)
-    } else if let Some((ip, length)) = text.split_once('/') {
-        let length = length.parse().ok().filter(|length| (8..=32).contains(length));
-        let length: u32 = length.ok_or_else(|| format!("{text:?}: the length is 8 to 32"))?;
-        let rest = u32::MAX.checked_shr(length).unwrap_or(0);
-        let first = address(ip)? & !rest;
-        // The first and the last one mean the network and everybody there.
-        let edge = u32::from(length < 31);
-        (first + edge, (first | rest) - edge)
+    } else if let Some((ip, _)) = text.split_once('/') {
+        let ip = address(ip)?;
+        let most = IpNet::from(ip).prefix_len();
+        let net = text.parse::<IpNet>().ok().filter(|net| net.prefix_len() >= 8);
+        let net = net.ok_or_else(|| format!("{text:?}: the length is 8 to {most}"))?;
+        let first = nth(net, u32::from(net.prefix_len() < most - 1));
+        (first, net.hosts().next_back().unwrap_or(first))
     } else {
         (address(text)?, address(text)?)
     };
-    match first <= last {
-        true => Ok(first..=last),
-        false => Err(format!("{text:?} ends before it begins")),
+    match between(first, last) {
+        None => Err(format!("{text:?} has ends of two families")),
+        Some(_) if first > last => Err(format!("{text:?} ends before it begins")),
+        Some(_) => Ok(first..=last),
     }
 }
 
@@ -158,18 +171,14 @@ mod tests {
         read(&[(ADDRESSES, text)]).pool.unwrap()
     }
 
-    fn ip(text: &str) -> Ipv4Addr {
+    fn ip(text: &str) -> IpAddr {
         text.parse().unwrap()
     }
 
     #[test]
     fn a_pool_is_written_as_people_write_it() {
         let two = pool("192.0.2.9-192.0.2.10,\n  192.0.2.4/30 192.0.2.1\r\n").unwrap();
-        let mut taken = BTreeSet::new();
-        while let Some(next) = two.free(&taken) {
-            assert!(two.contains(next));
-            taken.insert(next);
-        }
+        let taken: BTreeSet<IpAddr> = two.addresses(Family::V4).collect();
         let all = ["192.0.2.1", "192.0.2.5", "192.0.2.6", "192.0.2.9", "192.0.2.10"].map(ip);
         assert_eq!(taken, all.into());
         assert!(
@@ -181,8 +190,10 @@ mod tests {
     fn what_is_no_pool_is_told() {
         for (text, wanted) in [
             ("", "names no address"),
-            ("192.0.2.1-x", "\"x\" is no IPv4 address"),
-            ("2001:db8::1", "is no IPv4 address"),
+            ("192.0.2.1-x", "\"x\" is no IP address"),
+            ("192.0.2.1-2001:db8::1", "two families"),
+            ("fe80::1", "no machine's address"),
+            ("2001:db8::/129", "the length is 8 to 128"),
             ("192.0.2.9-192.0.2.1", "ends before it begins"),
             ("192.0.2.0/33", "the length is 8 to 32"),
             ("0.0.0.0/8", "no machine's address"),
@@ -194,15 +205,19 @@ mod tests {
         }
         let slip = read(&[("adresses", "192.0.2.1"), (INGRESS, "192.0.2.2")]);
         assert!(slip.pool.unwrap().unwrap_err().contains("\"adresses\""));
-        assert_eq!(slip.ingress, Some(Ok(ip("192.0.2.2"))), "one slip is no reason for another");
+        assert_eq!(
+            slip.ingress,
+            Some(Ok(ip("192.0.2.2").into())),
+            "one slip is no reason for another"
+        );
     }
 
     #[test]
     fn the_address_of_ingresses_outlives_a_slip() {
-        let last = Some(ip("192.0.2.2"));
+        let last = Some(ip("192.0.2.2").into());
         let after = |entries: &[(&str, &str)]| read(entries).ingress_after(last);
         assert_eq!(after(&[(INGRESS, "192.0.2.x")]), last);
-        assert_eq!(after(&[(INGRESS, "192.0.2.3")]), Some(ip("192.0.2.3")));
+        assert_eq!(after(&[(INGRESS, "192.0.2.3")]), Some(ip("192.0.2.3").into()));
         assert_eq!(after(&[]), None);
     }
 
@@ -210,11 +225,11 @@ mod tests {
     fn no_service_gets_the_address_of_ingresses() {
         for (at, left) in [("192.0.2.1", 2), ("192.0.2.2", 2), ("192.0.2.3", 2), ("192.0.2.4", 3)] {
             let settings = read(&[(ADDRESSES, "192.0.2.1-192.0.2.3"), (INGRESS, at)]);
-            assert_eq!(settings.ingress, Some(Ok(ip(at))));
+            assert_eq!(settings.ingress, Some(Ok(ip(at).into())));
             let pool = settings.pool.unwrap().unwrap();
             assert!(!pool.contains(ip(at)));
             assert_eq!(
-                (1..=3).filter(|n| pool.contains(Ipv4Addr::new(192, 0, 2, *n))).count(),
+                (1..=3).filter(|n| pool.contains(IpAddr::from([192, 0, 2, *n]))).count(),
                 left
             );
         }
@@ -230,8 +245,19 @@ mod tests {
                 json!({"loadBalancer": {"ingress": [{"ip": ip}]}, "conditions": [condition]});
             serde_json::from_value(json!({"status": status})).unwrap()
         };
-        assert_eq!(own_address(&service("192.0.2.1", OWN_ADDRESS)), Some(ip("192.0.2.1")));
-        assert_eq!(own_address(&service("192.0.2.11", OWN_ADDRESS)), None);
-        assert_eq!(own_address(&service("192.0.2.1", "Served")), None);
+        assert_eq!(own_addresses(&service("192.0.2.1", OWN_ADDRESS)), Some(ip("192.0.2.1").into()));
+        assert_eq!(own_addresses(&service("192.0.2.11", OWN_ADDRESS)), None);
+        assert_eq!(own_addresses(&service("192.0.2.1", "Served")), None);
+    }
+
+    #[test]
+    fn families_are_given_out_apart() {
+        let both = read(&[
+            (ADDRESSES, "2001:db8::/64, 192.0.2.1-192.0.2.2"),
+            (INGRESS, "192.0.2.1, 2001:db8::1"),
+        ]);
+        let pool = both.pool.unwrap().unwrap();
+        let first = Family::ALL.map(|family| pool.addresses(family).next().unwrap());
+        assert_eq!(first, ["192.0.2.2", "2001:db8::2"].map(ip));
     }
 }

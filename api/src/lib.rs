@@ -15,6 +15,7 @@ pub mod cron;
 pub mod csi;
 pub mod duration;
 pub mod error;
+pub mod family;
 pub mod host_port;
 pub mod ingress;
 pub mod json_text;

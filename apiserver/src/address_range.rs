@@ -1,46 +1,49 @@
-//! Ranges of addresses, as Services and nodes are given them.
+//! A range of addresses, as Services are given them.
 
-use std::net::Ipv4Addr;
+use ipnet::IpNet;
+use rkube_api::family::nth;
+use std::net::IpAddr;
 
-/// A range of IPv4 addresses.
+/// The Services' addresses of one family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Range {
-    /// The first address.
-    pub base: u32,
-    /// How many there are.
-    pub size: u32,
-}
+pub struct Range(pub IpNet);
 
 impl Range {
-    /// From `10.43.0.0/16`.
-    pub fn parse(cidr: &str) -> Option<Self> {
-        let (base, bits) = cidr.split_once('/')?;
-        let bits: u32 = bits.parse().ok().filter(|b| (1..=30).contains(b))?;
-        let size = 1u32 << (32 - bits);
-        let base = u32::from(base.parse::<Ipv4Addr>().ok()?) & !(size - 1);
-        Some(Range { base, size })
-    }
-
     /// The address at an offset.
-    pub fn at(self, offset: u32) -> Ipv4Addr {
-        Ipv4Addr::from(self.base + offset)
+    pub fn at(self, offset: u32) -> IpAddr {
+        nth(self.0, offset)
     }
 
-    /// Whether the address may be given out: in the range, but not its first or last one.
-    pub fn contains(self, address: Ipv4Addr) -> bool {
-        let offset = u32::from(address).wrapping_sub(self.base);
-        (1..self.size - 1).contains(&offset)
+    /// Whether the address may be given out: in the range, but neither its first one nor that for broadcasts.
+    pub fn contains(self, address: IpAddr) -> bool {
+        let is_broadcast = address.is_ipv4() && address == self.0.broadcast();
+        self.0.contains(&address) && address != self.0.network() && !is_broadcast
     }
 
     /// The offsets of the dynamic band, from which free addresses are allocated. The lower part is left to
     /// those who ask for an address, as upstream: a sixteenth, between 16 and 256.
     pub fn dynamic_band(self) -> std::ops::Range<u32> {
-        let reserved = (self.size / 16).clamp(16, 256).min(self.size / 2);
-        reserved.max(1)..self.size - 1
+        // No cluster uses up more.
+        let size = 1u32 << (self.0.max_prefix_len() - self.0.prefix_len()).min(31);
+        let reserved = (size / 16).clamp(16, 256).min(size / 2);
+        reserved.max(1)..size - 1
     }
 }
 
-/// The address of the Service `kubernetes`.
-pub fn first_address(cidr: &str) -> Option<Ipv4Addr> {
-    Range::parse(cidr).map(|r| r.at(1))
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_edges_of_a_range_are_not_given_out() {
+        let range = Range("10.43.0.0/16".parse().unwrap());
+        assert_eq!(range.at(1).to_string(), "10.43.0.1");
+        assert!(range.contains([10, 43, 255, 254].into()));
+        for outside in ["10.43.0.0", "10.43.255.255", "10.44.0.1", "1.2.3.4", "fd00::1"] {
+            assert!(!range.contains(outside.parse().unwrap()), "{outside}");
+        }
+        assert_eq!(range.dynamic_band(), 256..65535);
+        let large = Range("fd00::/64".parse().unwrap());
+        assert_eq!(large.at(large.dynamic_band().end).to_string(), "fd00::7fff:ffff");
+    }
 }

@@ -1,5 +1,7 @@
 //! What an API server is told at its start.
 
+use ipnet::IpNet;
+use rkube_api::family::{Dual, nth};
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -32,11 +34,9 @@ pub struct ApiServerConfig {
     /// How long a node counts as alive that does not renew its lease.
     pub node_grace: Duration,
     /// Where pods' addresses come from.
-    pub cluster_cidr: String,
+    pub cluster_cidr: Dual<IpNet>,
     /// Where Services' addresses come from.
-    pub service_cidr: String,
-    /// The cluster's DNS server.
-    pub cluster_dns: IpAddr,
+    pub service_cidr: Dual<IpNet>,
     /// The cluster's DNS domain.
     pub cluster_domain: String,
     /// The first and the last port that `nodePort` may be.
@@ -71,9 +71,8 @@ impl ApiServerConfig {
             default_not_ready_toleration_seconds: 300,
             default_unreachable_toleration_seconds: 300,
             node_grace: Duration::from_secs(50),
-            cluster_cidr: "10.42.0.0/16".into(),
-            service_cidr: "10.43.0.0/16".into(),
-            cluster_dns: IpAddr::from([10, 43, 0, 10]),
+            cluster_cidr: IpNet::new_assert([10, 42, 0, 0].into(), 16).into(),
+            service_cidr: IpNet::new_assert([10, 43, 0, 0].into(), 16).into(),
             cluster_domain: "cluster.local".into(),
             node_ports: (30000, 32767),
             min_request_timeout: Duration::from_secs(1800),
@@ -82,6 +81,19 @@ impl ApiServerConfig {
             event_ttl: Duration::from_secs(3600),
             shutdown_grace: Duration::from_secs(10),
             max_connections: 10_000,
+        }
+    }
+
+    /// The address of the Service `kubernetes`.
+    pub fn service_address(&self) -> IpAddr {
+        nth(self.service_cidr.primary(), 1)
+    }
+
+    /// The cluster's DNS server. That of IPv4 is the same whatever the range: nodes and pods keep it.
+    pub fn cluster_dns(&self) -> IpAddr {
+        match self.service_cidr.primary() {
+            IpNet::V4(_) => [10, 43, 0, 10].into(),
+            range => nth(range, 10),
         }
     }
 

@@ -185,7 +185,7 @@ async fn join(api: &Arc<Core>, request: Request<RequestBody>) -> Result<Value, A
     Ok(json!({
         "certificate": certificate, "ca": api.pki.ca_pem(),
         "clusterCIDR": config.cluster_cidr, "serviceCIDR": config.service_cidr,
-        "clusterDNS": config.cluster_dns.to_string(), "clusterDomain": config.cluster_domain,
+        "clusterDNS": config.cluster_dns(), "clusterDomain": config.cluster_domain,
         "clusterID": cluster_id(api),
     }))
 }

@@ -49,9 +49,9 @@ impl ClusterSettings {
     /// Those of a member.
     pub fn of(config: &ApiServerConfig) -> Self {
         ClusterSettings {
-            cluster_cidr: config.cluster_cidr.clone(),
-            service_cidr: config.service_cidr.clone(),
-            cluster_dns: config.cluster_dns.to_string(),
+            cluster_cidr: config.cluster_cidr.to_string(),
+            service_cidr: config.service_cidr.to_string(),
+            cluster_dns: config.cluster_dns().to_string(),
             cluster_domain: config.cluster_domain.clone(),
         }
     }

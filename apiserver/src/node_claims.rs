@@ -69,10 +69,8 @@ pub fn check_services(claim: Claim<'_>, config: &ApiServerConfig) -> Result<(), 
     if own || name.ends_with(".svc") || name.ends_with(&format!(".svc.{}", config.cluster_domain)) {
         return Err(refusal(format!("{name:?} is a name of a Service, and no node's")));
     }
-    let range = Range::parse(&config.service_cidr);
-    let of_service = |ip: &&IpAddr| match ip.to_canonical() {
-        IpAddr::V4(ip) => range.is_some_and(|range| range.contains(ip)),
-        IpAddr::V6(_) => false,
+    let of_service = |ip: &&IpAddr| {
+        config.service_cidr.iter().any(|range| Range(range).contains(ip.to_canonical()))
     };
     match claim.addresses.iter().find(of_service) {
         Some(ip) => Err(refusal(format!("{ip} is an address of Services, and no node's"))),

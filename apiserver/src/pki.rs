@@ -10,7 +10,6 @@
 //!
 //! Files appear whole or not at all: each is written beside its place, synced, and renamed.
 
-use crate::address_range::first_address;
 use crate::certificate_names::names_of;
 use crate::config::ApiServerConfig;
 use crate::key_files::{create_dir, crypto};
@@ -368,7 +367,7 @@ pub(crate) fn server_sans(config: &ApiServerConfig) -> Vec<String> {
     if !config.bind_address.is_unspecified() {
         sans.push(config.bind_address.to_string());
     }
-    sans.extend(first_address(&config.service_cidr).map(|a| a.to_string()));
+    sans.push(config.service_address().to_string());
     sans.extend(hostname());
     sans.extend(config.api_address.map(|address| address.to_string()));
     sans.extend(config.extra_sans.iter().cloned());

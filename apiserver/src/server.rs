@@ -33,6 +33,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use rkube_api::ApiError;
 use rkube_api::authority::Authority;
+use rkube_api::family::{Dual, Family};
 use rkube_process::door::{Door, Room};
 use rkube_store::Store;
 use std::net::SocketAddr;
@@ -134,6 +135,11 @@ impl ApiServer {
     /// The settings.
     pub fn config(&self) -> &ApiServerConfig {
         &self.core.config
+    }
+
+    /// The families of addresses that the cluster was made with, if this member knows yet.
+    pub fn families(&self) -> Option<Dual<Family>> {
+        crate::leader::first_objects::families(&self.core.storage.view())
     }
 
     /// The CA's certificate, PEM.

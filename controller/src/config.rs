@@ -11,9 +11,9 @@ pub struct ControllersConfig {
     pub node_monitor_grace_period: Duration,
     /// How often nodes are looked at when nothing changes; deadlines are kept besides.
     pub node_monitor_period: Duration,
-    /// The pods' addresses; each node gets a share of it. Empty leaves pod CIDRs to others.
+    /// The pods' addresses, one range a family; each node gets a share. Empty leaves pod CIDRs to others.
     pub cluster_cidr: String,
-    /// The prefix length of a node's share.
+    /// The prefix length of a node's share of IPv4; of IPv6 it gets a /64.
     pub node_cidr_mask_size: u8,
     /// How many ended pods are kept before the oldest are deleted.
     pub terminated_pod_gc_threshold: usize,

@@ -1,5 +1,6 @@
 //! What a kubelet is told: flags, `RKUBE_…` environment variables and keys of the configuration file.
 
+use rkube_api::family::Dual;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -28,9 +29,10 @@ pub struct KubeletConfig {
     /// Socket of the container runtime.
     #[arg(skip = "unix:///run/containerd/containerd.sock")]
     pub container_runtime_endpoint: String,
-    /// Address of this node that pods and the API server reach it by.
+    /// Address of this node that pods and the API server reach it by; one of each family, parted by a comma,
+    /// where the cluster has both.
     #[arg(long, env = "RKUBE_NODE_IP")]
-    pub node_ip: Option<IpAddr>,
+    pub node_ip: Option<Dual<IpAddr>>,
     /// Labels put on the node when it registers, as KEY=VALUE.
     #[arg(long = "node-label", env = "RKUBE_NODE_LABELS", value_delimiter = ',', value_parser = pair)]
     #[serde(with = "pairs")]
@@ -193,13 +195,18 @@ impl KubeletConfig {
         Duration::from_secs(self.lease_renew_seconds.max(1))
     }
 
+    /// The node's addresses as the API has them, the primary one first.
+    pub fn node_ips(&self) -> impl Iterator<Item = String> {
+        self.node_ip.into_iter().flat_map(Dual::iter).map(|ip| ip.to_string())
+    }
+
     /// Fills in the host's name and an address of the machine where none was given.
     pub fn with_defaults_of_host(mut self) -> Self {
         if self.node_name.is_empty() {
             let name = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok());
             self.node_name = name.unwrap_or_else(|| "localhost".to_owned()).to_lowercase();
         }
-        self.node_ip = self.node_ip.or_else(first_address);
+        self.node_ip = self.node_ip.or_else(|| first_address().map(Dual::from));
         self
     }
 }

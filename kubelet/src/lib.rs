@@ -39,7 +39,6 @@ use objects::Objects;
 use pod::env::Place;
 use rkube_cri::Runtime;
 use rkube_process::Tasks;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use thiserror::Error;
@@ -105,7 +104,7 @@ async fn run_node(
     let machine = Machine::look(&config);
     let place = Place {
         node: config.node_name.clone(),
-        host_ips: config.node_ip.iter().map(IpAddr::to_string).collect(),
+        host_ips: config.node_ips().collect(),
         pod_ips: Vec::new(),
         node_cpu_milli: machine.cpu_milli,
         node_memory: machine.memory,

@@ -15,9 +15,11 @@ use anyhow::{Context, Result, bail};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node as NodeObject, NodeCondition};
 use kube::{Api, Client, ResourceExt};
+use rkube_api::family::pod_cidrs;
 use rkube_runtime::ListWatch;
 use serde_json::json;
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -105,7 +107,7 @@ impl Cluster {
         for (flag, value) in [
             ("--data-dir", self.args.data.data_dir.display().to_string()),
             ("--secure-port", self.args.secure_port.to_string()),
-            ("--advertise-address", self.names.gateway().to_string()),
+            ("--advertise-address", self.names.gateway().primary().to_string()),
             ("--cluster-cidr", self.args.network.cluster_cidr.to_string()),
             ("--service-cidr", self.args.network.service_cidr.to_string()),
             ("--node-monitor-grace-period", self.args.node_monitor_grace_period.to_string()),
@@ -143,7 +145,10 @@ impl Cluster {
     async fn start_nodes(&mut self, mirrors: Vec<String>) -> Result<()> {
         let client = self.client.clone().context("no control plane")?;
         let settings = AgentSettings {
-            server: format!("https://{}:{}", self.names.gateway(), self.args.secure_port),
+            server: format!(
+                "https://{}",
+                SocketAddr::new(self.names.gateway().primary(), self.args.secure_port)
+            ),
             token: token::create(&client, &json!({"role": "node"})).await?,
             mirrors,
         };
@@ -193,10 +198,8 @@ impl Cluster {
     /// Makes a node's pods reachable from this machine once their range is known.
     async fn route_to(&self, node: &NodeObject) -> Result<()> {
         let name = node.metadata.name.as_deref().unwrap_or_default();
-        let cidr =
-            node.spec.as_ref().and_then(|s| s.pod_cidr.as_deref()).and_then(|c| c.parse().ok());
         let ours = self.nodes.iter().find(|n| n.name == name);
-        match (cidr, ours, &self.host) {
+        match (pod_cidrs(node), ours, &self.host) {
             (Some(cidr), Some(node), Some(host)) => host.route(cidr, node.ip).await,
             _ => Ok(()),
         }

@@ -2,33 +2,36 @@
 
 use super::names::Names;
 use anyhow::{Context, Result, bail};
-use ipnet::Ipv4Net;
-use rkube_net::command::{ip_batch, ip_json, nft, run, sysctl};
+use ipnet::IpNet;
+use rkube_api::family::{Dual, OfFamily};
+use rkube_net::command::{ip_batch, ip_routes, nft, run};
+use rkube_net::family::Spelling;
 use rkube_net::firewall::{self, Pass};
+use rkube_net::forwarding;
 use rkube_net::notices::Guard;
 use std::convert::Infallible;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use tokio_util::task::AbortOnDropHandle;
-
-const FORWARD: &str = "/proc/sys/net/ipv4/ip_forward";
 
 /// What was changed on the machine and is put back at the end.
 pub struct Host {
     names: Names,
-    /// The value of `ip_forward` before us, if we changed it.
-    forward_before: Option<String>,
+    forwarding: forwarding::Changed,
     /// Keeps the rules and the way through the machine's firewall there, whoever writes others.
     keeper: AbortOnDropHandle<()>,
 }
 
 impl Host {
     /// Makes the bridge and the rules.
-    pub async fn set_up(names: &Names, cluster_cidr: Ipv4Net) -> Result<Self> {
+    pub async fn set_up(names: &Names, cluster_cidr: Dual<IpNet>) -> Result<Self> {
         refuse_taken_subnet(names).await?;
         let bridge = names.bridge();
-        let (mark, pass) = (names.table(), [Pass::By(bridge.clone())]);
+        let (mark, families) = (names.table(), names.subnet.families());
+        let pass = Vec::from_iter(families.iter().map(|family| Pass::By(bridge.clone(), family)));
         firewall::let_pass(&mark, &pass).await.context("this machine's firewall")?;
-        let (rules, guard) = (rules(names, cluster_cidr), Guard::of(&format!("ip {mark}")));
+        let rules: String =
+            names.subnet.iter().map(|subnet| rules(names, subnet, cluster_cidr)).collect();
+        let guard = Guard::of_families(families, &mark);
         let kept = rules.clone();
         let keeper = async move {
             tokio::select! {
@@ -37,28 +40,19 @@ impl Host {
             }
         };
         let keeper = AbortOnDropHandle::new(tokio::spawn(keeper));
-        let mut host = Host { names: names.clone(), forward_before: None, keeper };
-        ip_batch(&format!(
-            "link add {bridge} type bridge\n\
-             addr add {}/{} dev {bridge}\n\
-             link set {bridge} up\n",
-            names.gateway(),
-            names.subnet.prefix_len()
-        ))
-        .await
-        .context("making the nodes' bridge")?;
-        let forward = std::fs::read_to_string(FORWARD)?;
-        if forward.trim() != "1" {
-            sysctl("net/ipv4/ip_forward", "1")?;
-            host.forward_before = Some(forward.trim().into());
-        }
+        let forwarding = forwarding::enable(families)?;
+        let connect = connect(&bridge, names.gateway(), names.subnet);
+        let add = format!("link add {bridge} type bridge\n{connect}");
+        ip_batch(&add).await.context("making the nodes' bridge")?;
         nft(&rules).await.context("making the rules of the nodes' network")?;
-        Ok(host)
+        Ok(Host { names: names.clone(), forwarding, keeper })
     }
 
-    /// Leads a node's pod range through the node.
-    pub async fn route(&self, pod_cidr: Ipv4Net, node_ip: Ipv4Addr) -> Result<()> {
-        Ok(ip_batch(&format!("route replace {pod_cidr} via {node_ip}\n")).await?)
+    /// Leads a node's pod ranges through the node.
+    pub async fn route(&self, pod_cidrs: Dual<IpNet>, node_ips: Dual<IpAddr>) -> Result<()> {
+        let routes =
+            pod_cidrs.zip(node_ips).map(|(to, via)| format!("route replace {to} via {via}\n"));
+        Ok(ip_batch(&routes.collect::<String>()).await?)
     }
 
     /// Puts a node's cable between the bridge and the namespace of process `pid`.
@@ -73,14 +67,10 @@ impl Host {
         ))
         .await
         .context("making a node's cable")?;
-        let inside = format!(
-            "link set lo up\n\
-             addr add {}/{} dev eth0\n\
-             link set eth0 up\n\
-             route add default via {}\n",
-            self.names.node_ip(index),
-            self.names.subnet.prefix_len(),
-            self.names.gateway()
+        let connect = connect("eth0", self.names.node_ip(index), self.names.subnet);
+        let mut inside = format!("link set lo up\n{connect}");
+        inside.extend(
+            self.names.gateway().iter().map(|via| format!("route add default via {via}\n")),
         );
         let pid = pid.to_string();
         run("nsenter", &["--net", "--target", &pid, "ip", "-batch", "-"], &inside)
@@ -92,15 +82,28 @@ impl Host {
     /// Puts the machine back as it was.
     pub async fn tear_down(self) {
         drop(self.keeper);
-        if let Some(before) = &self.forward_before
-            && let Err(error) = sysctl("net/ipv4/ip_forward", before)
-        {
-            tracing::warn!(%error, "putting ip_forward back");
-        }
+        self.forwarding.undo();
         if let Err(error) = super::leftovers::remove(&self.names).await {
             tracing::warn!(%error, "taking the nodes' network down");
         }
     }
+}
+
+/// The commands of `ip` that put a device on the nodes' network. Its link-local address is given too: one that the
+/// kernel makes is of no use for two seconds, in which nothing is forwarded.
+fn connect(device: &str, ips: Dual<IpAddr>, subnets: Dual<IpNet>) -> String {
+    let mut script = String::new();
+    for (ip, subnet) in ips.zip(subnets) {
+        script += &format!(
+            "addr add {ip}/{} dev {device}{}\n",
+            subnet.prefix_len(),
+            ip.family().at_once()
+        );
+        if let IpAddr::V6(ip) = ip {
+            script += &format!("addr add fe80::{:x}/64 dev {device} nodad\n", ip.segments()[7]);
+        }
+    }
+    script + &format!("link set {device} up\n")
 }
 
 /// Writes the rules again whenever somebody has removed them.
@@ -114,13 +117,17 @@ async fn keep(rules: &str, mut guard: Guard) -> Infallible {
 }
 
 /// A way out for nodes and pods, and leave for their packets to pass.
-fn rules(names: &Names, cluster_cidr: Ipv4Net) -> String {
-    let (table, subnet, bridge) = (names.table(), names.subnet, names.bridge());
+fn rules(names: &Names, subnet: IpNet, cluster_cidr: Dual<IpNet>) -> String {
+    let (family, bridge) = (subnet.family(), names.bridge());
+    let (table, ip) = (family.table(&names.table()), family.word());
+    let pods = cluster_cidr.get(family).map(|pods| format!(", {pods}")).unwrap_or_default();
     format!(
-        "table ip {table} {{
+        "table {table} {{ }}
+flush table {table}
+table {table} {{
   chain postrouting {{
     type nat hook postrouting priority srcnat;
-    ip saddr {subnet} ip daddr != {{ {subnet}, {cluster_cidr} }} masquerade
+    {ip} saddr {subnet} {ip} daddr != {{ {subnet}{pods} }} masquerade
   }}
   chain forward {{
     type filter hook forward priority filter;
@@ -133,15 +140,14 @@ fn rules(names: &Names, cluster_cidr: Ipv4Net) -> String {
 }
 
 async fn refuse_taken_subnet(names: &Names) -> Result<()> {
-    let answer = ip_json(&["-4", "route", "show"]).await?;
-    for route in answer.as_array().into_iter().flatten() {
-        let taken: Option<Ipv4Net> = route["dst"].as_str().and_then(|d| d.parse().ok());
+    for route in ip_routes(&[]).await? {
+        let taken: Option<IpNet> = route["dst"].as_str().and_then(|d| d.parse().ok());
         if let Some(taken) = taken
-            && (taken.contains(&names.subnet) || names.subnet.contains(&taken))
+            && let Some(subnet) = names.subnet.get(taken.family())
+            && (taken.contains(&subnet) || subnet.contains(&taken))
         {
             bail!(
-                "the nodes' network {} is in use on this machine ({taken} on {}): give another with --node-subnet",
-                names.subnet,
+                "the nodes' network {subnet} is in use on this machine ({taken} on {}): give another with --node-subnet",
                 route["dev"].as_str().unwrap_or("?")
             );
         }

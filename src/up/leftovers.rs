@@ -3,8 +3,10 @@
 
 use super::names::Names;
 use anyhow::Result;
+use rkube_api::family::Family;
 use rkube_kubelet::local::detach_below;
-use rkube_net::command::{ip_json, run, tables};
+use rkube_net::command::{ip_json, nft, run, tables};
+use rkube_net::family::Spelling;
 use rkube_net::firewall::{Pass, take_back};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -15,11 +17,13 @@ pub async fn remove(names: &Names) -> Result<Vec<String>> {
         remove_links(names).await?.iter().map(|link| format!("removed device {link}")).collect();
     let _ = std::fs::remove_file(names.control_socket());
     let table = names.table();
-    if tables().await?.contains(&format!("ip {table}")) {
-        run("nft", &["delete", "table", "ip", &table], "").await?;
-        done.push(format!("removed rules of table ip {table}"));
+    let there = tables().await?;
+    for table in Family::ALL.map(|family| family.table(&table)).iter().filter(|t| there.contains(t))
+    {
+        nft(&format!("delete table {table}\n")).await?;
+        done.push(format!("removed rules of table {table}"));
     }
-    if take_back(&table, &[Pass::By(names.bridge())]).await? {
+    if take_back(&table, &[Pass::By(names.bridge(), Family::V4)]).await? {
         done.push("removed our rules from this machine's firewall".into());
     }
     let cgroup = names.cgroup(None);

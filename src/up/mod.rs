@@ -24,18 +24,21 @@ pub use control::command as node_command;
 
 use crate::cli::UpArgs;
 use crate::scheduler_file;
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use cluster::Cluster;
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use names::Names;
 use nix::fcntl::{Flock, FlockArg};
 use progress::Progress;
+use rkube_api::family::{Dual, Family};
 use std::fs::File;
 use std::path::Path;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Runs the cluster until it is told to end.
 pub async fn run(mut args: UpArgs) -> Result<()> {
+    args.network.check()?;
+    let subnet = node_subnet(&args)?;
     preflight(&args)?;
     scheduler_file::read(args.scheduler.scheduler_config.as_deref())?;
     std::fs::create_dir_all(&args.data.data_dir)
@@ -54,7 +57,7 @@ pub async fn run(mut args: UpArgs) -> Result<()> {
     };
     tokio::pin!(stop);
 
-    let names = Names::new(&args.data.data_dir, args.node_subnet);
+    let names = Names::new(&args.data.data_dir, subnet);
     let again = names.command("up");
     leftovers::remove(&names).await?;
     if args.fresh {
@@ -80,8 +83,17 @@ pub async fn run(mut args: UpArgs) -> Result<()> {
 
 /// Removes what a `rkube up` with this data directory left on the machine; says what there was.
 pub async fn remove_leftovers(data_dir: &Path) -> Result<Vec<String>> {
-    let names = Names::new(data_dir, Ipv4Net::default());
+    let names = Names::new(data_dir, IpNet::default().into());
     leftovers::remove(&names).await
+}
+
+/// The nodes' networks: of the cluster's families, and of IPv4 in any case, by which many a machine alone finds images.
+fn node_subnet(args: &UpArgs) -> Result<Dual<IpNet>> {
+    let given = args.node_subnet;
+    let needed = given.select(args.network.families());
+    let needed =
+        needed.map_err(|family| anyhow!("--node-subnet {given} has no network of {family}"))?;
+    Ok(Dual::first_of(needed.iter().chain(given.get(Family::V4))).unwrap_or(needed))
 }
 
 /// Refuses early what could only fail later.
@@ -106,7 +118,7 @@ fn preflight(args: &UpArgs) -> Result<()> {
     }
     let mut missing: Vec<&str> =
         needed.iter().filter(|(tool, _)| !in_path(tool)).map(|(_, package)| *package).collect();
-    if !Path::new("/usr/lib/cni/ptp").exists() {
+    if rkube_net::cni::plugin_dir().is_none() {
         missing.push("containernetworking-plugins");
     }
     missing.dedup();

@@ -2,9 +2,10 @@
 
 use super::welcome::quoted;
 use crate::cli::DATA_DIR;
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
+use rkube_api::family::{Dual, nth};
 use sha2::{Digest, Sha256};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 /// Names and addresses.
@@ -13,12 +14,12 @@ pub struct Names {
     /// Eight hex digits that stand for the data directory.
     id: String,
     data_dir: PathBuf,
-    /// The nodes' network.
-    pub subnet: Ipv4Net,
+    /// The nodes' network, first in the cluster's primary family.
+    pub subnet: Dual<IpNet>,
 }
 
 impl Names {
-    pub fn new(data_dir: &Path, subnet: Ipv4Net) -> Self {
+    pub fn new(data_dir: &Path, subnet: Dual<IpNet>) -> Self {
         let hash = Sha256::digest(data_dir.as_os_str().as_encoded_bytes());
         let id = hash.iter().take(4).map(|byte| format!("{byte:02x}")).collect();
         Names { id, data_dir: data_dir.to_owned(), subnet }
@@ -53,17 +54,17 @@ impl Names {
     }
 
     /// The machine's address on the bridge.
-    pub fn gateway(&self) -> Ipv4Addr {
+    pub fn gateway(&self) -> Dual<IpAddr> {
         self.address(1)
     }
 
     /// The address of node `index` (from 1).
-    pub fn node_ip(&self, index: u8) -> Ipv4Addr {
+    pub fn node_ip(&self, index: u8) -> Dual<IpAddr> {
         self.address(10 + u32::from(index))
     }
 
-    fn address(&self, offset: u32) -> Ipv4Addr {
-        Ipv4Addr::from(u32::from(self.subnet.network()) + offset)
+    fn address(&self, offset: u32) -> Dual<IpAddr> {
+        self.subnet.map(|subnet| nth(subnet, offset))
     }
 
     /// A command of rkube for this cluster, to be typed as it is.

@@ -4,7 +4,8 @@ use super::host::Host;
 use super::names::Names;
 use super::process::{Asked, OnOurDeath, Process, own_program};
 use anyhow::{Context, Result, bail};
-use std::net::Ipv4Addr;
+use rkube_api::family::Dual;
+use std::net::IpAddr;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
@@ -18,7 +19,7 @@ pub struct AgentSettings {
 /// A node.
 pub struct Node {
     pub name: String,
-    pub ip: Ipv4Addr,
+    pub ip: Dual<IpAddr>,
     index: u8,
     names: Names,
     /// `unshare`, which waits for the node's first process and takes it along when it dies.

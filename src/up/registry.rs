@@ -3,7 +3,7 @@
 use super::names::Names;
 use super::process::{OnOurDeath, Process};
 use anyhow::{Context, Result, bail};
-use std::net::TcpListener;
+use std::net::{IpAddr, Ipv4Addr, TcpListener};
 use std::path::Path;
 use std::time::Duration;
 use tokio::net::TcpStream;
@@ -21,7 +21,20 @@ pub struct Registry {
 impl Registry {
     /// Starts it and puts the images of `images` into it: OCI layouts in folders `NAME_TAG`.
     pub async fn start(names: &Names, data_dir: &Path, images: &Path) -> Result<Self> {
-        let address = free_address(names)?;
+        let gateway = names.gateway().primary();
+        // skopeo takes no address of IPv6 for a registry's name.
+        let filled_at = if gateway.is_ipv4() { gateway } else { Ipv4Addr::LOCALHOST.into() };
+        let mut registry = Registry::serve(names, data_dir, filled_at).await?;
+        registry.fill(images).await?;
+        if filled_at == gateway {
+            return Ok(registry);
+        }
+        registry.process.kill().await;
+        Registry::serve(names, data_dir, gateway).await
+    }
+
+    async fn serve(names: &Names, data_dir: &Path, ip: IpAddr) -> Result<Self> {
+        let address = free_address(ip)?;
         let dir = data_dir.join("registry");
         std::fs::create_dir_all(&dir).with_context(|| format!("creating {}", dir.display()))?;
         let config = dir.join("config.yml");
@@ -31,7 +44,6 @@ impl Registry {
         let process = Process::start("the registry", OnOurDeath::Kill, &command, &[], &log, false)?;
         let mut registry = Registry { process, address };
         registry.wait().await?;
-        registry.fill(images).await?;
         Ok(registry)
     }
 
@@ -75,17 +87,15 @@ impl Registry {
 }
 
 /// Port 5000, or any other if that is taken.
-fn free_address(names: &Names) -> Result<String> {
-    let gateway = names.gateway();
-    let listener =
-        TcpListener::bind((gateway, 5000)).or_else(|_| TcpListener::bind((gateway, 0)))?;
+fn free_address(ip: IpAddr) -> Result<String> {
+    let listener = TcpListener::bind((ip, 5000)).or_else(|_| TcpListener::bind((ip, 0)))?;
     Ok(listener.local_addr()?.to_string())
 }
 
 fn configuration(dir: &Path, address: &str) -> String {
     format!(
         "version: 0.1\nlog:\n  level: warn\nstorage:\n  filesystem:\n    rootdirectory: {}\n\
-         http:\n  addr: {address}\n",
+         http:\n  addr: '{address}'\n",
         dir.join("data").display()
     )
 }

@@ -48,7 +48,7 @@ fn resolver() -> Resolver {
     let mut services = Services::default();
     services.set_services(&(1..=SERVICES).map(service).collect::<Vec<_>>());
     services.set_slices(&[], "n1");
-    Resolver::new(Ipv4Addr::LOCALHOST, "cluster.local", Arc::new(RwLock::new(services)))
+    Resolver::new(Ipv4Addr::LOCALHOST.into(), "cluster.local", Arc::new(RwLock::new(services)))
 }
 
 /// Serves on a thread of its own for as long as this program runs; says where.

@@ -30,6 +30,8 @@ pub struct Cluster {
     dir: tempfile::TempDir,
     nodes: usize,
     images: PathBuf,
+    /// Settings for `rkube up`, which its agents have too.
+    pub environment: Vec<(&'static str, &'static str)>,
     up: Mutex<Option<Child>>,
 }
 
@@ -49,7 +51,13 @@ impl Cluster {
     /// A cluster that is not started: its data directory may be filled before.
     pub fn stopped(nodes: usize, images: &Path) -> Self {
         let dir = tempfile::Builder::new().prefix("rkube-test-").tempdir().expect("a folder");
-        Cluster { dir, nodes, images: images.to_owned(), up: Mutex::new(None) }
+        Cluster {
+            dir,
+            nodes,
+            images: images.to_owned(),
+            environment: Vec::new(),
+            up: Mutex::new(None),
+        }
     }
 
     /// Starts `rkube up` and returns once it says that it is ready.
@@ -64,6 +72,7 @@ impl Cluster {
             .arg(&self.images)
             .args(["--node-monitor-grace-period", "15", "--default-toleration-seconds", "5"])
             .args(["--scheduler-config", SCHEDULER])
+            .envs(self.environment.iter().copied())
             .stdin(Stdio::null())
             .stdout(log.try_clone().expect("a log"))
             .stderr(log)

@@ -76,7 +76,7 @@ pub fn until_page(what: &str, wanted: &str, page: impl Fn() -> String) {
 }
 
 /// Does something as a program of a node would.
-fn on_node<T: Send>(cluster: &Cluster, node: &str, what: impl FnOnce() -> T + Send) -> T {
+pub fn on_node<T: Send>(cluster: &Cluster, node: &str, what: impl FnOnce() -> T + Send) -> T {
     let dir = cluster.data_dir();
     let find = format!("node-init --hostname {node} .*{}", dir.display());
     let found = run("pgrep", &["-f", &find]).ok();

@@ -8,7 +8,10 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
 
-pub const TESTS: &[Test] = &[("a_machine_is_cleaned_and_used_again", clean_and_use_again)];
+pub const TESTS: &[Test] = &[
+    ("a_machine_is_cleaned_and_used_again", clean_and_use_again),
+    ("a_machine_with_ipv6_and_other_folders", other_machine),
+];
 
 const POD: &str = r#"{"apiVersion":"v1","kind":"Pod","metadata":{"name":"p"},"spec":{
 "terminationGracePeriodSeconds":1,"volumes":[{"name":"v","emptyDir":{"medium":"Memory"}}],
@@ -72,13 +75,14 @@ impl Machine {
     }
 
     /// Starts a server with its node and returns once the pod runs.
-    fn serve(&self) {
+    fn serve(&self, flags: &[&str]) {
         let log = std::fs::File::create(self.dir.path().join("log")).unwrap();
         let server = Command::new("nsenter")
             .args(["--target", &self.init, "--net", "--pid", "--mount", "--ipc"])
             .args([env!("CARGO_BIN_EXE_rkube"), "server", "--node-ip=10.9.0.1", "--node-name=m"])
             .args(["--advertise-address=10.9.0.1"])
             .args(self.flags())
+            .args(flags)
             .stdin(Stdio::null())
             .stdout(log.try_clone().unwrap())
             .stderr(log)
@@ -126,6 +130,7 @@ impl Machine {
         let links = self.run(&["ip", "-brief", "link"]).ok();
         let of_pods = |link: &&str| ["cni0", "veth", "rkube"].iter().any(|n| link.starts_with(n));
         none("devices", links.lines().filter(of_pods).collect());
+        none("routes", self.run(&["ip", "route", "show", "table", "all", "proto", "142"]).ok());
         let mounts = self.run(&["cat", "/proc/mounts"]).ok();
         none("mounts", mounts.lines().filter(|line| line.contains(&*own)).collect());
         let path = format!("*/{own}*");
@@ -150,7 +155,7 @@ impl Drop for Machine {
 
 fn clean_and_use_again(_: &Cluster) {
     let machine = Machine::start();
-    machine.serve();
+    machine.serve(&[]);
     let first = machine.container_after("");
     let said = machine.cleanup();
     assert!(said.contains("ended `rkube server`") && said.contains("the data stays"), "{said}");
@@ -158,16 +163,57 @@ fn clean_and_use_again(_: &Cluster) {
     let again = machine.cleanup();
     assert!(again.starts_with("nothing of rkube runs here"), "{again}");
 
-    machine.serve();
+    machine.serve(&[]);
     let second = machine.container_after(&first);
     // The node's data goes while its containers run; the next node has to end them.
     machine.run(&["pkill", "-KILL", "-x", "rkube"]).ok();
     let agent = machine.data().join("agent").display().to_string();
     machine.run(&["rm", "-rf", &agent]);
-    machine.serve();
+    machine.serve(&[]);
     machine.container_after(&second);
     let containerds = machine.run(&["pgrep", "-r", "DRSt", "-xc", "containerd"]).stdout;
     assert_eq!(containerds.trim(), "1");
     machine.cleanup();
+    machine.assert_nothing_left();
+}
+
+/// IPv6 behind a firewall, the plugins where Fedora has them, and then a containerd that is not the node's own.
+fn other_machine(_: &Cluster) {
+    let mut machine = Machine::start();
+    let dir = machine.dir.path().display().to_string();
+    let prepare = "ip addr add fd00:9::1/64 dev eth9 nodad; ip6tables -P FORWARD DROP
+        mount -t tmpfs own /mnt; mkdir /mnt/upper /mnt/work
+        mount -t overlay -o lowerdir=/etc,upperdir=/mnt/upper,workdir=/mnt/work own /etc; rm -rf /etc/cni
+        mount -t tmpfs own /usr/libexec; mkdir /usr/libexec/cni
+        mount --bind /usr/lib/cni /usr/libexec/cni; mount -t tmpfs own /usr/lib/cni";
+    machine.run(&["sh", "-ec", prepare]).ok();
+    machine.rules = machine.rules_now();
+    let shell = |script: &str| machine.run(&["sh", "-ec", script]).ok();
+    machine.serve(&["--ip-family=dual"]);
+    let first = machine.container_after("");
+    let ips = machine.rkubectl(&["get", "pod", "p", "-o", "jsonpath={.status.hostIPs[*].ip}"]).ok();
+    assert_eq!(ips, "10.9.0.1 fd00:9::1");
+    assert_eq!(
+        shell("cat /proc/sys/net/ipv6/conf/eth9/accept_ra"),
+        "2\n",
+        "routers are still heard"
+    );
+    eventually("pods may pass", 30, || {
+        shell("ip6tables-save").contains("-s fd00:10:42::/56").then_some(())
+    });
+    machine.cleanup();
+    machine.assert_nothing_left();
+
+    let own = format!("{dir}/data/agent/containerd");
+    shell(&format!(
+        "sed -i /conf_dir/d {own}/config.toml; setsid -f containerd --config {own}/config.toml >{dir}/stock.log 2>&1"
+    ));
+    machine.serve(&[
+        "--ip-family=dual",
+        &format!("--container-runtime-endpoint={own}/containerd.sock"),
+    ]);
+    machine.container_after(&first);
+    machine.cleanup();
+    assert_eq!(shell("ls /etc/cni/net.d"), "");
     machine.assert_nothing_left();
 }

@@ -18,6 +18,7 @@ mod custom;
 mod definitions;
 mod dns;
 mod failures;
+mod families;
 mod firewalls;
 mod image_volumes;
 mod ingress;
@@ -107,6 +108,7 @@ fn trials(cluster: Option<Arc<Cluster>>) -> Vec<Trial> {
         ("policies", policies::TESTS),
         ("runtime", runtime::TESTS),
         ("subnets", subnets::TESTS),
+        ("families", families::TESTS),
         ("dns", dns::TESTS),
         ("firewalls", firewalls::TESTS),
         ("usage", usage::TESTS),

@@ -10,7 +10,7 @@ pub const TESTS: &[Test] = &[
 ];
 
 /// A pod of the demo's web server on this node.
-fn pod(cluster: &Cluster, ns: &str, name: &str, node: &str, container: &str) {
+pub fn pod(cluster: &Cluster, ns: &str, name: &str, node: &str, container: &str) {
     cluster.apply(&format!(
         "apiVersion: v1
 kind: Pod
@@ -28,13 +28,13 @@ spec:
 }
 
 /// The address of a pod once it is ready.
-fn ready(cluster: &Cluster, ns: &str, name: &str) -> String {
+pub fn ready(cluster: &Cluster, ns: &str, name: &str) -> String {
     let pod = format!("pod/{name}");
     cluster.rkubectl(&["-n", ns, "wait", "--for=condition=Ready", &pod, "--timeout=60s"]).ok();
     cluster.get(&["-n", ns, &pod], "{.status.podIP}")
 }
 
-fn exec(cluster: &Cluster, ns: &str, name: &str, script: &str) -> String {
+pub fn exec(cluster: &Cluster, ns: &str, name: &str, script: &str) -> String {
     cluster.rkubectl(&["-n", ns, "exec", name, "--", "sh", "-c", script]).ok()
 }
 

@@ -18,10 +18,10 @@ pub const TESTS: &[Test] = &[
 ];
 
 /// Addresses of the nodes' network, for as long as this is there.
-struct Pool<'a>(&'a Cluster);
+pub struct Pool<'a>(&'a Cluster);
 
 impl<'a> Pool<'a> {
-    fn of(cluster: &'a Cluster, data: &str) -> Self {
+    pub fn of(cluster: &'a Cluster, data: &str) -> Self {
         let pool = Pool(cluster);
         pool.set(data);
         pool
@@ -49,7 +49,7 @@ fn why(cluster: &Cluster, ns: &str, name: &str) -> String {
 }
 
 /// The node that has the address, once it says so.
-fn holder(cluster: &Cluster, ns: &str, address: &str, except: &str) -> String {
+pub fn holder(cluster: &Cluster, ns: &str, address: &str, except: &str) -> String {
     let words = format!("{address} is at ");
     eventually(&format!("a node has {address}"), 30, || {
         let told = why(cluster, ns, "web");

@@ -1,12 +1,13 @@
 #!/bin/sh
 # Makes a virtual machine's disk, kernel and first file system in the folder that is named: this machine's
 # Debian release with what a node needs, and with what many machines lack: quotas for projects, an NFS
-# server, cgroup v2, firewalld. Packages come from where apt gets this machine's.
+# server, cgroup v2, firewalld, WireGuard. Packages come from where apt gets this machine's.
 set -eu
 out=${1:?usage: build.sh FOLDER}
 here=$(cd "$(dirname "$0")" && pwd)
 packages="linux-image-$(dpkg --print-architecture) containerd runc containernetworking-plugins nftables iptables
-    iproute2 procps quota xfsprogs e2fsprogs nfs-kernel-server nfs-common udev dbus firewalld"
+    iproute2 procps quota xfsprogs e2fsprogs nfs-kernel-server nfs-common udev dbus firewalld wireguard-tools
+    network-manager"
 
 stamp=$(cat "$0" | sha256sum)
 [ "$(cat "$out/.made-by" 2>/dev/null)" = "$stamp" ] && exit

@@ -10,6 +10,7 @@ use super::fault::{Faults, Path};
 use super::print::{labels as shown_labels, or_none};
 use super::{Kind, Strategy, Target, metadata, names, pod};
 use crate::error::FieldError;
+use crate::family::Family;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Service;
 use serde_json::{Map, Value, json};
@@ -105,7 +106,7 @@ impl Strategy for ServiceRules {
     fn prepare_create(&self, object: &mut Value) {
         object["status"] = json!({"loadBalancer": {}});
         if let Some(spec) = existing(object, "spec") {
-            families(spec);
+            family_policy(spec);
         }
     }
 
@@ -117,7 +118,8 @@ impl Strategy for ServiceRules {
                 if let (Some(spec), Some(old)) = (existing(new, "spec"), old.get("spec")) {
                     keep_allocated(spec, old);
                     drop_unneeded(spec, old);
-                    families(spec);
+                    release_secondary(spec, old);
+                    family_policy(spec);
                 }
             }
         }
@@ -146,6 +148,14 @@ impl Strategy for ServiceRules {
                 let detail = "may not change once set";
                 let list = get(now, "clusterIPs").cloned().unwrap_or_default();
                 faults.invalid(&path.index(0), list, detail);
+            }
+            let second = [now, before].map(|spec| spec.pointer("/clusterIPs/1"));
+            if matches!(second, [Some(wanted), Some(kept)] if wanted != kept) {
+                faults.invalid(
+                    &path.index(1),
+                    now["clusterIPs"].clone(),
+                    "may not change once set",
+                );
             }
         }
         body(&mut faults, new);
@@ -201,8 +211,21 @@ fn affinity(spec: &mut Value) {
     }
 }
 
+/// An address of IPv6 has many spellings, and Services are found by the text of theirs.
+fn canonical(address: &mut Value) {
+    if let Some(ip) = address.as_str().and_then(|text| text.parse::<IpAddr>().ok()) {
+        *address = ip.to_string().into();
+    }
+}
+
 /// `clusterIP` and the first of `clusterIPs` are one.
 fn addresses(spec: &mut Value) {
+    spec.get_mut("clusterIP").into_iter().for_each(canonical);
+    spec.get_mut("clusterIPs")
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten()
+        .for_each(canonical);
     let single = text(spec, "clusterIP").to_owned();
     let first = spec.pointer("/clusterIPs/0").and_then(Value::as_str).map(str::to_owned);
     match (single.as_str(), first) {
@@ -213,22 +236,25 @@ fn addresses(spec: &mut Value) {
     }
 }
 
-/// The address families of a service that says nothing about them. A headless one without a
-/// selector may have endpoints of any family.
-fn families(spec: &mut Value) {
-    if !has_cluster_ip(spec) {
+/// The policy of a service that names none. A headless one without a selector may have endpoints of any family.
+/// Which families follow from it depends on the cluster, so the API server says that.
+fn family_policy(spec: &mut Value) {
+    if has_cluster_ip(spec) {
+        let any = text(spec, "clusterIP") == "None" && len(spec, "selector") == 0;
+        default_to(spec, "ipFamilyPolicy", if any { "RequireDualStack" } else { "SingleStack" });
+    }
+}
+
+/// Who only changes the policy to `SingleStack` means that the second family goes.
+fn release_secondary(spec: &mut Value, old: &Value) {
+    if text(spec, "ipFamilyPolicy") != "SingleStack" {
         return;
     }
-    let any = text(spec, "clusterIP") == "None" && len(spec, "selector") == 0;
-    let asked = len(spec, "ipFamilies") > 0 || !unset(spec, "ipFamilyPolicy");
-    if any && !asked {
-        spec["ipFamilyPolicy"] = "RequireDualStack".into();
-        spec["ipFamilies"] = json!(["IPv4", "IPv6"]);
-        return;
-    }
-    default_to(spec, "ipFamilyPolicy", "SingleStack");
-    if len(spec, "ipFamilies") == 0 {
-        spec["ipFamilies"] = json!(["IPv4"]);
+    for key in ["clusterIPs", "ipFamilies"] {
+        let unchanged = spec.get_mut(key).filter(|list| old.get(key) == Some(list));
+        if let Some(list) = unchanged.and_then(Value::as_array_mut) {
+            list.truncate(1);
+        }
     }
 }
 
@@ -240,6 +266,12 @@ fn keep_allocated(spec: &mut Value, old: &Value) {
         }
     }
     if has_cluster_ip(spec) && has_cluster_ip(old) {
+        // A client that knows of `clusterIP` alone means no change to the second address.
+        let names_first =
+            len(spec, "clusterIPs") == 1 && spec["clusterIPs"][0] == old["clusterIPs"][0];
+        if names_first && len(spec, "ipFamilies") == 0 {
+            carry_over(spec, old, "clusterIPs");
+        }
         for key in ["ipFamilies", "ipFamilyPolicy"] {
             if len(spec, key) == 0 && unset_or_list(spec, key) {
                 carry_over(spec, old, key);
@@ -416,14 +448,38 @@ fn cluster_ips(faults: &mut Faults, spec: &Value) {
     for (index, ip) in items(spec, "clusterIPs") {
         let ip = ip.as_str().unwrap_or("");
         if ip == "None" && index == 0 {
+            if len(spec, "clusterIPs") > 1 {
+                faults.invalid(
+                    &list,
+                    spec["clusterIPs"].clone(),
+                    "'None' must be the first and only value",
+                );
+            }
             continue;
         }
         faults.each(&list.index(index), ip, names::ip(ip));
+        let named = spec["ipFamilies"][index].as_str().and_then(Family::named);
+        if let Some(named) = named.filter(|named| ip.parse().map(Family::of) == Ok(named.other())) {
+            let detail =
+                format!("expected an {named} address as indicated by `ipFamilies[{index}]`");
+            faults.invalid(&list.index(index), ip, detail);
+        }
+    }
+    let family = |index: usize| spec["clusterIPs"][index].as_str()?.parse().map(Family::of).ok();
+    if family(1).is_some() && family(0) == family(1) {
+        let detail = "may specify no more than one IP for each IP family";
+        faults.invalid(&list, spec["clusterIPs"].clone(), detail);
+    }
+    if len(spec, "clusterIPs") > 2 {
+        faults.invalid(&list, spec["clusterIPs"].clone(), "may only hold up to 2 values");
     }
     let families = SPEC.field("ipFamilies");
     for (index, family) in items(spec, "ipFamilies") {
         let family = family.as_str().unwrap_or("");
         faults.one_of(&families.index(index), family, &["IPv4", "IPv6"]);
+        if items(spec, "ipFamilies").take(index).any(|(_, before)| before == family) {
+            faults.duplicate(&families.index(index), family);
+        }
     }
     let policy = text(spec, "ipFamilyPolicy");
     let known = &["SingleStack", "PreferDualStack", "RequireDualStack"];

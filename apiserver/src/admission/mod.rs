@@ -18,6 +18,7 @@ mod priority;
 pub mod protection;
 pub mod quota;
 mod resize;
+mod service_families;
 pub mod services;
 pub mod webhook;
 

@@ -4,12 +4,15 @@
 //! random from the view, and the write carries the condition that nobody has it, so two writers
 //! can't both win; the loser chooses again.
 
+use super::service_families;
 use crate::address_range::Range;
 use crate::config::ApiServerConfig;
+use rkube_api::family::Family;
 use rkube_api::meta::metadata_str;
 use rkube_api::{ApiError, FieldError};
 use rkube_store::{Key, Object, Precondition, View};
 use serde_json::{Value, json};
+use std::net::IpAddr;
 
 /// IPAddresses in the store's keys.
 pub const ADDRESSES: &str = "ipaddresses.networking.k8s.io";
@@ -48,7 +51,7 @@ pub fn allocate(
     if !service["spec"].is_object() || kind == "ExternalName" {
         return Ok(wanted);
     }
-    address(config, view, service, old, attempt, &mut wanted).map_err(invalid)?;
+    addresses(config, view, service, old, attempt, &mut wanted).map_err(invalid)?;
     let ports = kind == "NodePort"
         || kind == "LoadBalancer"
             && service["spec"]["allocateLoadBalancerNodePorts"] != Value::Bool(false);
@@ -73,7 +76,8 @@ fn none_has(term: String) -> Precondition {
     Precondition::NoneIndexed { resource: RESOURCE.into(), term: term.into() }
 }
 
-fn address(
+/// One address for each of its families.
+fn addresses(
     config: &ApiServerConfig,
     view: &View,
     service: &mut Value,
@@ -81,55 +85,47 @@ fn address(
     attempt: usize,
     wanted: &mut Vec<Precondition>,
 ) -> Result<(), FieldError> {
-    let range = Range::parse(&config.service_cidr);
     let spec = &mut service["spec"];
-    let asked = spec["clusterIP"]
-        .as_str()
-        .filter(|a| !a.is_empty())
-        .or_else(|| spec["clusterIPs"][0].as_str())
-        .unwrap_or("")
-        .to_owned();
-    if asked == "None" {
-        spec["clusterIP"] = "None".into();
-        spec["clusterIPs"] = json!(["None"]);
+    let old = old.map_or(&Value::Null, |old| &old["spec"]);
+    adopt_cluster_ip(spec, old);
+    let is_kept = |key: &&str| spec[key] == old[key];
+    if ["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"].iter().all(is_kept) {
         return Ok(());
     }
-    if old.is_some_and(|old| !asked.is_empty() && old["spec"]["clusterIP"] == asked.as_str()) {
+    // What makes no sense is left as it is, for validation to tell.
+    let Some(families) = service_families::choose(config.service_cidr.families(), spec, old)?
+    else {
         return Ok(());
-    }
-    check_families(spec)?;
-    let address = if asked.is_empty() {
-        draw_address(range, view, attempt)?
-    } else {
-        check_address(range, config, view, &asked)?
     };
-    spec["clusterIP"] = address.clone().into();
-    spec["clusterIPs"] = json!([address]);
-    if !spec["ipFamilies"].is_array() {
-        spec["ipFamilies"] = json!(["IPv4"]);
+    spec["ipFamilies"] = families.iter().map(Family::name).collect();
+    if spec["clusterIP"] == "None" {
+        return Ok(());
     }
-    if !spec["ipFamilyPolicy"].is_string() {
-        spec["ipFamilyPolicy"] = "SingleStack".into();
+    let mut all = Vec::new();
+    for (index, (_, range)) in families.zip(config.service_cidr).enumerate() {
+        let asked = spec["clusterIPs"][index].as_str().unwrap_or("");
+        let address = match asked {
+            "" => draw_address(Range(range), view, attempt)?,
+            asked if old["clusterIPs"][index] == asked => {
+                all.push(asked.to_owned());
+                continue;
+            }
+            asked => check_address(Range(range), view, asked)?,
+        };
+        wanted.push(none_has(format!("clusterIP={address}")));
+        all.push(address);
     }
-    wanted.push(none_has(format!("clusterIP={address}")));
+    spec["clusterIP"] = json!(all.first());
+    spec["clusterIPs"] = all.into();
     Ok(())
 }
 
-/// There are IPv4 addresses alone.
-fn check_families(spec: &Value) -> Result<(), FieldError> {
-    let fault = |path: String, value: &Value, detail: &str| {
-        Err(FieldError::Invalid { path, value: value.clone(), detail: detail.into() })
-    };
-    if spec["ipFamilyPolicy"] == "RequireDualStack" {
-        let why = "this cluster is not configured for dual-stack services";
-        return fault("spec.ipFamilyPolicy".into(), &spec["ipFamilyPolicy"], why);
-    }
-    let families = spec["ipFamilies"].as_array().into_iter().flatten();
-    match families.enumerate().find(|(_, family)| *family != "IPv4") {
-        Some((index, family)) => {
-            fault(format!("spec.ipFamilies[{index}]"), family, "not configured on this cluster")
-        }
-        None => Ok(()),
+/// Who has changed `clusterIP` alone, a webhook say, means the first of `clusterIPs` too.
+fn adopt_cluster_ip(spec: &mut Value, old: &Value) {
+    let single = &spec["clusterIP"];
+    let is_new = single.as_str().is_some_and(|ip| !ip.is_empty()) && *single != old["clusterIP"];
+    if is_new && *single != spec["clusterIPs"][0] {
+        spec["clusterIPs"] = json!([single]);
     }
 }
 
@@ -141,34 +137,32 @@ fn address_fault(asked: &str, why: String) -> FieldError {
     }
 }
 
-fn check_address(
-    range: Option<Range>,
-    config: &ApiServerConfig,
-    view: &View,
-    asked: &str,
-) -> Result<String, FieldError> {
-    let inside = asked.parse().ok().zip(range).is_some_and(|(a, r)| r.contains(a));
-    if !inside {
+/// The address that was asked for, in the one spelling by which it is found.
+fn check_address(range: Range, view: &View, asked: &str) -> Result<String, FieldError> {
+    let Some(address) = asked.parse::<IpAddr>().ok().filter(|ip| range.contains(*ip)) else {
         let why = format!(
             "the provided IP ({asked}) is not in the valid range. The range of valid IPs is {}",
-            config.service_cidr
+            range.0
         );
         return Err(address_fault(asked, why));
+    };
+    let address = address.to_string();
+    match free_address(view, &address) {
+        true => Ok(address),
+        false => Err(address_fault(asked, "provided IP is already allocated".into())),
     }
-    if !free_address(view, asked) {
-        return Err(address_fault(asked, "provided IP is already allocated".into()));
-    }
-    Ok(asked.into())
 }
 
-fn draw_address(range: Option<Range>, view: &View, attempt: usize) -> Result<String, FieldError> {
+fn draw_address(range: Range, view: &View, attempt: usize) -> Result<String, FieldError> {
     use rand::Rng;
     let full = || FieldError::Invalid {
         path: "spec.clusterIPs".into(),
         value: Value::Null,
         detail: "failed to allocate a serviceIP: range is full".into(),
     };
-    let range = range.ok_or_else(full)?;
+    if range.dynamic_band().is_empty() {
+        return Err(full());
+    }
     let is_free = |offset: &u32| free_address(view, &range.at(*offset).to_string());
     let mut rng = rand::rng();
     let allocated =
@@ -277,24 +271,4 @@ fn allocate_port(
             value: Value::Null,
             detail: "failed to allocate a nodePort: range is full".into(),
         })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::net::Ipv4Addr;
-
-    #[test]
-    fn ranges() {
-        let range = Range::parse("10.43.0.0/16").unwrap();
-        assert_eq!(range.at(1), Ipv4Addr::new(10, 43, 0, 1));
-        assert!(range.contains(Ipv4Addr::new(10, 43, 255, 254)));
-        for outside in ["10.43.0.0", "10.43.255.255", "10.44.0.1", "1.2.3.4"] {
-            assert!(!range.contains(outside.parse().unwrap()), "{outside}");
-        }
-        assert_eq!(range.dynamic_band(), 256..65535);
-        for bad in ["10.43.0.0", "x/16", "10.0.0.0/33", "10.0.0.0/31"] {
-            assert_eq!(Range::parse(bad), None, "{bad}");
-        }
-    }
 }

@@ -3,7 +3,6 @@
 //! The first objects are made at start, before the server says that it is ready; each is made only if it
 //! is missing, so a restart changes nothing.
 
-use crate::address_range::first_address;
 use crate::admission::FIRST_NAMESPACES;
 use crate::core::Core;
 use crate::leader::ensure::ensure;
@@ -11,6 +10,7 @@ use crate::leader::{api_services, endpoints, first_objects, front_proxy, roles};
 use futures::future::try_join_all;
 use rkube_api::ApiError;
 use rkube_api::authority::root_ca;
+use rkube_api::family::Family;
 use rkube_api::registry::SYSTEM_PRIORITY_CLASSES;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -64,7 +64,7 @@ async fn furnish(api: &Arc<Core>, term: u64, namespace: &str) -> Result<(), ApiE
 
 fn kubernetes_service(api: &Core) -> Value {
     let config = &api.config;
-    let address = first_address(&config.service_cidr).map_or_else(String::new, |a| a.to_string());
+    let address = config.service_address();
     json!({
         "apiVersion": "v1", "kind": "Service",
         "metadata": {
@@ -73,7 +73,7 @@ fn kubernetes_service(api: &Core) -> Value {
         },
         "spec": {
             "type": "ClusterIP", "clusterIP": address, "clusterIPs": [address],
-            "ipFamilies": ["IPv4"], "ipFamilyPolicy": "SingleStack",
+            "ipFamilies": [Family::of(address).name()], "ipFamilyPolicy": "SingleStack",
             "ports": [{"name": "https", "port": 443, "protocol": "TCP", "targetPort": config.secure_port}],
         },
     })

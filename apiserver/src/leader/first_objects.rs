@@ -6,9 +6,12 @@ use crate::admission::{default_ingress_class, default_storage_class};
 use crate::core::Core;
 use crate::leader::ensure::ensure;
 use futures::future::try_join_all;
+use ipnet::IpNet;
 use rkube_api::ApiError;
 use rkube_api::claims::{DEFAULT_CLASS, LOCAL_PROVISIONER};
+use rkube_api::family::{Dual, Family};
 use rkube_api::ingress;
+use rkube_store::{Key, View};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -27,7 +30,7 @@ pub async fn make(api: &Arc<Core>, term: u64) -> Result<(), ApiError> {
         schemas().map(|schema| ensure(api, term, (FLOW, "v1", "flowschemas"), "", schema));
     let range = json!({"apiVersion": "networking.k8s.io/v1", "kind": "ServiceCIDR",
         "metadata": {"name": "kubernetes"},
-        "spec": {"cidrs": [api.config.service_cidr.to_string()]}});
+        "spec": {"cidrs": Vec::from_iter(api.config.service_cidr.iter())}});
     let range = ensure(api, term, (NETWORKING, "v1", "servicecidrs"), "", range);
     let is_default = default_storage_class(&api.storage.view()).is_none();
     let class = ensure(api, term, (STORAGE, "v1", "storageclasses"), "", class(is_default));
@@ -36,6 +39,14 @@ pub async fn make(api: &Arc<Core>, term: u64) -> Result<(), ApiError> {
     let entrance = ensure(api, term, (NETWORKING, "v1", "ingressclasses"), "", entrance);
     tokio::try_join!(try_join_all(levels), try_join_all(schemas), range, class, entrance)?;
     Ok(())
+}
+
+/// The families of the Services' range that was made first.
+pub fn families(view: &View) -> Option<Dual<Family>> {
+    let object = view.get(&Key::new("servicecidrs.networking.k8s.io", "", "kubernetes"))?;
+    let mut object: Value = serde_json::from_slice(&object.json).ok()?;
+    let ranges: Vec<IpNet> = serde_json::from_value(object["spec"]["cidrs"].take()).ok()?;
+    Dual::first_of(ranges).map(Dual::families)
 }
 
 /// Ingresses that the nodes serve. Who has another default class keeps it.

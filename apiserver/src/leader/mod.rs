@@ -9,7 +9,7 @@ mod definitions;
 mod endpoints;
 mod ensure;
 mod expiry;
-mod first_objects;
+pub mod first_objects;
 mod front_proxy;
 mod ip_addresses;
 mod roles;

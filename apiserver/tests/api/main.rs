@@ -14,6 +14,7 @@ mod conversion;
 mod daemon_sets;
 mod definitions;
 mod endpoints;
+mod families;
 mod jobs;
 mod joining;
 mod kubectl;

@@ -1,7 +1,9 @@
 //! What a Service's status has to say.
 
 use super::pool;
-use super::service::{PORT_IN_USE, is_balanced, is_ours, keeps_local, ports, prefers_nodes, rank};
+use super::service::{
+    PORT_IN_USE, families, is_balanced, is_ours, keeps_local, ports, prefers_nodes, rank,
+};
 use crate::common::seconds;
 use crate::node::entrances;
 use jiff::Timestamp;
@@ -10,6 +12,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::Condition,
 };
 use rkube_api::balancer::{CONDITION, Pool, condition, ingress};
+use rkube_api::family::Family;
 use rkube_runtime::{ObjectKey, Plan, Reconcile};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -162,7 +165,9 @@ fn at_nodes(view: &View) -> Verdict {
                        node.kubernetes.io/exclude-from-external-load-balancers";
         return Verdict::none("NoNodes", message.into());
     }
-    let served = |addresses| {
+    let families = families(&view.service);
+    let served = |mut addresses: BTreeSet<String>| {
+        addresses.retain(|ip| ip.parse().is_ok_and(|ip| families.contains(&Family::of(ip))));
         let message = "its ports lead to it at the nodes' own addresses".into();
         Verdict { addresses, mode: "Proxy", reason: "Served", message }
     };

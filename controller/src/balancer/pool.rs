@@ -1,12 +1,13 @@
 //! Which address of the pool a Service gets. Pure.
 
 use super::plan::{Verdict, View};
-use super::service::{is_ours, rank};
+use super::service::{families, is_ours, rank};
 use k8s_openapi::api::core::v1::{Node, Service};
-use rkube_api::balancer::{self, OWN_ADDRESS, Pool, SETTINGS, own_address};
+use rkube_api::balancer::{self, OWN_ADDRESS, Pool, SETTINGS, own_addresses};
+use rkube_api::family::{Dual, Family};
 use rkube_runtime::ObjectKey;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 /// The condition's reasons for a Service that has none.
@@ -19,7 +20,7 @@ const NOT_THERE: &str = "NotInPool";
 pub(super) fn choose(view: &View, pool: &Result<Pool, String>) -> Verdict {
     let (namespace, name) = SETTINGS;
     let settings = format!("ConfigMap {namespace}/{name}");
-    let has = own_address(&view.service);
+    let has = own_addresses(&view.service);
     let pool = match pool {
         Ok(pool) => pool,
         // A slip of the pen takes nobody's address away.
@@ -27,49 +28,76 @@ pub(super) fn choose(view: &View, pool: &Result<Pool, String>) -> Verdict {
             return has.map_or_else(|| Verdict::none(NO_POOL, format!("{settings}: {error}")), own);
         }
     };
-    let taken = taken(view);
-    let requested = view.service.spec.as_ref().and_then(|spec| spec.load_balancer_ip.as_deref());
-    if let Some(requested) = requested.filter(|ip| !ip.is_empty()) {
-        let Some(ip) = requested.parse().ok().filter(|ip| pool.contains(*ip)) else {
-            let message =
-                format!("loadBalancerIP {requested} is not among the addresses of {settings}");
-            return Verdict::none(NOT_THERE, message);
-        };
-        return match taken.get(&ip) {
-            Some(whose) => Verdict::none(IN_USE, format!("loadBalancerIP {ip} belongs to {whose}")),
-            None => own(ip),
-        };
+    let (taken, families) = (taken(view), families(&view.service));
+    let requested = match requested(view, pool, &taken, &settings) {
+        Ok(requested) => requested,
+        Err(refusal) => return refusal,
+    };
+    let is_free = |ip: &IpAddr| pool.contains(*ip) && !taken.contains_key(ip);
+    let choose = |family: &Family| {
+        let wishes =
+            [requested.map(Dual::from), has].into_iter().filter_map(|ips| ips?.get(*family));
+        wishes.chain(pool.addresses(*family)).find(is_free)
+    };
+    // One family is better than none.
+    if let Some(chosen) = Dual::first_of(families.iter().filter_map(choose)) {
+        return own(chosen);
     }
-    let keeps = has.filter(|ip| pool.contains(*ip) && !taken.contains_key(ip));
-    match keeps.or_else(|| pool.free(&taken.into_keys().collect())) {
-        Some(ip) => own(ip),
-        None => {
-            let message = format!(
-                "all addresses of {settings} are taken: add some, or remove a load balancer"
-            );
-            Verdict::none(NONE_FREE, message)
+    let message = match families[..] {
+        [family] if pool.addresses(family).next().is_none() => {
+            format!("{settings} has no address of {family}: add some")
         }
+        _ => format!("all addresses of {settings} are taken: add some, or remove a load balancer"),
+    };
+    Verdict::none(NONE_FREE, message)
+}
+
+/// Its `loadBalancerIP`, if it names one, or why it can't have that.
+fn requested(
+    view: &View,
+    pool: &Pool,
+    taken: &BTreeMap<IpAddr, String>,
+    settings: &str,
+) -> Result<Option<IpAddr>, Verdict> {
+    let requested = view.service.spec.as_ref().and_then(|spec| spec.load_balancer_ip.as_deref());
+    let Some(requested) = requested.filter(|ip| !ip.is_empty()) else { return Ok(None) };
+    let refuse =
+        |reason, why: &str| Err(Verdict::none(reason, format!("loadBalancerIP {requested} {why}")));
+    let Some(ip) = requested.parse().ok().filter(|ip| pool.contains(*ip)) else {
+        return refuse(NOT_THERE, &format!("is not among the addresses of {settings}"));
+    };
+    if !families(&view.service).contains(&Family::of(ip)) {
+        return refuse(NOT_THERE, "is of none of the service's ipFamilies");
+    }
+    match taken.get(&ip) {
+        Some(whose) => refuse(IN_USE, &format!("belongs to {whose}")),
+        None => Ok(Some(ip)),
     }
 }
 
-fn own(ip: Ipv4Addr) -> Verdict {
-    let message = format!("{ip} is its own address, which one node at a time takes");
-    Verdict { addresses: [ip.to_string()].into(), mode: "VIP", reason: OWN_ADDRESS, message }
+fn own(ips: Dual<IpAddr>) -> Verdict {
+    let addresses: BTreeSet<String> = ips.iter().map(|ip| ip.to_string()).collect();
+    let what = if addresses.len() == 1 { "is its own address" } else { "are its own addresses" };
+    let message = format!("{ips} {what}, which one node at a time takes");
+    Verdict { addresses, mode: "VIP", reason: OWN_ADDRESS, message }
 }
 
 /// Addresses that this Service can't have, and whose they are.
-fn taken(view: &View) -> BTreeMap<Ipv4Addr, String> {
-    let address = |ip: &Option<String>| ip.as_ref()?.parse::<Ipv4Addr>().ok();
-    let before = |other: &&Arc<Service>| {
-        // Two may have got the same in one moment.
-        let is_rival = is_ours(other) && own_address(other) == own_address(&view.service);
+fn taken(view: &View) -> BTreeMap<IpAddr, String> {
+    let address = |ip: &Option<String>| ip.as_ref()?.parse::<IpAddr>().ok();
+    let has = own_addresses(&view.service);
+    let is_other = |other: &&Arc<Service>| {
         other.metadata.uid != view.service.metadata.uid
             && other.metadata.deletion_timestamp.is_none()
-            && !(is_rival && rank(&view.service) < rank(other))
     };
-    let services = view.others.iter().filter(before).flat_map(|other| {
+    let services = view.others.iter().filter(is_other).flat_map(|other| {
         let whose = format!("the service {}", ObjectKey::of(&other.metadata));
-        balancer::ingress(other).iter().filter_map(move |e| Some((address(&e.ip)?, whose.clone())))
+        // Two may have got the same in one moment.
+        let kept = has.filter(|_| is_ours(other) && rank(&view.service) < rank(other));
+        let theirs = balancer::ingress(other).iter().filter_map(move |entry| address(&entry.ip));
+        let theirs =
+            theirs.filter(move |ip| kept.is_none_or(|kept| kept.iter().all(|one| one != *ip)));
+        theirs.map(move |ip| (ip, whose.clone()))
     });
     let nodes = view.nodes.iter().flat_map(|node| {
         let whose = format!("the node {}", node.metadata.name.as_deref().unwrap_or_default());
@@ -78,7 +106,7 @@ fn taken(view: &View) -> BTreeMap<Ipv4Addr, String> {
     services.chain(nodes).collect()
 }
 
-fn addresses(node: &Node) -> BTreeSet<Ipv4Addr> {
+fn addresses(node: &Node) -> BTreeSet<IpAddr> {
     let all = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
     all.filter_map(|address| address.address.parse().ok()).collect()
 }
@@ -175,5 +203,17 @@ mod tests {
         let theirs: Value = json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}});
         let theirs = with(pool("10.0.0.3"), service("a", 1, json!({}), theirs), &[]);
         assert_eq!(Rule.reconcile(&theirs, at(9)).actions, []);
+    }
+
+    #[test]
+    fn a_service_gets_an_address_of_each_of_its_families_that_the_pool_has() {
+        let given = |addresses: &str, families: &[&str]| {
+            let new = service("web", 5, json!({"ipFamilies": families}), json!({}));
+            decided(&with(pool(addresses), new, &[])).0.join(" ")
+        };
+        assert_eq!(given("10.0.0.3 fd00::3", &["IPv6", "IPv4"]), "10.0.0.3 fd00::3");
+        assert_eq!(given("10.0.0.3 fd00::3", &["IPv6"]), "fd00::3");
+        assert_eq!(given("10.0.0.3", &["IPv6", "IPv4"]), "10.0.0.3");
+        assert_eq!(given("10.0.0.3", &["IPv6"]), "");
     }
 }

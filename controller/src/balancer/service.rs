@@ -3,7 +3,8 @@
 use crate::common::uid;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Service, ServiceSpec};
-use rkube_api::balancer::{condition, ingress, own_address};
+use rkube_api::balancer::{condition, ingress, own_addresses};
+use rkube_api::family::Family;
 use std::collections::BTreeSet;
 
 /// The class of load balancers that the nodes are; Services without a class get it too.
@@ -24,6 +25,11 @@ pub(super) fn keeps_local(service: &Service) -> bool {
     spec(service).and_then(|s| s.external_traffic_policy.as_deref()) == Some("Local")
 }
 
+/// The families of its addresses.
+pub(super) fn families(service: &Service) -> Vec<Family> {
+    crate::endpointslice::families(service).iter().filter_map(|name| Family::named(name)).collect()
+}
+
 fn class(service: &Service) -> Option<&str> {
     spec(service)?.load_balancer_class.as_deref()
 }
@@ -42,7 +48,7 @@ fn is_at_nodes(service: &Service) -> bool {
 pub(super) fn is_ours(service: &Service) -> bool {
     is_balanced(service)
         && class(service).is_none_or(|class| class == CLASS)
-        && (is_at_nodes(service) || own_address(service).is_some())
+        && (is_at_nodes(service) || own_addresses(service).is_some())
 }
 
 /// The ports that it takes on every node, by protocol.

@@ -2,7 +2,7 @@
 
 use super::{
     plan::{Action, Rule, View},
-    service::{is_balanced, keeps_local, ports},
+    service::{families, is_balanced, keeps_local, ports},
 };
 use crate::node::entrances;
 use crate::{claim::unless_gone, common::namespace, context::Context, endpointslice::service_of};
@@ -12,7 +12,8 @@ use k8s_openapi::api::{
     discovery::v1::EndpointSlice,
 };
 use kube::api::Patch;
-use rkube_api::balancer::{CONDITION, SETTINGS, Settings, ingress, own_address};
+use rkube_api::balancer::{CONDITION, SETTINGS, Settings, ingress, own_addresses};
+use rkube_api::family::Dual;
 use rkube_runtime::{
     ActError, Change, Controller, EventType, Index, ObjectKey, Recorder, Store, WorkQueue,
 };
@@ -95,11 +96,13 @@ fn concerned(services: &Store<Service>, change: &Change<Service>) -> Vec<ObjectK
         return has_left.then(|| change.key.clone()).into_iter().collect();
     }
     let taken: BTreeSet<_> = sides().flat_map(|service| ports(service)).collect();
-    let addresses: BTreeSet<_> = sides().filter_map(|service| own_address(service)).collect();
+    let addresses: BTreeSet<_> =
+        sides().filter_map(|service| own_addresses(service)).flat_map(Dual::iter).collect();
     let others = balanced(services);
-    let wants = |other: &Service| match own_address(other) {
-        Some(address) => addresses.contains(&address),
-        None => !addresses.is_empty() && ingress(other).is_empty(),
+    let wants = |other: &Service| {
+        let has_same =
+            own_addresses(other).is_some_and(|own| own.iter().any(|ip| addresses.contains(&ip)));
+        has_same || !addresses.is_empty() && ingress(other).len() < families(other).len()
     };
     let rivals = others.iter().filter(|other| !ports(other).is_disjoint(&taken) || wants(other));
     let rivals = rivals.map(|other| ObjectKey::of(&other.metadata));

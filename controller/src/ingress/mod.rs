@@ -10,10 +10,11 @@ use crate::node::entrances;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use rkube_api::family::Dual;
 use rkube_api::ingress::{Lost, class_of, is_ours, lost, name_of};
 use rkube_runtime::{Plan, Reconcile};
 use std::collections::{BTreeSet, HashSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 /// All Ingresses and what decides on them.
@@ -26,7 +27,7 @@ pub struct View {
     /// All nodes.
     pub nodes: Vec<Arc<Node>>,
     /// The one address at which all are reached; None if that is each node's own.
-    pub address: Option<Ipv4Addr>,
+    pub address: Option<Dual<IpAddr>>,
     /// What was told, by the Ingress' uid.
     pub told: HashSet<(String, String)>,
 }
@@ -62,7 +63,7 @@ impl Reconcile for Rule {
         let mut served: Vec<&Arc<Ingress>> = view.ingresses.iter().filter(is_served).collect();
         served.sort_by_key(|ingress| name_of(ingress));
         let addresses = match view.address {
-            Some(address) => [address.to_string()].into(),
+            Some(address) => address.iter().map(|ip| ip.to_string()).collect(),
             None => entrances(view.nodes.iter().map(AsRef::as_ref)),
         };
         let lost = lost(served.iter().map(|ingress| ingress.as_ref()));
@@ -152,7 +153,7 @@ mod tests {
         assert_eq!(actions(&view), [publish.clone(), Action::Warn(new, warning.into())]);
         view.told.insert(("ii".into(), warning.into()));
         assert_eq!(actions(&view), [publish]);
-        view.address = Some(Ipv4Addr::new(10, 0, 0, 9));
+        view.address = "10.0.0.9".parse().ok();
         assert_eq!(actions(&view), [Action::Publish(old, ["10.0.0.9".to_owned()].into())]);
         view.address = None;
         view.nodes.clear();

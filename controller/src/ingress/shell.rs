@@ -13,12 +13,13 @@ use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use parking_lot::Mutex;
 use rkube_api::balancer::Settings;
+use rkube_api::family::Dual;
 use rkube_runtime::{
     ActError, Change, Controller, EventType, ObjectKey, Recorder, Store, WorkQueue,
 };
 use serde_json::{Value, json};
 use std::collections::HashSet;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 struct Ingresses {
@@ -29,7 +30,7 @@ struct Ingresses {
     nodes: Store<Node>,
     settings: Store<ConfigMap>,
     /// The last address that could be read.
-    address: Mutex<Option<Ipv4Addr>>,
+    address: Mutex<Option<Dual<IpAddr>>>,
     told: Mutex<HashSet<(String, String)>>,
 }
 

@@ -3,6 +3,7 @@
 
 use super::taint::condition;
 use k8s_openapi::api::core::v1::Node;
+use rkube_api::family::Family;
 use rkube_api::ingress::EXCLUDED;
 use std::collections::BTreeSet;
 
@@ -20,12 +21,16 @@ fn is_open(node: &Node) -> bool {
 
 fn addresses(node: &Node) -> Vec<String> {
     let all = node.status.as_ref().and_then(|status| status.addresses.as_ref());
-    let of = |kind: &str| -> Vec<String> {
+    let of = |kind: &str, family: Family| -> Vec<String> {
         let those = all.into_iter().flatten().filter(|address| address.type_ == kind);
-        those.map(|address| address.address.clone()).collect()
+        let those = those.map(|address| address.address.clone());
+        those.filter(|ip| ip.parse().map(Family::of) == Ok(family)).collect()
     };
-    let external = of("ExternalIP");
-    if external.is_empty() { of("InternalIP") } else { external }
+    let outermost = |family| {
+        let external = of("ExternalIP", family);
+        if external.is_empty() { of("InternalIP", family) } else { external }
+    };
+    Family::ALL.map(outermost).concat()
 }
 
 #[cfg(test)]

@@ -3,25 +3,29 @@
 use crate::common::name;
 use crate::context::Context;
 use async_trait::async_trait;
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 use kube::api::Patch;
+use rkube_api::family::{Dual, pod_cidrs};
 use rkube_runtime::{
     ActError, Change, Controller, EventType, ObjectKey, Plan, Reconcile, Recorder, Store, WorkQueue,
 };
 use serde_json::json;
 use std::{collections::HashSet, sync::Arc};
 
+/// The length of a node's share of IPv6: that of any network.
+const PREFIX_V6: u8 = 64;
+
 /// What can be done.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Give the node this range.
+    /// Give the node these ranges.
     Assign {
         /// The node as it was seen.
         node: Arc<Node>,
-        /// `10.42.3.0/24`
-        cidr: String,
+        /// `10.42.3.0/24`, one a family.
+        cidrs: Vec<IpNet>,
     },
     /// Tell users that no range is left.
     TellFull(Arc<Node>),
@@ -30,22 +34,25 @@ pub enum Action {
 /// The rule.
 #[derive(Clone, Debug)]
 pub struct Rule {
-    network: Ipv4Net,
-    node_prefix: u8,
+    /// The cluster's ranges, each with the length of a node's share.
+    networks: Vec<(IpNet, u8)>,
 }
 
 impl Rule {
-    /// Shares `cidr` (IPv4) in ranges of `node_prefix` bits; none if that makes no sense.
+    /// Shares the ranges of `cidr`, that of IPv4 in parts of `node_prefix` bits; none if that makes no sense.
     pub fn new(cidr: &str, node_prefix: u8) -> Option<Self> {
-        let network: Ipv4Net = cidr.parse().ok()?;
-        let prefix = network.prefix_len();
-        let makes_sense = (1..=30).contains(&prefix) && (prefix..=32).contains(&node_prefix);
-        makes_sense.then_some(Rule { network, node_prefix })
+        let share = |network: IpNet| {
+            let prefix = if network.addr().is_ipv4() { node_prefix } else { PREFIX_V6 };
+            let makes_sense = network.prefix_len() > 0 && network.subnets(prefix).is_ok();
+            makes_sense.then_some((network, prefix))
+        };
+        let networks = cidr.parse::<Dual<IpNet>>().ok()?.iter().map(share);
+        Some(Rule { networks: networks.collect::<Option<_>>()? })
     }
 
-    fn ranges(&self) -> impl Iterator<Item = String> + '_ {
-        // `new` keeps both lengths in order, without which there are no subnets.
-        self.network.subnets(self.node_prefix).into_iter().flatten().map(|range| range.to_string())
+    /// The shares of each family.
+    fn ranges(&self) -> impl Iterator<Item = impl Iterator<Item = IpNet>> {
+        self.networks.iter().flat_map(|(network, prefix)| network.subnets(*prefix))
     }
 }
 
@@ -54,17 +61,19 @@ impl Reconcile for Rule {
     type Action = Action;
 
     fn reconcile(&self, nodes: &Vec<Arc<Node>>, _now: Timestamp) -> Plan<Action> {
-        let cidr_of = |node: &Node| node.spec.as_ref().and_then(|s| s.pod_cidr.clone());
-        let used: HashSet<String> = nodes.iter().filter_map(|node| cidr_of(node)).collect();
-        let mut free = self.ranges().filter(|range| !used.contains(range));
-        let mut waiting: Vec<_> = nodes.iter().filter(|node| cidr_of(node).is_none()).collect();
+        let used: HashSet<IpNet> =
+            nodes.iter().filter_map(|node| pod_cidrs(node)).flat_map(Dual::iter).collect();
+        let mut free: Vec<_> =
+            self.ranges().map(|all| all.filter(|range| !used.contains(range))).collect();
+        let mut waiting: Vec<_> = nodes.iter().filter(|node| pod_cidrs(node).is_none()).collect();
         waiting.sort_by_key(|node| {
             (node.metadata.creation_timestamp.clone(), node.metadata.name.clone())
         });
-        let assign = waiting.into_iter().map(|node| match free.next() {
-            Some(cidr) => Action::Assign { node: node.clone(), cidr },
-            None => Action::TellFull(node.clone()),
-        });
+        let assign =
+            waiting.into_iter().map(|node| match free.iter_mut().map(Iterator::next).collect() {
+                Some(cidrs) => Action::Assign { node: node.clone(), cidrs },
+                None => Action::TellFull(node.clone()),
+            });
         Plan::of(assign.collect())
     }
 }
@@ -115,14 +124,14 @@ impl Controller for Ipam {
 
     async fn act(&self, _key: &(), _view: &Vec<Arc<Node>>, action: Action) -> Result<(), ActError> {
         match action {
-            Action::Assign { node, cidr } => {
+            Action::Assign { node, cidrs } => {
                 let patch = Patch::Merge(json!({
                     "metadata": { "resourceVersion": node.metadata.resource_version },
-                    "spec": { "podCIDR": cidr, "podCIDRs": [cidr] },
+                    "spec": { "podCIDR": cidrs.first(), "podCIDRs": cidrs },
                 }));
                 let key = ObjectKey::cluster(name(&node.metadata));
                 self.ctx.client.patch::<Node>(&key, patch).await?;
-                tracing::info!(node = key.name, cidr, "pod CIDR assigned");
+                tracing::info!(node = key.name, ?cidrs, "pod CIDR assigned");
             }
             Action::TellFull(node) => {
                 let message =
@@ -157,7 +166,7 @@ mod tests {
         let plan = rule.reconcile(&nodes, at(0));
         let assign = |node: usize, cidr: &str| Action::Assign {
             node: nodes[node].clone(),
-            cidr: cidr.into(),
+            cidrs: vec![cidr.parse().unwrap()],
         };
         let full = Action::TellFull(nodes[4].clone());
         assert_eq!(plan.actions, [assign(3, "10.42.1.0/24"), assign(0, "10.42.3.0/24"), full]);
@@ -165,12 +174,22 @@ mod tests {
 
     #[test]
     fn nonsense_is_refused() {
-        for (cidr, prefix) in [("10.0.0.0", 24), ("10.0.0.0/16", 8), ("x/16", 24), ("::/64", 80)] {
+        for (cidr, prefix) in [("10.0.0.0", 24), ("10.0.0.0/16", 8), ("x/16", 24), ("::/80", 24)] {
             assert!(Rule::new(cidr, prefix).is_none(), "{cidr} {prefix}");
         }
         assert_eq!(
-            Rule::new("10.42.9.9/16", 24).unwrap().ranges().last().unwrap(),
+            Rule::new("10.42.9.9/16", 24).unwrap().ranges().flatten().last().unwrap().to_string(),
             "10.42.255.0/24"
         );
+    }
+
+    #[test]
+    fn a_node_gets_a_range_of_each_family_or_none() {
+        let rule = Rule::new("fd00::/63,10.42.0.0/16", 24).unwrap();
+        let nodes = vec![node("a", Some("fd00:0::/64")), node("b", None), node("c", None)];
+        let cidrs = ["fd00:0:0:1::/64", "10.42.0.0/24"].map(|range| range.parse().unwrap()).into();
+        let wanted =
+            [Action::Assign { node: nodes[1].clone(), cidrs }, Action::TellFull(nodes[2].clone())];
+        assert_eq!(rule.reconcile(&nodes, at(0)).actions, wanted);
     }
 }

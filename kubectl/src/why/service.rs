@@ -42,7 +42,7 @@ pub fn outside(object: &Value, evidence: &Evidence) -> Vec<Finding> {
         true => format!("no address from outside: {}", lacking(object)),
         false => format!("from outside: {} at {}", ports.join(", "), places.join(", ")),
     })];
-    findings.extend(at_node(object, evidence).map(Finding::new));
+    findings.extend(places.iter().filter_map(|ip| at_node(object, ip, evidence)).map(Finding::new));
     findings.extend(taken(object, evidence).into_iter().map(Finding::new));
     findings
 }
@@ -72,14 +72,10 @@ fn events<'a>(service: &Value, evidence: &'a Evidence, reasons: &[&str]) -> Vec<
     events
 }
 
-/// Which node has its own address, as long as that is remembered.
-fn at_node(service: &Value, evidence: &Evidence) -> Option<String> {
-    let last = events(service, evidence, &[MOVED]).pop()?;
-    let message = text(&last["message"]);
-    let address = message.split(' ').next()?;
-    let has_it =
-        list(&service["status"]["loadBalancer"]["ingress"]).iter().any(|e| e["ip"] == address);
-    has_it.then(|| message.to_owned())
+/// Which node has an address of its own, as long as that is remembered.
+fn at_node(service: &Value, address: &str, evidence: &Evidence) -> Option<String> {
+    let mut messages = events(service, evidence, &[MOVED]).into_iter().map(|e| text(&e["message"]));
+    messages.rfind(|message| message.split(' ').next() == Some(address)).map(Into::into)
 }
 
 /// The last word of each node about a port that a program of its own has.

@@ -35,12 +35,12 @@ impl Upstream {
             return none;
         }
         let (mut ready, mut ending, mut speech) = (BTreeSet::new(), BTreeSet::new(), none.speech);
-        for slice in services.slices(name) {
+        for slice in services.primary_slices(name) {
             let mut ports = slice.ports.iter().filter(|p| p.protocol == Protocol::Tcp);
             let Some(at) = ports.find(|p| p.name == port.name) else { continue };
             speech = at.speech;
             for endpoint in slice.endpoints.iter().filter(|e| is_elsewhere(e)) {
-                let address = SocketAddr::new(IpAddr::from(endpoint.ip), at.port);
+                let address = SocketAddr::new(endpoint.ip, at.port);
                 match (endpoint.ready, endpoint.serving) {
                     (true, _) => ready.insert(address),
                     (false, true) => ending.insert(address),
@@ -56,7 +56,7 @@ impl Upstream {
 
 /// Whoever writes an EndpointSlice must not reach what only the node itself may.
 fn is_elsewhere(endpoint: &Endpoint) -> bool {
-    match IpAddr::from(endpoint.ip) {
+    match endpoint.ip {
         IpAddr::V4(ip) => !(ip.is_loopback() || ip.is_link_local() || ip.is_unspecified()),
         IpAddr::V6(ip) => !(ip.is_loopback() || ip.is_unicast_link_local() || ip.is_unspecified()),
     }

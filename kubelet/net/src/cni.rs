@@ -1,9 +1,21 @@
 //! The CNI configuration that containerd reads: a link for each pod, addresses from the node's range.
 
 use crate::command::NetError;
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
+use rkube_api::family::{Dual, Family};
 use serde_json::json;
 use std::path::Path;
+
+/// Where a container runtime that nobody has told otherwise looks for its network.
+pub const STOCK_CONF_DIR: &str = "/etc/cni/net.d";
+/// Where the plugins are: with Debian, with Fedora, SUSE and Alpine, and as their makers ship them.
+pub const PLUGIN_DIRS: [&str; 3] = ["/usr/lib/cni", "/usr/libexec/cni", "/opt/cni/bin"];
+const FILE: &str = "10-rkube.conflist";
+
+/// The folder in which this machine has the plugins.
+pub fn plugin_dir() -> Option<&'static str> {
+    PLUGIN_DIRS.into_iter().find(|dir| Path::new(dir).join("ptp").exists())
+}
 
 /// The network list of a node.
 ///
@@ -12,36 +24,54 @@ use std::path::Path;
 ///
 /// No `ipMasq` and no `portmap`: they cost 40 to 210 ms a pod and hide the pods' addresses; the
 /// rules of [`crate::nft`] do their work once a node.
-pub fn conflist(node: &str, pod_cidr: Ipv4Net, mtu: u32, ipam_dir: &Path) -> String {
-    let list = json!({
-        "cniVersion": "1.0.0",
-        "name": format!("rkube-{node}"),
-        "plugins": [{
-            "type": "ptp",
-            "mtu": mtu,
-            "ipam": {
-                "type": "host-local",
-                "dataDir": ipam_dir,
-                "ranges": [[{"subnet": pod_cidr.to_string()}]],
-                "routes": [{"dst": "0.0.0.0/0"}],
-            },
-        }],
-    });
+pub fn conflist(node: &str, pod_cidrs: Dual<IpNet>, mtu: u32, ipam_dir: &Path) -> String {
+    let range = |range: IpNet| json!([{"subnet": range}]);
+    let route = |range: IpNet| json!({"dst": IpNet::new_assert(range.addr(), 0).trunc()});
+    let mut plugins = Vec::new();
+    if pod_cidrs.has(Family::V6) {
+        // Looking for a second owner of its address would cost a pod two seconds. `tuning` can't be the first.
+        plugins.push(json!({"type": "loopback"}));
+        plugins
+            .push(json!({"type": "tuning", "sysctl": {"net.ipv6.conf.default.accept_dad": "0"}}));
+    }
+    plugins.push(json!({
+        "type": "ptp",
+        "mtu": mtu,
+        "ipam": {
+            "type": "host-local",
+            "dataDir": ipam_dir,
+            "ranges": Vec::from_iter(pod_cidrs.iter().map(range)),
+            "routes": Vec::from_iter(pod_cidrs.iter().map(route)),
+        },
+    }));
+    let list = json!({"cniVersion": "1.0.0", "name": format!("rkube-{node}"), "plugins": plugins});
     format!("{list:#}\n")
 }
 
 /// Writes the network list into `conf_dir` unless it already says the same. containerd watches
 /// the folder and notices only a rename inside it.
 pub fn write(conf_dir: &Path, content: &str) -> Result<(), NetError> {
-    let target = conf_dir.join("10-rkube.conflist");
+    let target = conf_dir.join(FILE);
     if std::fs::read_to_string(&target).is_ok_and(|now| now == content) {
         return Ok(());
     }
-    let temporary = conf_dir.join("10-rkube.conflist.tmp");
+    let temporary = target.with_added_extension("tmp");
     let file = |source| NetError::File { path: target.display().to_string(), source };
     std::fs::create_dir_all(conf_dir).map_err(file)?;
     std::fs::write(&temporary, content).map_err(file)?;
     std::fs::rename(&temporary, &target).map_err(file)
+}
+
+/// Removes the network list from `conf_dir` if it is that of the node with this folder; says whether it was.
+pub fn remove(conf_dir: &Path, ipam_dir: &Path) -> Result<bool, NetError> {
+    let file = conf_dir.join(FILE);
+    let is_ours = std::fs::read_to_string(&file)
+        .is_ok_and(|text| text.contains(&json!(ipam_dir).to_string()));
+    if is_ours {
+        std::fs::remove_file(&file)
+            .map_err(|source| NetError::File { path: file.display().to_string(), source })?;
+    }
+    Ok(is_ours)
 }
 
 #[cfg(test)]
@@ -60,5 +90,7 @@ mod tests {
         write(dir.path(), &text).unwrap();
         assert_eq!(std::fs::metadata(&file).unwrap().modified().unwrap(), first);
         assert!(!dir.path().join("10-rkube.conflist.tmp").exists());
+        assert!(!remove(dir.path(), Path::new("/of/another/node")).unwrap() && file.exists());
+        assert!(remove(dir.path(), &dir.path().join("ipam")).unwrap() && !file.exists());
     }
 }

@@ -1,5 +1,8 @@
 //! Running `ip` and `nft` with a script on standard input.
 
+use crate::family::Spelling;
+use rkube_api::family::Family;
+use std::net::IpAddr;
 use std::process::Stdio;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
@@ -8,7 +11,9 @@ use tokio::process::Command;
 #[derive(Debug, thiserror::Error)]
 pub enum NetError {
     /// The tool is missing or could not be started.
-    #[error("cannot run {tool}: {source}; install the package that has it (iproute2, nftables)")]
+    #[error(
+        "cannot run {tool}: {source}; install the package that has it (iproute2, nftables, wireguard-tools)"
+    )]
     Start {
         /// `ip` or `nft`
         tool: &'static str,
@@ -25,6 +30,11 @@ pub enum NetError {
         /// What it was told.
         script: String,
     },
+    /// Neither the kernel nor a program makes a device of WireGuard.
+    #[error(
+        "this machine has no WireGuard: load the kernel's module, or install wireguard-go ({0})"
+    )]
+    NoWireguard(String),
     /// No socket could be had.
     #[error("a socket of this node: {0}")]
     Socket(std::io::Error),
@@ -100,6 +110,19 @@ pub async fn ip_json(args: &[&str]) -> Result<serde_json::Value, NetError> {
     serde_json::from_str(text).map_err(|e| NetError::Answer { tool: "ip", message: e.to_string() })
 }
 
+/// The routes of both families that `ip route show` finds by these words.
+pub async fn ip_routes(words: &[&str]) -> Result<Vec<serde_json::Value>, NetError> {
+    // Only of all tables does `ip` show all families, and it names each table but the main one.
+    let mut all = ip_json(&[&["route", "show", "table", "all"], words].concat()).await?;
+    let all = all.as_array_mut().map(std::mem::take).unwrap_or_default();
+    Ok(all.into_iter().filter(|route| route["table"].is_null()).collect())
+}
+
+/// The command of `ip` that gives a device a single address.
+pub fn add_address(ip: IpAddr, device: &str) -> String {
+    format!("addr replace {} dev {device}{}\n", ipnet::IpNet::from(ip), Family::of(ip).at_once())
+}
+
 /// Writes a kernel setting, `net/ipv4/ip_forward` for example.
 pub fn sysctl(name: &str, value: &str) -> Result<(), NetError> {
     let path = format!("/proc/sys/{name}");
@@ -115,7 +138,7 @@ mod tests {
         let tables =
             table_names("table ip rkube-services\ntable ip filter\ntable ip rkube_up_0a1b\n");
         let has = |table: &str| tables.iter().any(|there| there == table);
-        assert!(has(crate::services::proxy::TABLE));
-        assert!(!has(crate::nft::TABLE));
+        assert!(has("ip rkube-services"));
+        assert!(!has("ip rkube"));
     }
 }

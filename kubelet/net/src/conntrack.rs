@@ -9,17 +9,18 @@ use netlink_packet_netfilter::conntrack::{
 use netlink_packet_netfilter::{
     NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
 };
-use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_NETFILTER};
+use netlink_sys::{Socket, protocols::NETLINK_NETFILTER};
+use rkube_api::family::Family;
 use std::io::{Error, ErrorKind, Result};
-use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 
 /// Where a client sends, and from where it is answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Flow {
     /// What it asks.
-    pub asked: SocketAddrV4,
+    pub asked: SocketAddr,
     /// Where that leads.
-    pub answers: SocketAddrV4,
+    pub answers: SocketAddr,
 }
 
 /// Forgets the clients of UDP for which this holds, so that their next datagram is led anew. Says how many there
@@ -27,12 +28,12 @@ pub struct Flow {
 ///
 /// # Errors
 /// When the kernel refuses.
-pub fn forget_udp(is_stale: impl Fn(&Flow) -> bool) -> Result<usize> {
+pub fn forget_udp(family: Family, is_stale: impl Fn(&Flow) -> bool) -> Result<usize> {
     let mut socket = Socket::new(NETLINK_NETFILTER)?;
     socket.bind_auto()?;
-    socket.connect(&SocketAddr::new(0, 0))?;
+    socket.connect(&netlink_sys::SocketAddr::new(0, 0))?;
     let mut stale = Vec::new();
-    ask(&socket, ConntrackMessage::Get(Vec::new()), NLM_F_DUMP, |attributes| {
+    ask(&socket, family, ConntrackMessage::Get(Vec::new()), NLM_F_DUMP, |attributes| {
         let side = |original: bool| attributes.iter().find_map(|a| side(a, original));
         if let (Some((client, tuple)), Some((answer, _))) = (side(true), side(false)) {
             let flow = Flow { asked: client.to, answers: answer.from };
@@ -44,7 +45,7 @@ pub fn forget_udp(is_stale: impl Fn(&Flow) -> bool) -> Result<usize> {
     let count = stale.len();
     for tuple in stale {
         let delete = ConntrackMessage::Delete(vec![ConntrackAttribute::CtaTupleOrig(tuple)]);
-        match ask(&socket, delete, NLM_F_ACK, |_| {}) {
+        match ask(&socket, family, delete, NLM_F_ACK, |_| {}) {
             // It has gone by itself.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             outcome => outcome?,
@@ -56,13 +57,18 @@ pub fn forget_udp(is_stale: impl Fn(&Flow) -> bool) -> Result<usize> {
 /// Sends a request and reads to the end of its answer.
 fn ask(
     socket: &Socket,
+    family: Family,
     request: ConntrackMessage,
     flags: u16,
     mut each: impl FnMut(&[ConntrackAttribute]),
 ) -> Result<()> {
     let mut header = NetlinkHeader::default();
     header.flags = NLM_F_REQUEST | flags;
-    let family = NetfilterHeader::new(NetfilterProtoFamily::IPv4, 0, 0);
+    let family = match family {
+        Family::V4 => NetfilterProtoFamily::IPv4,
+        Family::V6 => NetfilterProtoFamily::IPv6,
+    };
+    let family = NetfilterHeader::new(family, 0, 0);
     let payload = NetlinkPayload::from(NetfilterMessage::new(family, request));
     let mut message = NetlinkMessage::new(header, payload);
     message.finalize();
@@ -96,8 +102,8 @@ fn ask(
 
 /// One direction of what is remembered.
 struct Side {
-    from: SocketAddrV4,
-    to: SocketAddrV4,
+    from: SocketAddr,
+    to: SocketAddr,
 }
 
 /// The original direction or that of answers, if the attribute is it and tells of UDP.
@@ -107,13 +113,13 @@ fn side(attribute: &ConntrackAttribute, original: bool) -> Option<(Side, &[Tuple
         ConntrackAttribute::CtaTupleReply(tuple) if !original => tuple,
         _ => return None,
     };
-    let (mut from, mut to) = (None::<Ipv4Addr>, None::<Ipv4Addr>);
+    let (mut from, mut to) = (None::<IpAddr>, None::<IpAddr>);
     let (mut protocol, mut from_port, mut to_port) = (None, None, None);
     for part in tuple {
         match part {
             Tuple::Ip(addresses) => addresses.iter().for_each(|address| match address {
-                IPTuple::SourceAddress(IpAddr::V4(ip)) => from = Some(*ip),
-                IPTuple::DestinationAddress(IpAddr::V4(ip)) => to = Some(*ip),
+                IPTuple::SourceAddress(ip) => from = Some(*ip),
+                IPTuple::DestinationAddress(ip) => to = Some(*ip),
                 _ => {}
             }),
             Tuple::Proto(parts) => parts.iter().for_each(|part| match part {
@@ -126,6 +132,6 @@ fn side(attribute: &ConntrackAttribute, original: bool) -> Option<(Side, &[Tuple
         }
     }
     let side =
-        Side { from: SocketAddrV4::new(from?, from_port?), to: SocketAddrV4::new(to?, to_port?) };
+        Side { from: SocketAddr::new(from?, from_port?), to: SocketAddr::new(to?, to_port?) };
     (protocol == Some(Protocol::Udp)).then_some((side, tuple))
 }

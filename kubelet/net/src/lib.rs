@@ -2,7 +2,7 @@
 //!
 //! Pods get their addresses from containerd's CNI plugins (`ptp`, `host-local`); this crate
 //! writes that configuration and does what lies around it: the pods' links ([`links`]), routes to the pods of other nodes
-//! ([`routes`], through VXLAN where a node isn't on the same link), masquerading of what leaves the
+//! ([`routes`], through VXLAN or WireGuard where need be), masquerading of what leaves the
 //! cluster and host ports ([`nft`]), Services ([`services`]) and their names ([`dns`]), both of them for the
 //! node's own programs ([`loopback`]), and addresses that move from node to node ([`addresses`]).
 //!
@@ -14,8 +14,11 @@ pub mod addresses;
 pub mod cni;
 pub mod command;
 pub mod conntrack;
+pub mod devices;
 pub mod dns;
+pub mod family;
 pub mod firewall;
+pub mod forwarding;
 pub mod links;
 pub mod listeners;
 pub mod loopback;
@@ -29,5 +32,6 @@ pub mod services;
 pub mod teardown;
 
 pub use command::NetError;
+pub use devices::Links;
 pub use nft::{HostPorts, PortMapping, Protocol};
-pub use routes::{Links, Local, Mode, Peer, Route};
+pub use routes::{Local, Mode, Peer, Route, Transport};

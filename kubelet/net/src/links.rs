@@ -3,42 +3,46 @@
 //! Agents of earlier versions hung all pods of a node on one bridge. Those pods stay on it until they
 //! end, and both kinds reach each other meanwhile.
 
-use crate::command::{NetError, ip_batch, ip_json, run, sysctl};
-use crate::routes::PROTO;
-use ipnet::Ipv4Net;
+use crate::command::{NetError, add_address, ip_batch, ip_json, ip_routes, run, sysctl};
+use crate::devices::{BRIDGE, PODS, addresses};
+use crate::route_notices::PROTO;
+use ipnet::IpNet;
+use rkube_api::family::{Dual, Family};
 use serde_json::Value;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
-/// What the names of the pods' links begin with, on the node's side.
-pub const PODS: &str = "veth";
-/// The bridge of earlier versions.
-pub const BRIDGE: &str = "cni0";
 /// Puts our route for addresses that no pod has below all others.
 const LAST: &str = "metric 4096";
 
 /// The address of a node among its pods: the first one of their range, which no pod gets.
-pub fn own_address(pod_cidr: Ipv4Net) -> Ipv4Addr {
+pub fn own_address(pod_cidr: IpNet) -> IpAddr {
     pod_cidr.network()
 }
 
-/// Readies the node for pods with addresses of this range. What is there already stays as it is.
+/// Readies the node for pods with addresses of these ranges. What is there already stays as it is.
 ///
 /// An address that no pod has is refused: by the default route the packet would leave the node, and come
 /// back to it.
 ///
 /// # Errors
 /// When `ip` is missing or refuses.
-pub async fn set_up(pod_cidr: Ipv4Net) -> Result<(), NetError> {
-    for old in ranges().await?.into_iter().filter(|range| *range != pod_cidr) {
+pub async fn set_up(pod_cidrs: Dual<IpNet>) -> Result<(), NetError> {
+    for old in ranges().await?.into_iter().filter(|old| pod_cidrs.iter().all(|new| new != *old)) {
         remove_range(old).await?;
     }
-    let own = own_address(pod_cidr);
-    ip_batch(&format!(
-        "route replace unreachable {pod_cidr} proto {PROTO} {LAST}\naddr replace {own}/32 dev lo\n"
-    ))
-    .await?;
+    let ready = |range| {
+        format!(
+            "route replace unreachable {range} proto {PROTO} {LAST}\n{}",
+            add_address(own_address(range), "lo")
+        )
+    };
+    ip_batch(&pod_cidrs.iter().map(ready).collect::<String>()).await?;
+    if pod_cidrs.has(Family::V6) {
+        // A new pod's gateway would not answer for two seconds, in which it looks for a second owner of its address.
+        sysctl("net/ipv6/conf/default/accept_dad", "0")?;
+    }
     let links = ip_json(&["link", "show"]).await?;
-    if !has(&links, BRIDGE) || !is_of_pods(pod_cidr).await? {
+    if !has(&links, BRIDGE) || !is_of_pods(pod_cidrs.primary()).await? {
         return Ok(());
     }
     if is_unplugged(&links, BRIDGE) {
@@ -56,7 +60,7 @@ pub async fn set_up(pod_cidr: Ipv4Net) -> Result<(), NetError> {
 /// When `ip` is missing or refuses.
 pub async fn remove() -> Result<(), NetError> {
     let ranges = ranges().await?;
-    let all = ip_json(&["-4", "addr", "show"]).await?;
+    let all = ip_json(&["addr", "show"]).await?;
     for name in of_pods(&all, &ranges) {
         if let Err(error) = run("ip", &["link", "delete", name], "").await
             && has(&ip_json(&["link", "show"]).await?, name)
@@ -71,39 +75,32 @@ pub async fn remove() -> Result<(), NetError> {
 }
 
 /// The ranges that the node was readied for.
-async fn ranges() -> Result<Vec<Ipv4Net>, NetError> {
+async fn ranges() -> Result<Vec<IpNet>, NetError> {
     let ours = PROTO.to_string();
-    let rest = ip_json(&["-4", "route", "show", "type", "unreachable", "proto", &ours]).await?;
-    let ranges = rest.as_array().into_iter().flatten();
-    Ok(ranges.filter_map(|r| r["dst"].as_str()?.parse().ok()).collect())
+    let rest = ip_routes(&["type", "unreachable", "proto", &ours]).await?;
+    Ok(rest.iter().filter_map(|r| r["dst"].as_str()?.parse().ok()).collect())
 }
 
-async fn remove_range(range: Ipv4Net) -> Result<(), NetError> {
-    let own = format!("{}/32", own_address(range));
+async fn remove_range(range: IpNet) -> Result<(), NetError> {
+    let own = IpNet::from(own_address(range)).to_string();
     // An agent of an earlier version gave the node none.
     let _ = run("ip", &["addr", "delete", &own, "dev", "lo"], "").await;
     ip_batch(&format!("route delete unreachable {range} proto {PROTO} {LAST}\n")).await
 }
 
 /// The pods' links among the answer of `ip addr`: the node's side of each has an address of their range.
-fn of_pods<'a>(all: &'a Value, ranges: &[Ipv4Net]) -> Vec<&'a str> {
+fn of_pods<'a>(all: &'a Value, ranges: &[IpNet]) -> Vec<&'a str> {
     let links = all.as_array().into_iter().flatten().filter(|link| {
-        addresses(link).any(|address| ranges.iter().any(|range| range.contains(&address)))
+        addresses(link).any(|address| ranges.iter().any(|range| range.contains(&address.addr())))
     });
     let names = links.filter_map(|link| link["ifname"].as_str());
     names.filter(|name| name.starts_with(PODS)).collect()
 }
 
-/// The addresses of one device of `ip addr`.
-fn addresses(link: &Value) -> impl Iterator<Item = Ipv4Addr> {
-    let all = link["addr_info"].as_array().into_iter().flatten();
-    all.filter_map(|address| address["local"].as_str()?.parse().ok())
-}
-
 /// Whether the bridge has an address of the pods' range: others call theirs `cni0` too.
-async fn is_of_pods(pod_cidr: Ipv4Net) -> Result<bool, NetError> {
+async fn is_of_pods(pod_cidr: IpNet) -> Result<bool, NetError> {
     let answer = ip_json(&["-4", "addr", "show", "dev", BRIDGE]).await?;
-    Ok(addresses(&answer[0]).any(|address| pod_cidr.contains(&address)))
+    Ok(addresses(&answer[0]).any(|address| pod_cidr.contains(&address.addr())))
 }
 
 /// Whether the answer of `ip link` has this device.
@@ -132,7 +129,7 @@ mod tests {
 
     #[test]
     fn links_of_pods_have_an_address_of_their_range() {
-        let link = |name: &str, ip: &str| json!({"ifname": name, "addr_info": [{"local": ip}]});
+        let link = |name: &str, ip: &str| json!({"ifname": name, "addr_info": [{"local": ip, "prefixlen": 32}]});
         let all = json!([
             link("veth1", "10.42.0.1"),
             link("veth2", "192.0.2.1"),

@@ -1,20 +1,22 @@
-//! One nftables table a node: masquerading of what leaves the cluster, host ports, and that no pod
+//! One nftables table a node and family: masquerading of what leaves the cluster, host ports, and that no pod
 //! uses another's address.
 //!
-//! The table is `ip rkube`. Host ports are elements of two maps, so that a pod's ports change
+//! The tables are `ip rkube` and `ip6 rkube`. Host ports are elements of two maps, so that a pod's ports change
 //! without a rule being touched. What is wanted is kept here and written whole in one transaction:
 //! a node has at most some hundred ports, and a whole write can't drift.
 
 use crate::command::{NetError, nft};
-use crate::links::PODS;
-use ipnet::Ipv4Net;
+use crate::devices::PODS;
+use crate::family::Spelling;
+use ipnet::IpNet;
+use rkube_api::family::{Dual, Family, OfFamily};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use tokio::sync::{Mutex, watch};
 
-/// The table's family and name.
-pub const TABLE: &str = "ip rkube";
+/// The tables' name.
+pub const NAME: &str = "rkube";
 
 /// A transport protocol of a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -61,7 +63,7 @@ pub struct PortMapping {
     /// The transport protocol.
     pub protocol: Protocol,
     /// Only this address of the node; all if None.
-    pub host_ip: Option<Ipv4Addr>,
+    pub host_ip: Option<IpAddr>,
     /// The node's port.
     pub host_port: u16,
     /// The pod's port.
@@ -75,27 +77,30 @@ pub struct PortMapping {
 /// fields of a packet, so `same` remembers pairs of one address.
 ///
 /// Loopback is left out of host ports: [`crate::loopback`] serves them there.
-pub fn base_rules(pod_cidr: Ipv4Net, cluster_cidr: Ipv4Net) -> String {
+pub fn base_rules(pod_cidr: IpNet, cluster_cidr: IpNet) -> String {
+    let family = pod_cidr.family();
+    let (table, ip) = (family.table(NAME), family.word());
+    let (address, loopback) = (family.addresses(), family.loopback());
     let key = "meta l4proto . th dport";
     let nat = format!(
-        "dnat ip to ip daddr . {key} map @hostports_ip\n\
-         \x20   fib daddr type local dnat ip to {key} map @hostports"
+        "dnat {ip} to {ip} daddr . {key} map @hostports_ip\n\
+         \x20   fib daddr type local dnat {ip} to {key} map @hostports"
     );
     format!(
-        "table {TABLE} {{
-  map hostports {{ type inet_proto . inet_service : ipv4_addr . inet_service; }}
-  map hostports_ip {{ type ipv4_addr . inet_proto . inet_service : ipv4_addr . inet_service; }}
-  set same {{ type ipv4_addr . ipv4_addr; flags dynamic,timeout; timeout 10s; }}
+        "table {table} {{
+  map hostports {{ type inet_proto . inet_service : {address} . inet_service; }}
+  map hostports_ip {{ type {address} . inet_proto . inet_service : {address} . inet_service; }}
+  set same {{ type {address} . {address}; flags dynamic,timeout; timeout 10s; }}
   chain from-pods {{ type filter hook prerouting priority raw; }}
   chain prerouting {{ type nat hook prerouting priority dstnat; }}
   chain output {{ type nat hook output priority -100; }}
   chain postrouting {{ type nat hook postrouting priority srcnat; }}
 }}
-flush chain {TABLE} from-pods
-flush chain {TABLE} prerouting
-flush chain {TABLE} output
-flush chain {TABLE} postrouting
-table {TABLE} {{
+flush chain {table} from-pods
+flush chain {table} prerouting
+flush chain {table} output
+flush chain {table} postrouting
+table {table} {{
   chain from-pods {{
     iifname \"{PODS}*\" fib saddr . iif oif missing drop
   }}
@@ -103,54 +108,66 @@ table {TABLE} {{
     {nat}
   }}
   chain output {{
-    ip daddr 127.0.0.0/8 return
+    {ip} daddr {loopback} return
     {nat}
   }}
   chain postrouting {{
-    ip saddr {pod_cidr} ip daddr != {cluster_cidr} masquerade
-    ct status dnat ip saddr {pod_cidr} ip daddr {pod_cidr} update @same {{ ip saddr . ip saddr }}
-    ip saddr . ip daddr @same masquerade
-    ct status dnat ip saddr != {pod_cidr} ip daddr != {pod_cidr} oifname != \"lo\" masquerade
+    {ip} saddr {pod_cidr} {ip} daddr != {cluster_cidr} masquerade
+    ct status dnat {ip} saddr {pod_cidr} {ip} daddr {pod_cidr} update @same {{ {ip} saddr . {ip} saddr }}
+    {ip} saddr . {ip} daddr @same masquerade
+    ct status dnat {ip} saddr != {pod_cidr} {ip} daddr != {pod_cidr} oifname != \"lo\" masquerade
   }}
 }}
 "
     )
 }
 
-type Wanted = BTreeMap<String, (Ipv4Addr, Vec<PortMapping>)>;
+type Wanted = BTreeMap<String, (Dual<IpAddr>, Vec<PortMapping>)>;
+
+/// Each port with each address of its pod that it leads to. Only on loopback may that be of another family.
+fn led(wanted: &Wanted) -> impl Iterator<Item = (IpAddr, &PortMapping)> {
+    let ports = wanted.values().flat_map(|(ips, ports)| ports.iter().map(move |port| (ips, port)));
+    ports.flat_map(|(ips, port)| {
+        let fits = |pod: &IpAddr| {
+            port.host_ip.is_none_or(|ip| ip.is_loopback() || ip.family() == pod.family())
+        };
+        ips.iter().filter(fits).map(move |ip| (ip, port))
+    })
+}
 
 /// The script that empties the maps.
-fn flush_script() -> String {
-    format!("flush map {TABLE} hostports\nflush map {TABLE} hostports_ip\n")
+fn flush_script(family: Family) -> String {
+    let table = family.table(NAME);
+    format!("flush map {table} hostports\nflush map {table} hostports_ip\n")
 }
 
 /// The script that puts what is wanted into the maps. Of two pods that want one port the one with the
 /// lower uid gets it: the scheduler keeps that from happening.
-fn element_script(wanted: &Wanted) -> String {
+fn element_script(wanted: &Wanted, family: Family) -> String {
+    let table = family.table(NAME);
     let mut any = BTreeMap::new();
     let mut by_ip = BTreeMap::new();
-    for (pod_ip, ports) in wanted.values() {
-        for port in ports {
-            let to = format!("{pod_ip} . {}", port.container_port);
-            let key = format!("{} . {}", port.protocol.name(), port.host_port);
-            match port.host_ip {
-                None => any.entry(key).or_insert(to),
-                Some(ip) => by_ip.entry(format!("{ip} . {key}")).or_insert(to),
-            };
-        }
+    for (pod_ip, port) in led(wanted).filter(|(ip, _)| ip.family() == family) {
+        let to = format!("{pod_ip} . {}", port.container_port);
+        let key = format!("{} . {}", port.protocol.name(), port.host_port);
+        match port.host_ip {
+            None => any.entry(key).or_insert(to),
+            Some(ip) if ip.is_loopback() => continue,
+            Some(ip) => by_ip.entry(format!("{ip} . {key}")).or_insert(to),
+        };
     }
     let mut script = String::new();
     for (map, elements) in [("hostports", any), ("hostports_ip", by_ip)] {
         if !elements.is_empty() {
             let list: Vec<String> = elements.iter().map(|(k, v)| format!("{k} : {v}")).collect();
-            let _ = writeln!(script, "add element {TABLE} {map} {{ {} }}", list.join(", "));
+            let _ = writeln!(script, "add element {table} {map} {{ {} }}", list.join(", "));
         }
     }
     script
 }
 
 /// Ports that lead to pods, with the pods' addresses.
-pub type Led = Vec<(Ipv4Addr, PortMapping)>;
+pub type Led = Vec<(IpAddr, PortMapping)>;
 
 /// The host ports of a node's pods.
 #[derive(Default)]
@@ -172,13 +189,12 @@ impl HostPorts {
         self.led.subscribe()
     }
 
-    async fn write(&self, state: &mut State) -> Result<(), NetError> {
-        let of_pod = |(ip, ports): &(Ipv4Addr, Vec<PortMapping>)| {
-            ports.iter().map(|port| (*ip, port.clone())).collect::<Led>()
-        };
-        self.led.send_replace(state.wanted.values().flat_map(of_pod).collect());
+    async fn write(&self, state: &mut State, families: Dual<Family>) -> Result<(), NetError> {
+        self.led.send_replace(led(&state.wanted).map(|(ip, port)| (ip, port.clone())).collect());
         state.is_written = false;
-        nft(&(flush_script() + &element_script(&state.wanted))).await?;
+        let script = |family| flush_script(family) + &element_script(&state.wanted, family);
+        let script: String = families.iter().map(script).collect();
+        nft(&script).await?;
         state.is_written = true;
         Ok(())
     }
@@ -187,11 +203,11 @@ impl HostPorts {
     pub async fn set(
         &self,
         pod_uid: &str,
-        pod_ip: Ipv4Addr,
+        pod_ips: Dual<IpAddr>,
         ports: Vec<PortMapping>,
     ) -> Result<(), NetError> {
         let mut state = self.state.lock().await;
-        let new = (pod_ip, ports);
+        let new = (pod_ips, ports);
         let is_known = match state.wanted.get(pod_uid) {
             Some(old) => state.is_written && *old == new,
             None => new.1.is_empty(),
@@ -200,14 +216,14 @@ impl HostPorts {
             return Ok(());
         }
         state.wanted.insert(pod_uid.into(), new);
-        self.write(&mut state).await
+        self.write(&mut state, pod_ips.families()).await
     }
 
     /// Takes away what the pod had.
     pub async fn clear(&self, pod_uid: &str) -> Result<(), NetError> {
         let mut state = self.state.lock().await;
         match state.wanted.remove(pod_uid) {
-            Some(_) => self.write(&mut state).await,
+            Some((ips, _)) => self.write(&mut state, ips.families()).await,
             None => Ok(()),
         }
     }
@@ -216,7 +232,7 @@ impl HostPorts {
     /// that is more than is known here.
     pub async fn restore(&self) -> Result<(), NetError> {
         let state = self.state.lock().await;
-        match element_script(&state.wanted).as_str() {
+        match Family::ALL.map(|family| element_script(&state.wanted, family)).concat().as_str() {
             "" => Ok(()),
             script => nft(script).await,
         }
@@ -235,12 +251,12 @@ mod tests {
     #[test]
     fn elements_are_written_whole() {
         let mut wanted = Wanted::new();
-        assert_eq!(element_script(&wanted), "");
+        assert_eq!(element_script(&wanted, Family::V4), "");
         let ip = "10.42.0.5".parse().unwrap();
         wanted.insert("b".into(), (ip, vec![mapping(None, 8080, 80)]));
         wanted.insert("a".into(), (ip, vec![mapping(Some("10.0.0.1"), 8080, 81)]));
         assert_eq!(
-            element_script(&wanted),
+            element_script(&wanted, Family::V4),
             "add element ip rkube hostports { tcp . 8080 : 10.42.0.5 . 80 }\n\
              add element ip rkube hostports_ip { 10.0.0.1 . tcp . 8080 : 10.42.0.5 . 81 }\n"
         );
@@ -251,7 +267,17 @@ mod tests {
         let mut wanted = Wanted::new();
         wanted.insert("a".into(), ("10.42.0.5".parse().unwrap(), vec![mapping(None, 80, 1)]));
         wanted.insert("b".into(), ("10.42.0.6".parse().unwrap(), vec![mapping(None, 80, 2)]));
-        let script = element_script(&wanted);
+        let script = element_script(&wanted, Family::V4);
         assert!(script.contains("10.42.0.5 . 1") && !script.contains("10.42.0.6"));
+    }
+
+    #[test]
+    fn a_port_at_one_address_leads_on_in_that_family_alone() {
+        let ports = vec![mapping(Some("fd00::1"), 80, 81)];
+        let wanted = Wanted::from([("a".into(), ("10.42.0.5,fd42::5".parse().unwrap(), ports))]);
+        assert_eq!(
+            Family::ALL.map(|family| element_script(&wanted, family)),
+            ["", "add element ip6 rkube hostports_ip { fd00::1 . tcp . 80 : fd42::5 . 81 }\n"]
+        );
     }
 }

@@ -2,8 +2,10 @@
 //! an administrator who loads a file anew) may flush ours or drop our packets.
 
 use crate::command::tables;
+use crate::family::Spelling;
 use crate::netlink::{Listener, messages};
 use netlink_sys::protocols::NETLINK_NETFILTER;
+use rkube_api::family::{Dual, Family};
 use std::io;
 
 /// The kernel's group for changes of nftables, as a bit.
@@ -26,10 +28,10 @@ pub enum Notice {
 }
 
 impl Notice {
-    /// Whether this table may have gone.
-    fn may_end(&self, table: &str) -> bool {
+    /// Whether one of these tables may have gone.
+    fn may_end(&self, tables: &[String]) -> bool {
         match self {
-            Notice::Gone(gone) => gone == table,
+            Notice::Gone(gone) => tables.contains(gone),
             Notice::Changed(_) => false,
             Notice::Missed => true,
         }
@@ -60,7 +62,7 @@ impl Notices {
 
 /// Watches over a table of ours: `nft flush ruleset`, which is how many files of rules begin, removes it.
 pub struct Guard {
-    table: String,
+    tables: Vec<String>,
     /// Without them a loss is noticed with the next change of what the table says.
     notices: Option<Notices>,
     may_be_lost: bool,
@@ -69,27 +71,38 @@ pub struct Guard {
 impl Guard {
     /// For a table, named as `nft` does.
     pub fn of(table: &str) -> Self {
+        Guard::new(vec![table.to_owned()])
+    }
+
+    /// For the tables of this name that the families have.
+    pub fn of_families(families: Dual<Family>, name: &str) -> Self {
+        Guard::new(families.iter().map(|family| family.table(name)).collect())
+    }
+
+    fn new(tables: Vec<String>) -> Self {
         let notices = Notices::open().inspect_err(|error| {
             tracing::warn!(%error, "the kernel does not tell who changes its rules");
         });
-        Guard { table: table.to_owned(), notices: notices.ok(), may_be_lost: false }
+        Guard { tables, notices: notices.ok(), may_be_lost: false }
     }
 
-    /// Waits until the table is missing. Whoever writes it whole removes it for a moment, so the kernel's word
+    /// Waits until a table is missing. Whoever writes it whole removes it for a moment, so the kernel's word
     /// alone means nothing.
     pub async fn lost(&mut self) {
         let Some(notices) = &mut self.notices else { return std::future::pending().await };
         loop {
             if self.may_be_lost {
-                let is_lost = tables().await.is_ok_and(|there| !there.contains(&self.table));
+                let is_lost = tables()
+                    .await
+                    .is_ok_and(|there| self.tables.iter().any(|table| !there.contains(table)));
                 self.may_be_lost = false;
                 if is_lost {
-                    tracing::info!(table = self.table, "rules of this machine were removed");
+                    tracing::info!(tables = ?self.tables, "rules of this machine were removed");
                     return;
                 }
             }
             match notices.next().await {
-                Ok(all) => self.may_be_lost = all.iter().any(|notice| notice.may_end(&self.table)),
+                Ok(all) => self.may_be_lost = all.iter().any(|notice| notice.may_end(&self.tables)),
                 Err(error) => {
                     tracing::warn!(%error, "hearing who changes the kernel's rules");
                     return std::future::pending().await;

@@ -2,13 +2,17 @@
 //! the kernel itself all those of a device that goes down, without a word about them.
 
 use crate::netlink::{Listener, messages};
-use crate::routes::PROTO;
 use netlink_sys::protocols::NETLINK_ROUTE;
 
-/// The kernel's groups for devices and for routes of IPv4, as bits.
-const GROUPS: u32 = 1 | 1 << 6;
+/// The routing protocol number that marks our routes (`ip route … proto 142`).
+pub const PROTO: u8 = 142;
+/// The kernel's groups for devices, for routes of IPv4, and for addresses and routes of IPv6, as bits.
+const GROUPS: u32 = 1 | 1 << 6 | 1 << 8 | 1 << 10;
 const NEW_LINK: u16 = 16;
+const ADDRESS_GONE: u16 = 21;
 const ROUTE_GONE: u16 = 25;
+/// The flag of an address from which the machine does not speak.
+const DEPRECATED: u8 = 0x20;
 /// An attribute that is a device's name, and where the first attribute of a device stands.
 const NAME: u16 = 3;
 const FIRST: usize = 32;
@@ -25,7 +29,7 @@ impl RouteNotices {
         RouteNotices(listener.ok())
     }
 
-    /// Waits until a route of ours has been removed, or a device has changed that is no pod's.
+    /// Waits until a route or an address of ours has been removed, or a device has changed that is no pod's.
     pub async fn next(&mut self) {
         let Some(listener) = &mut self.0 else { return std::future::pending().await };
         loop {
@@ -44,6 +48,8 @@ impl RouteNotices {
 fn concerns(message: &[u8]) -> bool {
     match u16::from_ne_bytes([message[4], message[5]]) {
         ROUTE_GONE => message.get(21) == Some(&PROTO),
+        // As those of load balancers are.
+        ADDRESS_GONE => message[17] == 128 && message[18] & DEPRECATED != 0,
         NEW_LINK => !is_of_pod(message),
         _ => false,
     }
@@ -52,7 +58,7 @@ fn concerns(message: &[u8]) -> bool {
 fn is_of_pod(message: &[u8]) -> bool {
     let attribute = message.get(FIRST..).unwrap_or_default();
     let is_name = attribute.get(2..4) == Some(&NAME.to_ne_bytes());
-    is_name && attribute[4..].starts_with(crate::links::PODS.as_bytes())
+    is_name && attribute[4..].starts_with(crate::devices::PODS.as_bytes())
 }
 
 #[cfg(test)]

@@ -1,11 +1,14 @@
 //! Taking a node's pod network off the machine, for a node that is no more.
 
 use crate::command::{NetError, ip_json, nft, run, tables};
-use crate::links::{self, BRIDGE, has, is_unplugged};
+use crate::devices::{BRIDGE, VXLAN, WIREGUARD};
+use crate::family::Spelling;
+use crate::links::{self, has, is_unplugged};
 use crate::{addresses, firewall, loopback, nft as node_rules, policy, routes, services};
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
+use rkube_api::family::{Dual, Family};
 use serde_json::Value;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::time::Duration;
 
 /// How often, and at what distance, the pods' bridge is looked at before it counts as another's.
@@ -20,20 +23,25 @@ const PAUSE: Duration = Duration::from_millis(50);
 ///
 /// # Errors
 /// When `ip` or `nft` are missing or refuse.
-pub async fn remove(cluster_dns: Ipv4Addr, pods: Option<Ipv4Net>) -> Result<Vec<String>, NetError> {
+pub async fn remove(
+    cluster_dns: IpAddr,
+    pods: Option<Dual<IpNet>>,
+) -> Result<Vec<String>, NetError> {
     let mut done = Vec::new();
     let tables = tables().await?;
-    let ours = [node_rules::TABLE, services::proxy::TABLE, loopback::TABLE, policy::kernel::TABLE];
-    let ours: Vec<&str> =
-        ours.into_iter().filter(|ours| tables.iter().any(|table| table == ours)).collect();
+    let of_family =
+        |family: Family| [node_rules::NAME, services::proxy::NAME].map(|name| family.table(name));
+    let mut ours = Family::ALL.map(of_family).concat();
+    ours.extend([loopback::TABLE, policy::kernel::TABLE].map(String::from));
+    ours.retain(|table| tables.contains(table));
     let links = links_when_pods_are_gone().await?;
     if !ours.is_empty() && is_unplugged(&links, BRIDGE) {
         run("ip", &["link", "delete", BRIDGE], "").await?;
         done.push(format!("device {}", BRIDGE));
     }
-    if has(&links, routes::VXLAN) {
-        run("ip", &["link", "delete", routes::VXLAN], "").await?;
-        done.push(format!("device {}", routes::VXLAN));
+    for tunnel in [VXLAN, WIREGUARD].into_iter().filter(|tunnel| has(&links, tunnel)) {
+        run("ip", &["link", "delete", tunnel], "").await?;
+        done.push(format!("device {tunnel}"));
     }
     links::remove().await?;
     let moving = addresses::remove_all().await?;
@@ -44,13 +52,13 @@ pub async fn remove(cluster_dns: Ipv4Addr, pods: Option<Ipv4Net>) -> Result<Vec<
         nft(&format!("delete table {table}\n")).await?;
         done.push(format!("rules of table {table}"));
     }
-    let pods = pods.map(firewall::Pass::Through);
-    if firewall::take_back(firewall::OF_NODE, pods.as_slice()).await? {
+    let pods: Vec<_> = pods.into_iter().flat_map(Dual::iter).map(firewall::Pass::Through).collect();
+    if firewall::take_back(firewall::OF_NODE, &pods).await? {
         done.push("rules of ours in this machine's firewall".into());
     }
-    let loopback = ip_json(&["-4", "addr", "show", "dev", "lo"]).await?;
+    let loopback = ip_json(&["addr", "show", "dev", "lo"]).await?;
     if loopback.to_string().contains(&format!("\"{cluster_dns}\"")) {
-        let address = format!("{cluster_dns}/32");
+        let address = IpNet::from(cluster_dns).to_string();
         run("ip", &["addr", "delete", &address, "dev", "lo"], "").await?;
         done.push(format!("address {cluster_dns} of cluster DNS"));
     }

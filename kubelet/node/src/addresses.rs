@@ -3,13 +3,14 @@
 
 use crate::words::Words;
 use parking_lot::RwLock;
+use rkube_api::family::Dual;
 use rkube_net::addresses::{Addresses, News};
 use rkube_net::services::ways::own_addresses;
 use rkube_net::services::{Here, Name, Services};
 use rkube_runtime::EventType;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -22,7 +23,7 @@ pub async fn keep(
     services: &RwLock<Services>,
     here: &watch::Receiver<Here>,
     mut news: watch::Receiver<()>,
-    mut of_ingresses: watch::Receiver<Option<Ipv4Addr>>,
+    mut of_ingresses: watch::Receiver<Option<Dual<IpAddr>>>,
     mut words: Words,
 ) -> Infallible {
     let mut addresses = Addresses::default();
@@ -40,7 +41,8 @@ pub async fn keep(
             Some(event) => addresses.act(event).await,
             None => {
                 known = own_addresses(&services.read(), &here.borrow());
-                let wanted = known.keys().copied().chain(*of_ingresses.borrow_and_update());
+                let shared = *of_ingresses.borrow_and_update();
+                let wanted = known.keys().copied().chain(shared.into_iter().flat_map(Dual::iter));
                 addresses.set(wanted.collect()).await.map(|()| Vec::new())
             }
         };
@@ -56,7 +58,7 @@ pub async fn keep(
     }
 }
 
-async fn tell(words: &mut Words, node: &str, known: &BTreeMap<Ipv4Addr, Name>, news: News) {
+async fn tell(words: &mut Words, node: &str, known: &BTreeMap<IpAddr, Name>, news: News) {
     let (ip, kind, reason, message) = match news {
         News::Took(ip) => {
             (ip, EventType::Normal, "AddressTaken", format!("{ip} is at {node} from now on"))

@@ -1,10 +1,11 @@
 //! Takes a node off its machine.
 
+use crate::containerd::Containerd;
 use crate::files::NodeFiles;
 use anyhow::{Context, Result};
 use rkube_kubelet::KubeletConfig;
 use rkube_kubelet::leftovers::{Machine, Stopped};
-use std::net::{IpAddr, Ipv4Addr};
+use rkube_net::cni;
 use std::path::Path;
 
 /// Ends the containers of the node that keeps its data in `dir`, if there was one, and takes what
@@ -16,7 +17,7 @@ pub async fn clear_node(dir: &Path, cgroup_root: &str) -> Result<Vec<String>> {
         ..KubeletConfig::default()
     };
     let membership = NodeFiles::new(dir).membership().ok().flatten();
-    let dns = membership.as_ref().map(|m| m.cluster_dns).unwrap_or_else(|| usual_dns(&config));
+    let dns = membership.as_ref().map_or(config.cluster_dns[0], |m| m.cluster_dns);
     let pods = membership.map(|m| m.cluster_cidr);
     let machine = Machine::of_config(&config);
     let stopped = tokio::task::spawn_blocking(move || machine.stop_all()).await?;
@@ -24,6 +25,10 @@ pub async fn clear_node(dir: &Path, cgroup_root: &str) -> Result<Vec<String>> {
     let network = rkube_net::teardown::remove(dns, pods).await;
     let network = network.context("taking the pod network down")?;
     done.extend(network.into_iter().map(|what| format!("removed {what}")));
+    let ipam_dir = Containerd::new(dir.join("containerd"), Vec::new()).ipam_dir();
+    if cni::remove(Path::new(cni::STOCK_CONF_DIR), &ipam_dir)? {
+        done.push(format!("removed the pod network from {}", cni::STOCK_CONF_DIR));
+    }
     Ok(done)
 }
 
@@ -36,12 +41,4 @@ fn told(stopped: Stopped) -> Vec<String> {
     ];
     let counts = counts.into_iter().filter(|(count, ..)| *count > 0);
     counts.map(|(count, verb, what)| format!("{verb} {count} {what}")).collect()
-}
-
-fn usual_dns(config: &KubeletConfig) -> Ipv4Addr {
-    let usual = config.cluster_dns.iter().find_map(|address| match address {
-        IpAddr::V4(address) => Some(*address),
-        IpAddr::V6(_) => None,
-    });
-    usual.unwrap_or(Ipv4Addr::UNSPECIFIED)
 }

@@ -10,6 +10,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use rkube_cri::Runtime;
 use rkube_kubelet::processes;
+use rkube_net::cni;
 use rkube_process::descriptors;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -247,9 +248,9 @@ impl Containerd {
         let before = std::fs::read_to_string(&path).ok();
         write(path, &text)?;
         for (host, url) in &self.mirrors {
-            let text = format!(
-                "server = \"{url}\"\n[host.\"{url}\"]\n  capabilities = [\"pull\", \"resolve\"]\n"
-            );
+            // containerd 1.6 wants the table, and can't read the brackets of IPv6 in the name of one.
+            let text =
+                format!("server = \"{url}\"\ncapabilities = [\"pull\", \"resolve\"]\n[host]\n");
             write(self.dir.join("certs.d").join(host).join("hosts.toml"), &text)?;
         }
         Ok(before.is_some_and(|before| before != text))
@@ -310,10 +311,12 @@ fn next_pause(last: Option<Duration>, ran: Duration) -> Duration {
 
 /// The configuration file. Nothing is shared with another containerd on the machine.
 ///
-/// `restrict_oom_score_adj`: a machine that is itself a container may not lower a score.
+/// `restrict_oom_score_adj`: a machine that is itself a container may not lower a score. `ip_pref`: a pod's first
+/// address is of the cluster's first family.
 fn config(dir: &Path) -> String {
     let d = dir.display();
     let pause = pause::IMAGE;
+    let plugins = cni::plugin_dir().unwrap_or(cni::PLUGIN_DIRS[0]);
     format!(
         r#"version = 2
 root = "{d}/root"
@@ -329,7 +332,8 @@ state = "{d}/run"
   restrict_oom_score_adj = true
   netns_mounts_under_state_dir = true
   [plugins."io.containerd.grpc.v1.cri".cni]
-    bin_dir = "/usr/lib/cni"
+    bin_dir = "{plugins}"
+    ip_pref = "cni"
     conf_dir = "{d}/cni"
   [plugins."io.containerd.grpc.v1.cri".registry]
     config_path = "{d}/certs.d"

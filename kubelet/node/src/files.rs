@@ -2,9 +2,11 @@
 
 use crate::token::Authority;
 use anyhow::{Context, Result};
+use ipnet::IpNet;
+use rkube_api::family::Dual;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
@@ -18,13 +20,13 @@ pub struct Membership {
     pub ca: String,
     /// Pods' addresses.
     #[serde(rename = "clusterCIDR")]
-    pub cluster_cidr: ipnet::Ipv4Net,
+    pub cluster_cidr: Dual<IpNet>,
     /// Services' addresses.
     #[serde(rename = "serviceCIDR")]
-    pub service_cidr: ipnet::Ipv4Net,
+    pub service_cidr: Dual<IpNet>,
     /// The cluster's DNS server.
     #[serde(rename = "clusterDNS")]
-    pub cluster_dns: Ipv4Addr,
+    pub cluster_dns: IpAddr,
     /// The cluster's DNS domain.
     pub cluster_domain: String,
     /// The cluster's identity, which outlives every certificate.

@@ -8,7 +8,7 @@ use kube::config::{AuthInfo, Config};
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 /// Joins the cluster and keeps what it answers, unless this node has joined already. A token of
 /// another cluster than it joined means that one, if it is there: the old one may have been restored
@@ -18,7 +18,7 @@ pub async fn ensure_member(
     servers: &[String],
     token: Option<&str>,
     node_name: &str,
-    addresses: &[Ipv4Addr],
+    addresses: &[IpAddr],
 ) -> Result<Membership> {
     let joined = files.membership()?;
     if let Some(membership) = joined {
@@ -57,7 +57,7 @@ pub async fn join(
     servers: &[String],
     token: &Token,
     node_name: &str,
-    addresses: &[Ipv4Addr],
+    addresses: &[IpAddr],
 ) -> Result<Membership> {
     let (key, csr) = signing_request(node_name, addresses)?;
     let mut answer = Err(anyhow::anyhow!("no API server is named"));
@@ -77,7 +77,7 @@ pub async fn join(
     Ok(membership)
 }
 
-fn signing_request(node_name: &str, addresses: &[Ipv4Addr]) -> Result<(String, String)> {
+fn signing_request(node_name: &str, addresses: &[IpAddr]) -> Result<(String, String)> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let mut names = vec![node_name.to_string()];
     names.extend(addresses.iter().map(ToString::to_string));
@@ -94,7 +94,7 @@ async fn request(
     token: &Token,
     ca: Vec<u8>,
     node_name: &str,
-    addresses: &[Ipv4Addr],
+    addresses: &[IpAddr],
     csr: &str,
 ) -> Result<Membership> {
     let body = serde_json::json!({"nodeName": node_name, "addresses": addresses, "csr": csr});

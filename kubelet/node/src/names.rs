@@ -5,7 +5,7 @@ use kube::{Api, Client};
 use rkube_net::dns::{Forwarding, Resolver, server};
 use rkube_runtime::ListWatch;
 use std::convert::Infallible;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ const RETRY: Duration = Duration::from_secs(5);
 const SETTINGS: (&str, &str) = ("kube-system", "kube-dns");
 
 /// Answers at this address for ever.
-pub async fn answer(address: Ipv4Addr, resolver: &Arc<Resolver>) -> Infallible {
+pub async fn answer(address: IpAddr, resolver: &Arc<Resolver>) -> Infallible {
     loop {
         if let Err(error) = server::run(address, resolver.clone()).await {
             tracing::error!(%error, "cluster DNS on this node");

@@ -7,14 +7,16 @@ use crate::ingress::IngressArgs;
 use crate::network::{self, NodeNetwork, PodNetworkArgs};
 use crate::other_cluster::OtherCluster;
 use crate::{clock, join, pod_network, policies, servers, services};
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use rkube_api::family::{Dual, Family};
 use rkube_client::Endpoints;
 use rkube_kubelet::KubeletConfig;
+use rkube_net::{cni, devices};
 use rkube_process::{Tasks, folder, host};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -25,7 +27,8 @@ use tokio_util::sync::CancellationToken;
 pub struct NodeArgs {
     #[command(flatten)]
     pub kubelet: KubeletConfig,
-    /// The socket of a container runtime to use, instead of a containerd of the node's own
+    /// The socket of a container runtime to use, instead of a containerd of the node's own; it finds the pod
+    /// network in /etc/cni/net.d
     #[arg(long, env = "RKUBE_CONTAINER_RUNTIME_ENDPOINT", value_name = "SOCKET")]
     pub container_runtime_endpoint: Option<String>,
     /// Pull images of HOST from URL, which may be plain http (HOST=URL); may be repeated
@@ -42,9 +45,17 @@ pub struct Node {
     args: NodeArgs,
     servers: Vec<String>,
     name: String,
-    ip: Ipv4Addr,
+    /// Those that it was told, or the one on the way to its server.
+    ips: Dual<IpAddr>,
     dir: PathBuf,
     files: NodeFiles,
+}
+
+/// A node in its cluster.
+struct Joined {
+    membership: Membership,
+    /// Its address in each of the cluster's families.
+    ips: Dual<IpAddr>,
 }
 
 impl Node {
@@ -58,13 +69,12 @@ impl Node {
         folder::make_private(&dir)?;
         let dir = dir.canonicalize()?;
         let name = host::name(&args.kubelet.node_name);
-        let ip = match args.kubelet.node_ip {
-            Some(IpAddr::V4(ip)) => ip,
-            Some(ip) => bail!("--node-ip {ip}: nodes have IPv4 addresses"),
-            None => address_towards(first)?,
+        let ips = match args.kubelet.node_ip {
+            Some(ips) => ips,
+            None => address_towards(first)?.into(),
         };
         let files = NodeFiles::new(&dir);
-        Ok(Node { args: args.clone(), servers, name, ip, dir, files })
+        Ok(Node { args: args.clone(), servers, name, ips, dir, files })
     }
 
     /// The certificate authority of the cluster that it has joined; None if it never did.
@@ -84,22 +94,33 @@ impl Node {
     ) -> BoxFuture<'a, Result<()>> {
         let run = async move {
             // In this order: a containerd outlives us, and none must be left by a node that may not join.
-            let membership = self.join(token).await?;
+            let joined = self.join(token).await?;
             let endpoint = self.start_containerd().await?;
-            let servers = servers::connect(&self.servers, &self.files, &membership)?;
-            self.work(endpoint, &membership, servers, token, tasks, stop).await
+            let servers = servers::connect(&self.servers, &self.files, &joined.membership)?;
+            self.work(endpoint, &joined, servers, token, tasks, stop).await
         };
         run.boxed()
     }
 
-    async fn join(&self, token: Option<&str>) -> Result<Membership> {
+    async fn join(&self, token: Option<&str>) -> Result<Joined> {
+        let own = match self.ips.iter().count() {
+            1 => devices::with_other_family(self.ips.primary()).await?,
+            _ => self.ips,
+        };
+        let addresses = Vec::from_iter(own.iter());
         let is_new = self.files.membership()?.is_none();
         let membership =
-            join::ensure_member(&self.files, &self.servers, token, &self.name, &[self.ip]).await?;
+            join::ensure_member(&self.files, &self.servers, token, &self.name, &addresses).await?;
         if is_new {
             self.clear_earlier().await;
         }
-        Ok(membership)
+        let ips = own.select(membership.cluster_cidr.families()).map_err(|family| {
+            anyhow!("the cluster has {family}, and the device of {own} no such address: name one with --node-ip")
+        })?;
+        let is_too_small =
+            ips.has(Family::V6) && self.args.pod_network.pod_mtu.is_some_and(|mtu| mtu < 1280);
+        ensure!(!is_too_small, "--pod-mtu: IPv6 needs 1280 bytes at least");
+        Ok(Joined { membership, ips })
     }
 
     /// Ends what a node left here whose data directory was deleted: nobody else will, and its
@@ -135,21 +156,23 @@ impl Node {
     async fn work(
         &self,
         endpoint: PathBuf,
-        membership: &Membership,
+        joined: &Joined,
         servers: Endpoints,
         token: Option<&str>,
         tasks: &Tasks,
         stop: CancellationToken,
     ) -> Result<()> {
-        let client = servers.client();
+        let (client, membership) = (servers.client(), &joined.membership);
         let containerd = self.containerd()?;
         let pods = Arc::new(pod_network::Pods::default());
+        let stock =
+            self.args.container_runtime_endpoint.as_ref().map(|_| cni::STOCK_CONF_DIR.into());
         let network = NodeNetwork {
             name: self.name.clone(),
-            ip: self.ip,
+            ips: joined.ips,
             args: self.args.pod_network.clone(),
             cluster_cidr: membership.cluster_cidr,
-            conf_dir: containerd.cni_conf_dir(),
+            conf_dirs: [containerd.cni_conf_dir()].into_iter().chain(stock).collect(),
             ipam_dir: containerd.ipam_dir(),
             pods: pods.clone(),
             own_range: watch::Sender::default(),
@@ -157,10 +180,10 @@ impl Node {
             paths: watch::Sender::default(),
         };
         let runtime = Arc::new(rkube_cri::Containerd::new(&endpoint.to_string_lossy()));
-        let config = self.kubelet_config(&endpoint, membership);
+        let config = self.kubelet_config(&endpoint, joined);
         let around = services::Around {
             name: self.name.clone(),
-            ip: self.ip,
+            ips: joined.ips,
             here: network.here.subscribe(),
             host_ports: pods.host_ports(),
         };
@@ -177,7 +200,7 @@ impl Node {
         };
         let keep_network = || async { match network.follow(client.clone()).await {} };
         let keep_policies = || async {
-            let (range, dns) = (network.own_range.subscribe(), membership.cluster_dns.into());
+            let (range, dns) = (network.own_range.subscribe(), membership.cluster_dns);
             match policies::follow(client.clone(), range, dns, &pods).await {}
         };
         let keep_passage = || async { match network.keep_passage(membership.cluster_dns).await {} };
@@ -211,16 +234,21 @@ impl Node {
         }
     }
 
-    fn kubelet_config(&self, endpoint: &Path, membership: &Membership) -> KubeletConfig {
+    fn kubelet_config(
+        &self,
+        endpoint: &Path,
+        Joined { membership, ips }: &Joined,
+    ) -> KubeletConfig {
         KubeletConfig {
             node_name: self.name.clone(),
-            node_ip: Some(self.ip.into()),
+            node_ip: Some(*ips),
+            kubelet_address: ips.listen_address(self.args.kubelet.kubelet_address),
             data_dir: self.dir.clone(),
             container_runtime_endpoint: endpoint.display().to_string(),
             tls_cert_file: Some(self.files.certificate()),
             tls_private_key_file: Some(self.files.key()),
             client_ca_file: Some(self.files.ca()),
-            cluster_dns: vec![membership.cluster_dns.into()],
+            cluster_dns: vec![membership.cluster_dns],
             cluster_domain: membership.cluster_domain.clone(),
             cluster_id: membership.cluster_id.clone(),
             ..self.args.kubelet.clone()
@@ -229,23 +257,17 @@ impl Node {
 }
 
 /// This machine's address on the way to a server.
-fn address_towards(server: &str) -> Result<Ipv4Addr> {
+fn address_towards(server: &str) -> Result<IpAddr> {
     let uri: http::Uri = server.parse().with_context(|| format!("{server:?} is no URL"))?;
     let host = uri.host().with_context(|| format!("{server:?} names no host"))?;
     let port = uri.port_u16().unwrap_or(443);
     let addresses = (host.trim_matches(['[', ']']), port)
         .to_socket_addrs()
         .with_context(|| format!("looking up {host}"))?;
-    let Some(target) = addresses.into_iter().find(SocketAddr::is_ipv4) else {
-        bail!("{host} has no IPv4 address");
-    };
-    let own = match host::address_towards(target)? {
-        IpAddr::V4(ip) if !ip.is_loopback() => Some(ip),
-        _ => None,
-    };
+    let mut targets: Vec<SocketAddr> = addresses.collect();
+    targets.sort_by_key(SocketAddr::is_ipv6);
+    let own = targets.into_iter().find_map(|target| host::address_towards(target).ok());
+    let own = own.with_context(|| format!("this machine has no route to {host}"))?;
     // Beside its server a node takes the address under which others find the machine.
-    match (own, host::address()) {
-        (Some(ip), _) | (None, IpAddr::V4(ip)) => Ok(ip),
-        (None, IpAddr::V6(_)) => bail!("this machine has no IPv4 address: give --node-ip"),
-    }
+    Ok(if own.is_loopback() { host::address() } else { own })
 }

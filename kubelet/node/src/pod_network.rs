@@ -3,6 +3,7 @@
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
+use rkube_api::family::Dual;
 use rkube_kubelet::PodNetwork;
 use rkube_net::nft::Led;
 use rkube_net::policy::{Name, objects, peer};
@@ -87,12 +88,8 @@ impl PodNetwork for Pods {
         let name = [&metadata.namespace, &metadata.name].map(|n| n.clone().unwrap_or_default());
         let known = (name.into(), peer::of_node(pod, ips.to_vec()));
         self.change(|pods| drop(pods.insert(uid.clone(), known)));
-        let v4 = ips.iter().find_map(|ip| match ip {
-            IpAddr::V4(ip) => Some(*ip),
-            IpAddr::V6(_) => None,
-        });
-        match v4 {
-            Some(ip) => self.ports.set(&uid, ip, ports).await.map_err(|e| e.to_string()),
+        match Dual::first_of(ips.iter().copied()) {
+            Some(ips) => self.ports.set(&uid, ips, ports).await.map_err(|e| e.to_string()),
             None => Ok(()),
         }
     }

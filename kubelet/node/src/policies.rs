@@ -6,10 +6,11 @@
 
 use crate::pod_network::Pods;
 use futures::FutureExt;
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::{Api, Client, Resource};
+use rkube_api::family::Dual;
 use rkube_net::notices::Guard;
 use rkube_net::policy::kernel::{Place, TABLE};
 use rkube_net::policy::{Kernel, Name, PodPeer, Policies, objects};
@@ -26,14 +27,14 @@ const RETRY: Duration = Duration::from_secs(5);
 /// serves cluster DNS.
 pub async fn follow(
     client: Client,
-    mut range: watch::Receiver<Option<Ipv4Net>>,
+    mut range: watch::Receiver<Option<Dual<IpNet>>>,
     dns: IpAddr,
     pods: &Pods,
 ) -> Infallible {
     loop {
         let known = range.wait_for(Option::is_some).await.map(|range| *range);
         let Ok(Some(own)) = known else { std::future::pending().await };
-        let place = Place { pods: vec![own.into()], dns: vec![dns] };
+        let place = Place { pods: own.iter().collect(), dns: vec![dns] };
         let mut node = Node::new(client.clone(), place, pods);
         tokio::select! {
             never = node.follow() => match never {},

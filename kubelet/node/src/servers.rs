@@ -109,7 +109,7 @@ mod tests {
     use kube::api::ListParams;
     use rkube_apiserver::{ApiServer, ApiServerConfig};
     use serde_json::json;
-    use std::net::{IpAddr, Ipv4Addr};
+    use std::net::IpAddr;
     use std::sync::Arc;
     use std::time::Duration;
     use tokio::net::TcpListener;
@@ -166,7 +166,7 @@ mod tests {
 
         let token = server.create_token(Duration::from_secs(60)).await.unwrap();
         let files = NodeFiles::new(node.path());
-        let (ways, at) = ([dead.clone(), live.clone()], [Ipv4Addr::LOCALHOST]);
+        let (ways, at) = ([dead.clone(), live.clone()], [IpAddr::from([127, 0, 0, 1])]);
         let member = join::ensure_member(&files, &ways, Some(&token), "n1", &at).await.unwrap();
 
         let endpoints = connect(&[dead, mute, live], &files, &member).unwrap();
@@ -197,7 +197,7 @@ mod tests {
         let life = Duration::from_secs(60);
         let tokens = [old.create_token(life).await.unwrap(), new.create_token(life).await.unwrap()];
         let joins = async |url: &String, token: Option<&String>| {
-            let (ways, at) = ([url.clone()], [Ipv4Addr::LOCALHOST]);
+            let (ways, at) = ([url.clone()], [IpAddr::from([127, 0, 0, 1])]);
             let token = token.map(String::as_str);
             join::ensure_member(&files, &ways, token, "n1", &at).await.unwrap().ca
         };

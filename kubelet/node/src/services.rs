@@ -13,13 +13,14 @@ use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::{Api, Client};
 use parking_lot::RwLock;
+use rkube_api::family::Dual;
 use rkube_net::dns;
 use rkube_net::nft::Led;
 use rkube_net::services::{Here, Services};
 use rkube_process::Tasks;
 use rkube_runtime::list_watch::{Event, ListWatch};
 use std::convert::Infallible;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -32,8 +33,8 @@ const RETRY: Duration = Duration::from_secs(5);
 pub struct Around {
     /// The node's name.
     pub name: String,
-    /// The address from which it speaks.
-    pub ip: Ipv4Addr,
+    /// The addresses from which it speaks.
+    pub ips: Dual<IpAddr>,
     /// What the cluster knows of the node.
     pub here: watch::Receiver<Here>,
     /// The host ports of its pods.
@@ -69,7 +70,7 @@ pub async fn follow(
     // The address of all Ingresses that is no machine's.
     let entrance_at = watch::Sender::new(None);
     let rules = || async {
-        let serving = Serving::new(client.clone(), &around.name, around.ip, membership);
+        let serving = Serving::new(client.clone(), &around.name, around.ips, membership);
         match keep_rules(client.clone(), around.clone(), serving, &services, &news).await {}
     };
     let ingresses = || async {
@@ -252,7 +253,7 @@ mod tests {
 
         let token = server.create_token(Duration::from_secs(60)).await.unwrap();
         let (files, ways) = (NodeFiles::new(node.path()), [cable.url.clone()]);
-        let at = [Ipv4Addr::LOCALHOST];
+        let at = [IpAddr::from([127, 0, 0, 1])];
         let member = join::ensure_member(&files, &ways, Some(&token), "n1", &at).await.unwrap();
         let client = servers::connect(&ways, &files, &member).unwrap().client();
 

@@ -4,8 +4,10 @@
 use crate::files::Membership;
 use crate::health::{Health, HealthPorts};
 use crate::words::Words;
+use ipnet::IpNet;
 use kube::Client;
 use parking_lot::RwLock;
+use rkube_api::family::Dual;
 use rkube_net::loopback::{self, Loopback, Ways, to_pods};
 use rkube_net::nft::{Led, Protocol};
 use rkube_net::notices::Guard;
@@ -17,7 +19,7 @@ use rkube_net::services::{Here, Name, Services, rules};
 use rkube_net::{NetError, conntrack, listeners, routes};
 use rkube_runtime::EventType;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::time::Duration;
 
 /// How often it is looked which programs listen on the ports of load balancers: nothing tells of that.
@@ -25,10 +27,11 @@ const LOOK: Duration = Duration::from_secs(10);
 
 /// What is there for Services on this node.
 pub struct Serving {
-    ip: Ipv4Addr,
-    ranges: Ranges,
+    ips: Dual<IpAddr>,
+    service_cidrs: Dual<IpNet>,
     has_route: bool,
-    proxy: Proxy,
+    /// One for each family.
+    proxies: Vec<Proxy>,
     fronts: Fronts,
     loopback: Loopback,
     health: HealthPorts,
@@ -44,18 +47,15 @@ struct Guards {
 }
 
 impl Serving {
-    /// Nothing yet; `ip` is the node's own address.
-    pub fn new(client: Client, node: &str, ip: Ipv4Addr, membership: &Membership) -> Self {
-        let ranges = Ranges {
-            services: membership.service_cidr,
-            pods: membership.cluster_cidr,
-            dns: membership.cluster_dns,
-        };
+    /// Nothing yet; `ips` are the node's own addresses.
+    pub fn new(client: Client, node: &str, ips: Dual<IpAddr>, membership: &Membership) -> Self {
+        let (service_cidrs, dns) = (membership.service_cidr, membership.cluster_dns);
+        let proxy = |(services, pods)| Proxy::new(Ranges { services, pods, dns });
         Serving {
-            ip,
-            ranges,
+            ips,
+            service_cidrs,
             has_route: false,
-            proxy: Proxy::new(ranges),
+            proxies: service_cidrs.zip(membership.cluster_cidr).map(proxy).collect(),
             fronts: Fronts::default(),
             loopback: Loopback::default(),
             health: HealthPorts::default(),
@@ -65,7 +65,7 @@ impl Serving {
                 told: BTreeSet::new(),
             },
             guards: Guards {
-                proxy: Guard::of(proxy::TABLE),
+                proxy: Guard::of_families(service_cidrs.families(), proxy::NAME),
                 loopback: Guard::of(loopback::TABLE),
                 routes: RouteNotices::open(),
             },
@@ -83,13 +83,19 @@ impl Serving {
             let services = services.read();
             let fronts = Fronts::new(&services, here, host_ports);
             let ways = joined(to_pods(host_ports), ways(&services, here));
-            (rules(&services, here), fronts, ways, balanced(&services, here), health(&services))
+            let rules: Vec<_> =
+                self.proxies.iter().map(|proxy| rules(&services, here, proxy.family())).collect();
+            (rules, fronts, ways, balanced(&services, here), health(&services))
         };
         if !self.has_route {
-            routes::to_services(self.ranges.services, self.ip).await?;
+            for (range, ip) in self.service_cidrs.zip(self.ips) {
+                routes::to_services(range, ip).await?;
+            }
             self.has_route = true;
         }
-        self.proxy.sync(rules).await?;
+        for (proxy, rules) in self.proxies.iter_mut().zip(rules) {
+            proxy.sync(rules).await?;
+        }
         self.forget_clients(fronts, here).await;
         self.health.set(health);
         if let Err(error) = self.loopback.set(ways).await {
@@ -102,7 +108,7 @@ impl Serving {
     /// Waits until somebody has removed something. What is applied next puts it back.
     pub async fn lost(&mut self) {
         tokio::select! {
-            () = self.guards.proxy.lost() => self.proxy.forget(),
+            () = self.guards.proxy.lost() => self.proxies.iter_mut().for_each(Proxy::forget),
             () = self.guards.loopback.lost(), if self.loopback.has_table() => self.loopback.forget(),
             () = self.guards.routes.next() => self.has_route = false,
         }
@@ -115,7 +121,13 @@ impl Serving {
         }
         let (changed, here) = (fronts.since(&self.fronts), here.clone());
         self.fronts = fronts;
-        let forget = move || conntrack::forget_udp(|flow| changed.is_stale(flow, &here));
+        let families = self.service_cidrs.families();
+        let forget = move || -> std::io::Result<usize> {
+            families
+                .iter()
+                .map(|family| conntrack::forget_udp(family, |flow| changed.is_stale(flow, &here)))
+                .sum()
+        };
         match tokio::task::spawn_blocking(forget).await {
             Ok(Ok(0)) | Err(_) => {}
             Ok(Ok(count)) => tracing::debug!(count, "clients of UDP are led anew"),

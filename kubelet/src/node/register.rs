@@ -188,6 +188,12 @@ impl Reporter {
             // What stands there may be of the agent before.
             fields.entry("volumesInUse").or_insert(Value::Null);
         }
+        // Addresses are merged by their type, which those of two families have in common.
+        if let Some(addresses) = patch["status"]["addresses"].as_array_mut()
+            && config.node_ips().count() > 1
+        {
+            addresses.push(json!({"$patch": "replace"}));
+        }
         match api
             .patch_status(&config.node_name, &PatchParams::default(), &Patch::Strategic(patch))
             .await

@@ -112,9 +112,9 @@ fn capacity(config: &KubeletConfig, machine: &Machine) -> BTreeMap<String, Quant
 }
 
 fn addresses(config: &KubeletConfig) -> Vec<NodeAddress> {
-    let internal = config.node_ip.map(|ip| ("InternalIP", ip.to_string()));
+    let internal = config.node_ips().map(|ip| ("InternalIP", ip));
     let hostname = Some(("Hostname", config.node_name.clone()));
-    let all = internal.into_iter().chain(hostname);
+    let all = internal.chain(hostname);
     all.map(|(kind, address)| NodeAddress { type_: kind.to_owned(), address }).collect()
 }
 

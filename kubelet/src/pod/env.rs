@@ -4,6 +4,7 @@ use crate::objects::{ObjectError, Objects};
 use k8s_openapi::api::core::v1::{Container, EnvVarSource, ObjectFieldSelector, Pod, Service};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
+use rkube_api::uri::authority;
 use std::collections::BTreeMap;
 
 use super::resources::{limits, milli, requests, whole};
@@ -320,7 +321,9 @@ fn variables_of(service: &Service) -> Vec<(String, String)> {
             list.push((name, port.port.to_string()));
         }
     }
-    let url = |protocol: &str, port: i32| format!("{}://{ip}:{port}", protocol.to_lowercase());
+    let url = |protocol: &str, port: i32| {
+        format!("{}://{}", protocol.to_lowercase(), authority(&ip, port))
+    };
     let protocol = |p: &k8s_openapi::api::core::v1::ServicePort| {
         p.protocol.clone().unwrap_or_else(|| "TCP".into())
     };

@@ -218,10 +218,7 @@ pub fn host_ports(pod: &Pod) -> Vec<PortMapping> {
             let host_ip = port.host_ip.as_deref().and_then(|ip| ip.parse::<IpAddr>().ok());
             Some(PortMapping {
                 protocol: Protocol::of(port.protocol.as_deref()).unwrap_or(Protocol::Tcp),
-                host_ip: match host_ip {
-                    Some(IpAddr::V4(ip)) if !ip.is_unspecified() => Some(ip),
-                    _ => None,
-                },
+                host_ip: host_ip.filter(|ip| !ip.is_unspecified()),
                 host_port: port.host_port.and_then(|p| u16::try_from(p).ok()).filter(|p| *p > 0)?,
                 container_port: u16::try_from(port.container_port).ok()?,
             })

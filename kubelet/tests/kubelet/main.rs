@@ -49,7 +49,7 @@ impl Node {
     fn run(&mut self) {
         let config = (self.settings)(KubeletConfig {
             node_name: "n1".into(),
-            node_ip: Some(IpAddr::from([192, 0, 2, 1])),
+            node_ip: Some(IpAddr::from([192, 0, 2, 1]).into()),
             data_dir: self.dir.path().to_owned(),
             kubelet_root_dir: self.dir.path().join("kubelet"),
             // The machine's cgroups are none of this test's business.

@@ -112,7 +112,7 @@ pub async fn served(dir: &Path, pki: &Pki) -> KubeletConfig {
     let free = TcpListener::bind("127.0.0.1:0").await.unwrap();
     KubeletConfig {
         node_name: "n1".into(),
-        node_ip: Some(IpAddr::from([127, 0, 0, 1])),
+        node_ip: Some(IpAddr::from([127, 0, 0, 1]).into()),
         kubelet_address: IpAddr::from([127, 0, 0, 1]),
         kubelet_port: free.local_addr().unwrap().port(),
         data_dir: dir.to_owned(),

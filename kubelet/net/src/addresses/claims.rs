@@ -4,11 +4,11 @@
 //! says so to all; who hears another one ask leaves it at that. So an address moves within a second and a half,
 //! also while no API server answers.
 
-use super::arp::{Mac, Message, Word};
+use super::message::{Mac, Message, Word};
 use std::collections::hash_map::DefaultHasher;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 /// How long an answer is good.
@@ -28,7 +28,7 @@ const SILENCE: Duration = Duration::from_secs(16);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Deed {
     /// Say this to all on the link.
-    Say(Word, Ipv4Addr),
+    Say(Word, IpAddr),
     /// Tell this to people.
     Tell(News),
 }
@@ -37,9 +37,9 @@ pub enum Deed {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum News {
     /// This node has it from now on, and nobody objects: two may have taken it in one moment.
-    Took(Ipv4Addr),
+    Took(IpAddr),
     /// A machine has it that is no node, or one without an agent.
-    Strange(Ipv4Addr, Mac),
+    Strange(IpAddr, Mac),
 }
 
 impl std::fmt::Display for News {
@@ -78,11 +78,11 @@ struct Claim {
 #[derive(Debug)]
 pub struct Claims {
     own: Mac,
-    all: BTreeMap<Ipv4Addr, Claim>,
+    all: BTreeMap<IpAddr, Claim>,
 }
 
 /// How long one node waits longer than others.
-fn wait(own: Mac, ip: Ipv4Addr) -> Duration {
+fn wait(own: Mac, ip: IpAddr) -> Duration {
     let mut hasher = DefaultHasher::new();
     (own, ip).hash(&mut hasher);
     SPREAD.mul_f64(f64::from(hasher.finish() as u16) / f64::from(u16::MAX))
@@ -98,10 +98,10 @@ impl Claims {
     /// that it leaves: who asks for them says so, and others needn't wait until they notice.
     pub fn set(
         &mut self,
-        wanted: &BTreeSet<Ipv4Addr>,
-        held: &BTreeSet<Ipv4Addr>,
+        wanted: &BTreeSet<IpAddr>,
+        held: &BTreeSet<IpAddr>,
         now: Instant,
-    ) -> Vec<Ipv4Addr> {
+    ) -> Vec<IpAddr> {
         let left = self.held().filter(|ip| !wanted.contains(ip)).collect();
         self.all.retain(|ip, _| wanted.contains(ip));
         for ip in wanted {
@@ -115,7 +115,7 @@ impl Claims {
     }
 
     /// Those that this node has.
-    pub fn held(&self) -> impl Iterator<Item = Ipv4Addr> {
+    pub fn held(&self) -> impl Iterator<Item = IpAddr> {
         self.all.iter().filter(|(_, claim)| claim.is_held).map(|(ip, _)| *ip)
     }
 
@@ -218,19 +218,19 @@ mod tests {
         /// Those whose words reach nobody.
         cut: BTreeSet<usize>,
         /// A machine with addresses of its own.
-        stranger: BTreeSet<Ipv4Addr>,
+        stranger: BTreeSet<IpAddr>,
         questions: usize,
         /// Who said that it took an address.
-        took: Vec<(Ipv4Addr, usize)>,
-        strange: Vec<Ipv4Addr>,
+        took: Vec<(IpAddr, usize)>,
+        strange: Vec<IpAddr>,
     }
 
     fn mac(node: usize) -> Mac {
         [2, 0, 0, 0, 0, node as u8]
     }
 
-    fn ip(last: u8) -> Ipv4Addr {
-        Ipv4Addr::new(192, 0, 2, last)
+    fn ip(last: u8) -> IpAddr {
+        IpAddr::from([192, 0, 2, last])
     }
 
     impl Link {
@@ -265,7 +265,7 @@ mod tests {
             }
         }
 
-        fn say(&mut self, node: usize, word: Word, ip: Ipv4Addr) {
+        fn say(&mut self, node: usize, word: Word, ip: IpAddr) {
             self.questions += usize::from(word == Word::Asks);
             if word == Word::Asks && self.stranger.contains(&ip) {
                 self.tell(node, Message { from: mac(99), word: Word::Has, ip });
@@ -299,12 +299,12 @@ mod tests {
         }
 
         /// Who has an address, of those that can be heard.
-        fn holders(&self, ip: Ipv4Addr) -> Vec<usize> {
+        fn holders(&self, ip: IpAddr) -> Vec<usize> {
             let heard = (0..self.nodes.len()).filter(|node| !self.cut.contains(node));
             heard.filter(|node| self.nodes[*node].held().any(|held| held == ip)).collect()
         }
 
-        fn holder(&self, ip: Ipv4Addr) -> usize {
+        fn holder(&self, ip: IpAddr) -> usize {
             let [holder] = self.holders(ip)[..] else { panic!("{ip}: {:?}", self.holders(ip)) };
             holder
         }

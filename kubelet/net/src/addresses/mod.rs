@@ -1,33 +1,35 @@
 //! Addresses that belong to no machine: one node at a time has each, and another one takes it when that is gone.
 //!
-//! The kernel answers for those of Services, since a route of ours says that they are the machine's own: so they
+//! The kernel answers for those of Services, since it is told that they are the machine's own: so they
 //! stay where they are while an agent is restarted. One that is to go with its process is answered for by that
 //! ([`Addresses::of_process`]), and has a [`Redirect`].
 
-pub mod arp;
+mod arp;
 mod claims;
+mod kernel;
+mod link;
+mod message;
+mod ndp;
 mod redirect;
 
 pub use claims::News;
 pub use redirect::Redirect;
 
-use crate::command::{NetError, ip_batch, ip_json};
+use crate::command::{NetError, ip_batch};
 use crate::route_notices::RouteNotices;
-use crate::routes::PROTO;
-use arp::{Ear, Link, Message, Packet, Word};
 use claims::{Claims, Deed};
 use futures::future::select_all;
-use serde_json::Value;
+use link::{Ear, Link};
+use message::{Heard, Word};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::time::Instant;
 
 /// What [`Addresses::wait`] has waited for.
 pub enum Event {
     /// A word on one of the links, or none any more.
-    Heard(usize, io::Result<Packet>),
+    Heard(usize, io::Result<Heard>),
     /// There is something to say.
     Due,
     /// Somebody has changed this machine's routes or devices.
@@ -36,7 +38,6 @@ pub enum Event {
 
 /// A link with addresses that this node may have.
 struct Place {
-    link: Link,
     ear: Ear,
     claims: Claims,
 }
@@ -44,10 +45,10 @@ struct Place {
 /// Those addresses that this node may have.
 #[derive(Default)]
 pub struct Addresses {
-    wanted: BTreeSet<Ipv4Addr>,
+    wanted: BTreeSet<IpAddr>,
     places: Vec<Place>,
     /// What the kernel knows, by address the device; None if that has to be read.
-    there: Option<BTreeMap<Ipv4Addr, String>>,
+    there: Option<BTreeMap<IpAddr, String>>,
     notices: Option<RouteNotices>,
     /// The kernel knows nothing of them.
     are_of_process: bool,
@@ -63,7 +64,7 @@ impl Addresses {
     ///
     /// # Errors
     /// The kernel's, or that of `ip`; the same call tries again.
-    pub async fn set(&mut self, wanted: BTreeSet<Ipv4Addr>) -> Result<(), NetError> {
+    pub async fn set(&mut self, wanted: BTreeSet<IpAddr>) -> Result<(), NetError> {
         if self.there.is_some() && self.wanted == wanted {
             return Ok(());
         }
@@ -113,12 +114,12 @@ impl Addresses {
     pub async fn act(&mut self, event: Event) -> Result<Vec<News>, NetError> {
         let now = Instant::now();
         let deeds: Vec<(usize, Deed)> = match event {
-            Event::Heard(at, Ok(packet)) => {
+            Event::Heard(at, Ok(heard)) => {
                 let Some(place) = self.places.get_mut(at) else { return Ok(Vec::new()) };
                 if self.are_of_process {
-                    place.answer(&packet);
+                    place.answer(&heard);
                 }
-                let deed = packet.message().and_then(|message| place.claims.hear(&message, now));
+                let deed = heard.message.and_then(|message| place.claims.hear(&message, now));
                 deed.into_iter().map(|deed| (at, deed)).collect()
             }
             Event::Due => {
@@ -134,7 +135,7 @@ impl Addresses {
         let mut news = Vec::new();
         for (at, deed) in deeds {
             match deed {
-                Deed::Say(word, ip) => self.places[at].say(word, ip),
+                Deed::Say(word, ip) => self.places[at].ear.say(word, ip),
                 Deed::Tell(told) => news.push(told),
             }
         }
@@ -147,7 +148,7 @@ impl Addresses {
         let there = self.read().await?;
         let links = match self.wanted.is_empty() {
             true => Vec::new(),
-            false => arp::links().map_err(NetError::Socket)?,
+            false => link::links().map_err(NetError::Socket)?,
         };
         let now = Instant::now();
         let mut left = self.wanted.clone();
@@ -160,11 +161,12 @@ impl Addresses {
                 continue;
             }
             left.retain(|ip| !here.contains(ip));
-            let mut place = match old.iter().position(|place| place.link == link) {
+            let mut place = match old.iter().position(|place| *place.ear.link() == link) {
                 Some(at) => old.swap_remove(at),
-                None => Place::open(link)?,
+                None => Place::open(&link)?,
             };
-            let held = there.iter().filter(|(_, device)| **device == place.link.name);
+            place.ear.listen_for(&here).map_err(NetError::Socket)?;
+            let held = there.iter().filter(|(_, device)| **device == place.ear.link().name);
             let held = held.map(|(ip, _)| *ip).collect();
             left_here.push(place.claims.set(&here, &held, now));
             self.places.push(place);
@@ -174,7 +176,7 @@ impl Addresses {
         self.there = Some(there);
         self.sync().await?;
         for (place, left) in self.places.iter().chain(&old).zip(left_here) {
-            left.into_iter().for_each(|ip| place.say(Word::Asks, ip));
+            left.into_iter().for_each(|ip| place.ear.say(Word::Asks, ip));
         }
         Ok(())
     }
@@ -187,13 +189,13 @@ impl Addresses {
         let held = self
             .places
             .iter()
-            .flat_map(|place| place.claims.held().map(|ip| (ip, place.link.name.clone())));
-        let held: BTreeMap<Ipv4Addr, String> = held.collect();
+            .flat_map(|place| place.claims.held().map(|ip| (ip, place.ear.link().name.clone())));
+        let held: BTreeMap<IpAddr, String> = held.collect();
         let there = match self.there.take() {
             Some(there) => there,
             None => self.read().await?,
         };
-        let script = script(&there, &held);
+        let script = kernel::script(&there, &held);
         if !script.is_empty() {
             ip_batch(&script).await?;
         }
@@ -201,58 +203,29 @@ impl Addresses {
         Ok(())
     }
 
-    async fn read(&self) -> Result<BTreeMap<Ipv4Addr, String>, NetError> {
+    async fn read(&self) -> Result<BTreeMap<IpAddr, String>, NetError> {
         if self.are_of_process {
             return Ok(BTreeMap::new());
         }
-        let proto = PROTO.to_string();
-        let answer = ip_json(&["-4", "route", "show", "table", "local", "proto", &proto]).await?;
-        Ok(answer.as_array().into_iter().flatten().filter_map(own).collect())
+        kernel::read().await
     }
 }
 
 impl Place {
-    fn open(link: Link) -> Result<Self, NetError> {
-        let ear = Ear::open(&link).map_err(NetError::Socket)?;
+    fn open(link: &Link) -> Result<Self, NetError> {
+        let ear = Ear::open(link).map_err(NetError::Socket)?;
         let claims = Claims::new(link.mac);
-        Ok(Place { link, ear, claims })
+        Ok(Place { ear, claims })
     }
 
     /// Answers one who looks for an address that this node has.
-    fn answer(&self, packet: &Packet) {
-        if self.claims.held().any(|ip| packet.wanted() == Some(ip))
-            && let Err(error) = self.ear.answer(packet, self.link.mac)
+    fn answer(&self, heard: &Heard) {
+        if let Some((wanted, answer)) = &heard.question
+            && self.claims.held().any(|ip| ip == *wanted)
         {
-            tracing::debug!(%error, link = self.link.name, "answering who has an address");
+            self.ear.send(answer);
         }
     }
-
-    /// Says it to all. A word that is lost is said again.
-    fn say(&self, word: Word, ip: Ipv4Addr) {
-        if let Err(error) = self.ear.say(&Message { from: self.link.mac, word, ip }) {
-            tracing::debug!(%error, link = self.link.name, "saying who has an address");
-        }
-    }
-}
-
-/// An address and its device, of a route in the answer of `ip`.
-fn own(route: &Value) -> Option<(Ipv4Addr, String)> {
-    Some((route["dst"].as_str()?.parse().ok()?, route["dev"].as_str()?.to_owned()))
-}
-
-/// The commands of `ip` that lead from the addresses that are there to those that this node has.
-fn script(there: &BTreeMap<Ipv4Addr, String>, held: &BTreeMap<Ipv4Addr, String>) -> String {
-    let mut out = String::new();
-    for (ip, device) in there.iter().filter(|(ip, device)| held.get(ip) != Some(device)) {
-        let _ = writeln!(out, "route del local {ip} dev {device} table local proto {PROTO}");
-    }
-    for (ip, device) in held.iter().filter(|(ip, device)| there.get(ip) != Some(device)) {
-        let _ = writeln!(
-            out,
-            "route replace local {ip} dev {device} table local scope host proto {PROTO}"
-        );
-    }
-    out
 }
 
 /// Removes them all from this machine; says how many there were.

@@ -1,7 +1,9 @@
 //! Connections to an address that are led on, as long as this process lives.
 
 use crate::command::{NetError, tables};
-use std::net::SocketAddrV4;
+use crate::family::Spelling;
+use rkube_api::family::Family;
+use std::net::SocketAddr;
 use std::process::Stdio;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
@@ -20,8 +22,8 @@ impl Redirect {
     ///
     /// # Errors
     /// When `nft` is missing or refuses, as on kernels before 5.12.
-    pub async fn start(from: SocketAddrV4, to: SocketAddrV4) -> Result<Self, NetError> {
-        let table = format!("ip rkube-port-{}", from.port());
+    pub async fn start(from: SocketAddr, to: SocketAddr) -> Result<Self, NetError> {
+        let table = Family::of(from.ip()).table(&format!("rkube-port-{}", from.port()));
         let start = |source| NetError::Start { tool: "nft", source };
         let mut child = Command::new("nft")
             .arg("--interactive")
@@ -46,12 +48,13 @@ impl Redirect {
 }
 
 /// One line, so one transaction.
-fn script(table: &str, from: SocketAddrV4, to: SocketAddrV4) -> String {
+fn script(table: &str, from: SocketAddr, to: SocketAddr) -> String {
     let (ip, port) = (from.ip(), from.port());
+    let family = Family::of(ip).word();
     let chain = |name: &str, hook: &str| {
         format!(
             "add chain {table} {name} {{ type nat hook {hook} priority -105; }}; \
-             add rule {table} {name} ip daddr {ip} tcp dport {port} dnat to {to}"
+             add rule {table} {name} {family} daddr {ip} tcp dport {port} dnat to {to}"
         )
     };
     let (others, own) = (chain("others", "prerouting"), chain("own", "output"));

@@ -5,7 +5,7 @@ use super::names::{Data, Found, Record, look_up};
 use super::others::{Forwarding, MESSAGE, Others, Transport};
 use crate::services::Services;
 use parking_lot::RwLock;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 /// Seconds for which an answer may be kept.
@@ -47,7 +47,7 @@ enum Way {
 
 impl Resolver {
     /// A resolver for `domain`, `cluster.local` for example, that asks all others but the one at `own`.
-    pub fn new(own: Ipv4Addr, domain: &str, services: Arc<RwLock<Services>>) -> Self {
+    pub fn new(own: IpAddr, domain: &str, services: Arc<RwLock<Services>>) -> Self {
         let domain = domain.trim_matches('.').to_lowercase();
         Resolver { domain, services, others: Others::new(own) }
     }

@@ -2,7 +2,7 @@
 
 use super::message::kind;
 use crate::services::{Endpoint, EndpointPort, Name, Service, Services, Target};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv6Addr};
 
 /// The version of the specification.
 const VERSION: &str = "1.1.0";
@@ -58,7 +58,9 @@ pub enum Found {
 /// Looks a name up: its labels in lower case, the first one first. `domain` is `cluster.local`.
 pub fn look_up(services: &Services, domain: &str, labels: &[&str]) -> Found {
     let name = labels.join(".");
-    if let Some(reversed) = labels.strip_suffix(&["in-addr", "arpa"]) {
+    if let Some(reversed) =
+        labels.strip_suffix(&["arpa"]).filter(|rest| matches!(rest, [.., "in-addr" | "ip6"]))
+    {
         return match address_of(reversed).map(|ip| names_of(services, domain, ip)) {
             Some(names) if !names.is_empty() => {
                 Found::Records(names.into_iter().map(|n| (name.clone(), Data::Ptr(n))).collect())
@@ -73,8 +75,9 @@ pub fn look_up(services: &Services, domain: &str, labels: &[&str]) -> Found {
         ["dns-version"] => Some(vec![(name, Data::Txt(VERSION))]),
         [namespace, "svc" | "pod"] => services.has_namespace(namespace).then(Vec::new),
         [address, _, "pod"] => {
-            let ip = address.replace('-', ".").parse::<Ipv4Addr>().ok();
-            ip.map(|ip| vec![(name, Data::Address(ip.into()))])
+            let ip =
+                [".", ":"].into_iter().find_map(|mark| address.replace('-', mark).parse().ok());
+            ip.map(|ip| vec![(name, Data::Address(ip))])
         }
         [rest @ .., service, namespace, "svc"] => {
             let key = ((*namespace).to_owned(), (*service).to_owned());
@@ -88,10 +91,16 @@ pub fn look_up(services: &Services, domain: &str, labels: &[&str]) -> Found {
     records.map_or(Found::Nothing, Found::Records)
 }
 
-/// `["7", "0", "43", "10"]` is 10.43.0.7.
-fn address_of(reversed: &[&str]) -> Option<Ipv4Addr> {
+/// `["7", "0", "43", "10", "in-addr"]` is 10.43.0.7; before `ip6` stand 32 hexadecimal digits.
+fn address_of(reversed: &[&str]) -> Option<IpAddr> {
     let parts: Vec<&str> = reversed.iter().rev().copied().collect();
-    parts.join(".").parse().ok()
+    match &parts[..] {
+        ["in-addr", numbers @ ..] => numbers.join(".").parse().ok().map(IpAddr::V4),
+        ["ip6", digits @ ..] if digits.len() == 32 && digits.iter().all(|d| d.len() == 1) => {
+            Some(Ipv6Addr::from_bits(u128::from_str_radix(&digits.concat(), 16).ok()?).into())
+        }
+        _ => None,
+    }
 }
 
 /// The whole name of a Service.
@@ -100,12 +109,12 @@ fn name_of((namespace, service): &Name, domain: &str) -> String {
 }
 
 /// The names that an address has: a Service's, or those of endpoints with a name of their own.
-fn names_of(services: &Services, domain: &str, ip: Ipv4Addr) -> Vec<String> {
+fn names_of(services: &Services, domain: &str, ip: IpAddr) -> Vec<String> {
     let mut names = Vec::new();
     for (key, service) in services.iter() {
         let name = name_of(key, domain);
         match &service.target {
-            Target::Address(address) if *address == ip => return vec![name],
+            Target::Address(own) if own.iter().any(|own| own == ip) => return vec![name],
             Target::Headless => {
                 let endpoints = services.slices(key).flat_map(|slice| &slice.endpoints);
                 let named = endpoints.filter(|e| e.ip == ip).filter_map(|e| e.hostname.as_ref());
@@ -119,7 +128,7 @@ fn names_of(services: &Services, domain: &str, ip: Ipv4Addr) -> Vec<String> {
 
 /// The name of an endpoint below its Service's.
 fn host_of(endpoint: &Endpoint) -> String {
-    endpoint.hostname.clone().unwrap_or_else(|| endpoint.ip.to_string().replace('.', "-"))
+    endpoint.hostname.clone().unwrap_or_else(|| endpoint.ip.to_string().replace(['.', ':'], "-"))
 }
 
 /// A Service that names are looked up below.
@@ -138,17 +147,17 @@ impl Lookup<'_> {
         match (&self.service.target, rest) {
             (Target::External(other), []) => Some(vec![(name.into(), Data::Cname(other.clone()))]),
             (Target::External(_), _) => None,
-            (Target::Address(ip), []) => Some(vec![(name.into(), Data::Address((*ip).into()))]),
+            (Target::Address(ips), []) => {
+                Some(ips.iter().map(|ip| (name.into(), Data::Address(ip))).collect())
+            }
             (Target::Headless, []) => {
                 let addresses =
-                    self.endpoints().map(|(_, e)| (name.to_owned(), Data::Address(e.ip.into())));
+                    self.endpoints().map(|(_, e)| (name.to_owned(), Data::Address(e.ip)));
                 Some(unique(addresses.collect()))
             }
             (Target::Headless, [host]) if !host.starts_with('_') => {
                 let named = self.endpoints().filter(|(_, e)| host_of(e) == *host);
-                some(unique(
-                    named.map(|(_, e)| (name.to_owned(), Data::Address(e.ip.into()))).collect(),
-                ))
+                some(unique(named.map(|(_, e)| (name.to_owned(), Data::Address(e.ip))).collect()))
             }
             (_, [port, protocol]) => {
                 let port = port.strip_prefix('_')?;
@@ -202,6 +211,12 @@ mod tests {
             ("web", spec(json!({"clusterIP": "10.43.0.7"})), &[("ready", "10.42.1.5")]),
             ("peers", headless, &[("ready", "10.42.1.5"), ("ending", "10.42.1.6")]),
             ("away", external, &[]),
+            (
+                "both",
+                spec(json!({"clusterIP": "fd00::a7", "clusterIPs": ["fd00::a7", "10.43.0.8"]})),
+                &[],
+            ),
+            ("six", spec(json!({"clusterIP": "None"})), &[("ready", "fd42::5")]),
         ]);
         look_up(&services, "cluster.local", &name.split('.').collect::<Vec<_>>())
     }
@@ -258,5 +273,16 @@ mod tests {
         for name in ["example.com", "local", "web.shop.svc", "1.2.0.192.in-addr.arpa"] {
             assert_eq!(found(name), Found::Foreign, "{name}");
         }
+    }
+
+    #[test]
+    fn addresses_of_ipv6_have_names_too() {
+        assert_eq!(data("both.shop.svc.cluster.local"), [a("fd00::a7"), a("10.43.0.8")].concat());
+        for name in ["six.shop.svc", "fd42--5.six.shop.svc", "fd42--5.shop.pod"] {
+            assert_eq!(data(&format!("{name}.cluster.local")), a("fd42::5"));
+        }
+        let reversed = format!("7.a.{}d.f.ip6.arpa", "0.".repeat(28));
+        assert_eq!(data(&reversed), [Data::Ptr("both.shop.svc.cluster.local".into())]);
+        assert_eq!(found(&reversed[2..]), Found::Foreign);
     }
 }

@@ -95,7 +95,7 @@ struct List {
 /// All servers but the cluster's.
 #[derive(Debug)]
 pub struct Others {
-    own: Ipv4Addr,
+    own: IpAddr,
     forwarding: RwLock<Forwarding>,
     list: Mutex<Option<List>>,
     /// Who answered last after another had not: it is asked first.
@@ -105,7 +105,7 @@ pub struct Others {
 
 impl Others {
     /// All but the one at `own`.
-    pub fn new(own: Ipv4Addr) -> Self {
+    pub fn new(own: IpAddr) -> Self {
         Others {
             own,
             forwarding: RwLock::default(),
@@ -190,13 +190,13 @@ impl Others {
 
 /// The machine's name servers. A node in a network namespace of its own doesn't reach one on loopback, but
 /// systemd tells elsewhere whom its own one asks.
-fn name_servers(own: Ipv4Addr) -> Vec<SocketAddr> {
+fn name_servers(own: IpAddr) -> Vec<SocketAddr> {
     let read = |path: &str| servers_in(&std::fs::read_to_string(path).unwrap_or_default());
     let mut all = read("/etc/resolv.conf");
     if all.iter().all(IpAddr::is_loopback) {
         all.extend(read("/run/systemd/resolve/resolv.conf"));
     }
-    let others = all.into_iter().filter(|ip| *ip != IpAddr::V4(own));
+    let others = all.into_iter().filter(|ip| *ip != own);
     others.map(|ip| SocketAddr::new(ip, PORT)).collect()
 }
 

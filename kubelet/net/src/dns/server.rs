@@ -3,10 +3,10 @@
 
 use super::answer::{Answer, Resolver};
 use super::others::{MESSAGE, PORT, Transport, read_message, write_message};
-use crate::command::{NetError, ip_batch};
+use crate::command::{NetError, add_address, ip_batch};
 use rkube_process::door::{Door, Room};
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
@@ -22,9 +22,9 @@ const IDLE: Duration = Duration::from_secs(10);
 ///
 /// # Errors
 /// When the address can't be taken.
-pub async fn run(own: Ipv4Addr, resolver: Arc<Resolver>) -> Result<(), NetError> {
+pub async fn run(own: IpAddr, resolver: Arc<Resolver>) -> Result<(), NetError> {
     let at = SocketAddr::from((own, PORT));
-    ip_batch(&format!("addr replace {own}/32 dev lo\n")).await?;
+    ip_batch(&add_address(own, "lo")).await?;
     let listen = |source| NetError::File { path: format!("port {PORT} of {own}"), source };
     let udp = UdpSocket::bind(at).await.map_err(listen)?;
     let tcp = TcpListener::bind(at).await.map_err(listen)?;

@@ -29,7 +29,7 @@ fn resolver(endpoints: usize) -> Resolver {
 }
 
 fn of(known: Services) -> Resolver {
-    Resolver::new(Ipv4Addr::LOCALHOST, "cluster.local.", Arc::new(RwLock::new(known)))
+    Resolver::new(Ipv4Addr::LOCALHOST.into(), "cluster.local.", Arc::new(RwLock::new(known)))
 }
 
 fn query(name: &str, kind: TYPE, udp_size: Option<u16>) -> Vec<u8> {

@@ -15,9 +15,9 @@ impl Pass {
     /// What the zone has for it. firewalld itself lets pass what a Service leads on.
     fn member(&self) -> Option<(&'static str, String)> {
         match self {
-            Pass::By(device) => Some(("interface", device.clone())),
+            Pass::By(device, _) => Some(("interface", device.clone())),
             Pass::Through(net) => Some(("source", net.to_string())),
-            Pass::To(_) | Pass::ByService => None,
+            Pass::To(_) | Pass::ByService(_) => None,
         }
     }
 }
@@ -59,6 +59,7 @@ pub async fn take_back(given: &[Pass]) -> Result<bool, NetError> {
 mod tests {
     use super::*;
     use crate::firewall;
+    use rkube_api::family::Family;
 
     /// Its daemon beside a bus, until dropped.
     struct Daemon(std::process::Child);
@@ -80,7 +81,7 @@ mod tests {
         while run(COMMAND, &["--state"], "").await.is_err() {
             tokio::time::sleep(std::time::Duration::from_millis(100)).await;
         }
-        let pass = [Pass::Through("10.42.0.0/16".parse().unwrap()), Pass::ByService];
+        let pass = [Pass::Through("10.42.0.0/16".parse().unwrap()), Pass::ByService(Family::V4)];
         let is_trusted =
             async || run(COMMAND, &[ZONE, "--query-source=10.42.0.0/16"], "").await.is_ok();
         firewall::let_pass("rkube", &pass).await.unwrap();

@@ -2,23 +2,25 @@
 
 use super::Pass;
 use crate::command::{NetError, run};
+use ipnet::IpNet;
+use rkube_api::family::Family;
 use std::fmt::Write as _;
 
-/// The table's family and name.
-pub const TABLE: &str = "ip filter";
+/// The tables, each with its family.
+pub const TABLES: [&str; 2] = ["ip filter", "ip6 filter"];
 
 impl Pass {
     /// The rules with their chains, as `iptables-save` writes them.
     fn rules(&self) -> Vec<String> {
         match self {
-            Pass::By(device) => vec![
+            Pass::By(device, _) => vec![
                 format!("INPUT -i {device}"),
                 format!("FORWARD -i {device}"),
                 format!("FORWARD -o {device}"),
             ],
             Pass::Through(net) => vec![format!("FORWARD -s {net}"), format!("FORWARD -d {net}")],
-            Pass::To(ip) => vec![format!("INPUT -d {ip}/32")],
-            Pass::ByService => vec!["INPUT -m conntrack --ctstate DNAT".into()],
+            Pass::To(ip) => vec![format!("INPUT -d {}", IpNet::from(*ip))],
+            Pass::ByService(_) => vec!["INPUT -m conntrack --ctstate DNAT".into()],
         }
     }
 }
@@ -55,17 +57,29 @@ fn plan(saved: &str, mark: &str, wanted: &[Pass]) -> String {
 
 /// See [`super::let_pass`].
 pub async fn let_pass(mark: &str, wanted: &[Pass]) -> Result<bool, NetError> {
-    let saved = match run("iptables-save", &["-t", "filter"], "").await {
+    let v4 = let_family_pass(Family::V4, mark, wanted).await?;
+    Ok(let_family_pass(Family::V6, mark, wanted).await? || v4)
+}
+
+async fn let_family_pass(family: Family, mark: &str, wanted: &[Pass]) -> Result<bool, NetError> {
+    let (save, restore) = match family {
+        Family::V4 => ("iptables-save", "iptables-restore"),
+        Family::V6 => ("ip6tables-save", "ip6tables-restore"),
+    };
+    let wanted: Vec<Pass> = wanted.iter().filter(|pass| pass.family() == family).cloned().collect();
+    let saved = match run(save, &["-t", "filter"], "").await {
         Ok(saved) => saved,
         // Who has no iptables has no Docker or ufw either.
         Err(NetError::Start { .. }) => return Ok(false),
+        // A kernel may have no IPv6.
+        Err(_) if family == Family::V6 && wanted.is_empty() => return Ok(false),
         Err(error) => return Err(error),
     };
-    let script = plan(&saved, mark, wanted);
+    let script = plan(&saved, mark, &wanted);
     if script.is_empty() {
         return Ok(false);
     }
-    run("iptables-restore", &["--noflush", "--wait"], &script).await?;
+    run(restore, &["--noflush", "--wait"], &script).await?;
     Ok(true)
 }
 
@@ -78,7 +92,7 @@ mod tests {
 
     fn wanted() -> [Pass; 3] {
         let pods = "10.42.0.0/16".parse().unwrap();
-        [Pass::Through(pods), Pass::To([10, 43, 0, 10].into()), Pass::ByService]
+        [Pass::Through(pods), Pass::To([10, 43, 0, 10].into()), Pass::ByService(Family::V4)]
     }
 
     #[test]

@@ -9,9 +9,10 @@ mod iptables;
 
 use crate::command::NetError;
 use crate::notices::{Notice, Notices};
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
+use rkube_api::family::{Family, OfFamily};
 use std::convert::Infallible;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::time::Duration;
 
 /// Marks the rules of a node.
@@ -24,13 +25,23 @@ const RETRY: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Pass {
     /// To the machine itself or through it, by this device.
-    By(String),
+    By(String, Family),
     /// Through the machine, from or to these addresses.
-    Through(Ipv4Net),
+    Through(IpNet),
     /// To the machine itself at this address.
-    To(Ipv4Addr),
+    To(IpAddr),
     /// To the machine itself by way of a Service.
-    ByService,
+    ByService(Family),
+}
+
+impl Pass {
+    fn family(&self) -> Family {
+        match self {
+            Pass::By(_, family) | Pass::ByService(family) => *family,
+            Pass::Through(net) => net.family(),
+            Pass::To(ip) => ip.family(),
+        }
+    }
 }
 
 /// Lets these pass. `mark` tells whose rules they are: others under it go. Says whether anything has changed.
@@ -72,7 +83,7 @@ async fn keep_once(mark: &str, wanted: &[Pass]) -> Result<Infallible, NetError> 
         }
         let concerns = |notice: &Notice| match notice {
             Notice::Gone(table) | Notice::Changed(table) => {
-                [iptables::TABLE, firewalld::TABLE].contains(&table.as_str())
+                iptables::TABLES.contains(&table.as_str()) || table == firewalld::TABLE
             }
             Notice::Missed => true,
         };

@@ -53,7 +53,7 @@ pub fn to_pods(led: &Led) -> Ways {
     let mut ways = Ways::new();
     for (pod, port) in led.iter().filter(|(_, p)| p.host_ip.is_none_or(|ip| ip.is_loopback())) {
         let to = vec![(*pod, port.container_port).into()];
-        let way = Way { at: port.host_ip.map(IpAddr::V4), to, is_sticky: false };
+        let way = Way { at: port.host_ip, to, is_sticky: false };
         ways.entry((port.protocol, port.host_port)).or_default().push(way);
     }
     ways

@@ -1,8 +1,10 @@
 //! The table in the kernel: what never changes of it, and how it follows what is wanted.
 
-use super::table::{Family, Table};
+use super::table::Table;
 use crate::command::{NetError, nft, tables};
+use crate::family::Spelling;
 use ipnet::IpNet;
+use rkube_api::family::Family;
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::net::IpAddr;

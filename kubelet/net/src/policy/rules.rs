@@ -3,9 +3,11 @@
 use super::kernel::Way;
 use super::objects::{Number, Peer, Port, Rule};
 use super::sets::Key;
-use super::table::{Family, part};
+use super::table::part;
+use crate::family::Spelling;
 use crate::nft::Protocol;
 use ipnet::IpNet;
+use rkube_api::family::Family;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 

@@ -3,43 +3,13 @@
 //! Sets are shared between a table and its successor and compared only if they are not the same one, so
 //! that a pod more costs little however many there are.
 
+use crate::family::Spelling;
 use crate::services::ruleset::Ruleset;
+use rkube_api::family::Family;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::net::IpAddr;
 use std::sync::Arc;
-
-/// A family of addresses.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Family {
-    /// IPv4
-    V4,
-    /// IPv6
-    V6,
-}
-
-impl Family {
-    /// That of an address.
-    pub fn of(ip: IpAddr) -> Self {
-        if ip.is_ipv4() { Family::V4 } else { Family::V6 }
-    }
-
-    /// As nftables calls the family in an expression.
-    pub fn word(self) -> &'static str {
-        match self {
-            Family::V4 => "ip",
-            Family::V6 => "ip6",
-        }
-    }
-
-    /// As nftables calls the type of its addresses.
-    pub fn addresses(self) -> &'static str {
-        match self {
-            Family::V4 => "ipv4_addr",
-            Family::V6 => "ipv6_addr",
-        }
-    }
-}
 
 /// An address, with a port in a set of ports.
 pub type Element = (IpAddr, Option<u16>);

@@ -3,9 +3,11 @@
 use super::places::{Place, places};
 use super::ruleset::Ruleset;
 use super::{Here, Name, Port, Service, Services, Target};
-use ipnet::{IpNet, Ipv4Net};
+use crate::family::Spelling;
+use ipnet::IpNet;
+use rkube_api::family::{Family, OfFamily};
 use std::fmt::Write as _;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, SocketAddr};
 
 /// Chains by the address, protocol and port that lead to them.
 pub(super) const ADDRESSES: &str = "addresses";
@@ -16,45 +18,17 @@ pub(super) const BALANCERS: &str = "balancers";
 /// Leaves a port to the program of the node that listens on it.
 pub(super) const UNLESS_TAKEN: &str = "socket wildcard <= 1 return";
 
-/// Adds a chain that leads to one of these places, behind the rules of `first`.
-fn add_chain(
-    rules: &mut Ruleset,
-    chain: &str,
-    first: String,
-    port: &Port,
-    places: &[Place],
-    affinity: Option<u32>,
-) {
-    let protocol = port.protocol.name();
-    let count = places.len();
-    let mut text = first;
-    let Some(seconds) = affinity.filter(|_| count > 0) else {
-        let places =
-            places.iter().enumerate().map(|(i, (ip, port))| format!("{i} : {ip} . {port}"));
-        let places = places.collect::<Vec<_>>().join(", ");
-        if count > 0 {
-            let _ = writeln!(
-                text,
-                "meta l4proto {protocol} dnat ip to numgen random mod {count} map {{ {places} }}"
-            );
-        }
-        rules.chains.insert(chain.into(), text);
-        return;
-    };
-    let mut choices = Vec::new();
-    for (i, (ip, port)) in places.iter().enumerate() {
-        let own = format!("{chain}/{ip}/{port}");
-        let clients = format!("clients-{own}");
-        let _ = writeln!(text, "ip saddr @{clients} goto {own}");
-        choices.push(format!("{i} : goto {own}"));
-        let lead = format!(
-            "update @{clients} {{ ip saddr }}\nmeta l4proto {protocol} dnat to {ip}:{port}\n"
-        );
-        rules.chains.insert(own, lead);
-        rules.sets.insert(clients, seconds);
-    }
-    let _ = writeln!(text, "numgen random mod {count} vmap {{ {} }}", choices.join(", "));
-    rules.chains.insert(chain.into(), text);
+/// Up to so many endpoints have a rule each. A map finds one in a single step, but making one takes the kernel the
+/// longer the more it has: with one for each of 10,000 Services a table takes ten times as long.
+const FEW: usize = 16;
+
+/// The rules that do one of these, each as likely as any other.
+fn one_of(deeds: impl ExactSizeIterator<Item = String>) -> String {
+    let rules = (1..=deeds.len()).rev().zip(deeds).map(|(left, deed)| match left {
+        1 => format!("{deed}\n"),
+        _ => format!("numgen random mod {left} 0 {deed}\n"),
+    });
+    rules.collect()
 }
 
 /// A port of a Service, whose rules are being made.
@@ -64,6 +38,7 @@ struct Leading<'a> {
     name: &'a Name,
     service: &'a Service,
     port: &'a Port,
+    family: Family,
 }
 
 impl Leading<'_> {
@@ -73,11 +48,48 @@ impl Leading<'_> {
     }
 
     fn places(&self, local: bool) -> Vec<Place> {
-        places(self.services, self.name, self.port, self.here, local)
+        places(self.services, self.name, self.port, self.family, self.here, local)
     }
 
+    /// Adds a chain that leads to one of these places, behind the rules of `first`.
     fn add(&self, rules: &mut Ruleset, chain: &str, first: String, places: &[Place]) {
-        add_chain(rules, chain, first, self.port, places, self.service.affinity);
+        let choice = match self.service.affinity {
+            Some(seconds) => self.sticky(rules, chain, places, seconds),
+            None if places.len() <= FEW => one_of(places.iter().map(|place| self.lead(*place))),
+            None => self.by_map(places),
+        };
+        rules.chains.insert(chain.into(), first + &choice);
+    }
+
+    fn lead(&self, place: Place) -> String {
+        format!("meta l4proto {} dnat to {}", self.port.protocol.name(), SocketAddr::from(place))
+    }
+
+    fn by_map(&self, places: &[Place]) -> String {
+        let (protocol, ip, count) = (self.port.protocol.name(), self.family.word(), places.len());
+        let places =
+            places.iter().enumerate().map(|(i, (ip, port))| format!("{i} : {ip} . {port}"));
+        let places = places.collect::<Vec<_>>().join(", ");
+        format!(
+            "meta l4proto {protocol} dnat {ip} to numgen random mod {count} map {{ {places} }}\n"
+        )
+    }
+
+    /// The rules that lead a client where it was led before. Each place gets a chain and a set of its clients.
+    fn sticky(&self, rules: &mut Ruleset, chain: &str, places: &[Place], seconds: u32) -> String {
+        let ip = self.family.word();
+        let (mut known, mut choices) = (String::new(), Vec::new());
+        for place @ (address, port) in places {
+            // No name may have a colon.
+            let own = format!("{chain}/{address}/{port}").replace(':', "_");
+            let clients = format!("clients-{own}");
+            let _ = writeln!(known, "{ip} saddr @{clients} goto {own}");
+            choices.push(format!("goto {own}"));
+            let lead = format!("update @{clients} {{ {ip} saddr }}\n{}\n", self.lead(*place));
+            rules.chains.insert(own, lead);
+            rules.sets.insert(clients, (self.family, seconds));
+        }
+        known + &one_of(choices.into_iter())
     }
 
     fn is_exposed(&self) -> bool {
@@ -107,8 +119,9 @@ impl Leading<'_> {
         if *internal_local {
             self.add(rules, &everywhere, String::new(), all);
         }
+        let ip = self.family.word();
         let inside =
-            format!("ip saddr @pods goto {everywhere}\nfib saddr type local goto {everywhere}\n");
+            format!("{ip} saddr @pods goto {everywhere}\nfib saddr type local goto {everywhere}\n");
         self.add(rules, &external, inside, &self.places(true));
         external
     }
@@ -119,16 +132,17 @@ impl Leading<'_> {
             return to;
         }
         let chain = self.chain("allowed");
-        let ranges = self.service.sources.iter().filter_map(|range| match range {
-            IpNet::V4(range) => Some(*range),
-            IpNet::V6(_) => None,
-        });
+        let ranges = self.service.sources.iter().copied().filter(|r| r.family() == self.family);
         // The kernel takes no ranges that lie in each other.
-        let ranges = Ipv4Net::aggregate(&ranges.collect());
+        let ranges = IpNet::aggregate(&ranges.collect());
         let ranges: Vec<String> = ranges.iter().map(ToString::to_string).collect();
         let text = match ranges.is_empty() {
             true => "drop\n".into(),
-            false => format!("ip saddr != {{ {} }} drop\ngoto {to}\n", ranges.join(", ")),
+            false => format!(
+                "{} saddr != {{ {} }} drop\ngoto {to}\n",
+                self.family.word(),
+                ranges.join(", ")
+            ),
         };
         rules.chains.insert(chain.clone(), text);
         chain
@@ -136,12 +150,14 @@ impl Leading<'_> {
 }
 
 fn add_port(rules: &mut Ruleset, leading: &Leading) {
-    let Leading { service, port, .. } = leading;
-    let Target::Address(address) = service.target else { return };
+    let Leading { service, port, family, .. } = leading;
+    let Target::Address(own) = service.target else { return };
+    let Some(address) = own.get(*family) else { return };
+    let is_ours = |address: &&IpAddr| address.family() == *family;
     let protocol = port.protocol.name();
     let all = leading.places(false);
     let inside = if service.internal_local { leading.places(true) } else { all.clone() };
-    let at = |address: Ipv4Addr| (ADDRESSES, format!("{address} . {protocol} . {}", port.port));
+    let at = |address: IpAddr| (ADDRESSES, format!("{address} . {protocol} . {}", port.port));
     if !inside.is_empty() {
         let chain = leading.chain("service");
         leading.add(rules, &chain, String::new(), &inside);
@@ -155,7 +171,7 @@ fn add_port(rules: &mut Ruleset, leading: &Leading) {
         let key = format!("{protocol} . {node_port}");
         rules.elements.insert((NODE_PORTS, key), outside.clone());
     }
-    for address in &service.external {
+    for address in service.external.iter().filter(is_ours) {
         rules.elements.entry(at(*address)).or_insert_with(|| outside.clone());
     }
     let is_balanced = service.is_balanced_by(leading.here);
@@ -163,7 +179,7 @@ fn add_port(rules: &mut Ruleset, leading: &Leading) {
         return;
     }
     let balanced = leading.balanced(rules, outside);
-    for address in &service.balancer {
+    for address in service.balancer.iter().filter(is_ours) {
         rules.elements.entry(at(*address)).or_insert_with(|| balanced.clone());
     }
     if is_balanced {
@@ -174,12 +190,12 @@ fn add_port(rules: &mut Ruleset, leading: &Leading) {
     }
 }
 
-/// The rules that these Services need on this node.
-pub fn rules(services: &Services, here: &Here) -> Ruleset {
+/// The rules that these Services need on this node, in one family.
+pub fn rules(services: &Services, here: &Here, family: Family) -> Ruleset {
     let mut rules = Ruleset::default();
     for (name, service) in services.iter().filter(|(_, service)| !service.foreign_proxy) {
         for port in &service.ports {
-            add_port(&mut rules, &Leading { services, here, name, service, port });
+            add_port(&mut rules, &Leading { services, here, name, service, port, family });
         }
     }
     rules
@@ -192,7 +208,7 @@ mod tests {
     use serde_json::{Value, json};
 
     fn of(spec: Value, endpoints: &[(&str, &str)]) -> Ruleset {
-        rules(&services(&[("web", spec, endpoints)]), &here())
+        rules(&services(&[("web", spec, endpoints)]), &here(), Family::V4)
     }
 
     fn here() -> Here {
@@ -208,8 +224,8 @@ mod tests {
         let chain = "service/shop/web/tcp/80";
         assert_eq!(
             rules.chains[chain],
-            "meta l4proto tcp dnat ip to numgen random mod 2 map \
-             { 0 : 10.42.0.5 . 8080, 1 : 10.42.1.5 . 8080 }\n"
+            "numgen random mod 2 0 meta l4proto tcp dnat to 10.42.0.5:8080\n\
+             meta l4proto tcp dnat to 10.42.1.5:8080\n"
         );
         let element = |map, key: &str| rules.elements[&(map, key.to_owned())].as_str();
         assert_eq!(element(ADDRESSES, "10.43.0.7 . tcp . 80"), chain);
@@ -225,7 +241,7 @@ mod tests {
     #[test]
     fn who_is_ending_serves_if_nobody_else_does() {
         let rules = of(spec(json!({"clusterIP": "10.43.0.7"})), &[("ending", "10.42.1.6")]);
-        assert!(rules.chains["service/shop/web/tcp/80"].contains("10.42.1.6 . 8080"));
+        assert!(rules.chains["service/shop/web/tcp/80"].contains("10.42.1.6:8080"));
     }
 
     #[test]
@@ -240,7 +256,7 @@ mod tests {
             *outside,
             format!(
                 "ip saddr @pods goto {everywhere}\nfib saddr type local goto {everywhere}\n\
-                 meta l4proto tcp dnat ip to numgen random mod 1 map {{ 0 : 10.42.0.5 . 8080 }}\n"
+                 meta l4proto tcp dnat to 10.42.0.5:8080\n"
             )
         );
         assert!(rules.chains["service/shop/web/tcp/80"].contains("mod 2"));
@@ -257,7 +273,7 @@ mod tests {
             rules.chains[&format!("{chain}/10.42.1.6/8080")].ends_with("dnat to 10.42.1.6:8080\n")
         );
         assert_eq!(rules.sets.len(), 2);
-        assert!(rules.sets.values().all(|seconds| *seconds == 10_800));
+        assert!(rules.sets.values().all(|(_, seconds)| *seconds == 10_800));
     }
 
     #[test]
@@ -283,7 +299,7 @@ mod tests {
         let service = json!({"metadata": {"namespace": "shop", "name": "web"}, "spec": fields,
             "status": {"loadBalancer": {"ingress": [entry]}}});
         all.apply_service(&serde_json::from_value(service).unwrap());
-        rules(&all, &here())
+        rules(&all, &here(), Family::V4)
     }
 
     #[test]
@@ -315,6 +331,22 @@ mod tests {
         assert_eq!(rules.chains["allowed/shop/web/tcp/80"], "drop\n");
         assert!(
             rules.chains["balancer/shop/web/tcp/80"].ends_with("goto allowed/shop/web/tcp/80\n")
+        );
+    }
+
+    #[test]
+    fn each_family_leads_to_its_own_endpoints() {
+        let fields = json!({"clusterIPs": ["10.43.0.7", "fd43::7"], "externalIPs": ["192.0.2.1"]});
+        let all =
+            services(&[("web", spec(fields), &[("ready", "10.42.1.5"), ("ready", "fd42::5")])]);
+        let rules = rules(&all, &here(), Family::V6);
+        assert_eq!(
+            rules.chains["service/shop/web/tcp/80"],
+            "meta l4proto tcp dnat to [fd42::5]:8080\n"
+        );
+        assert_eq!(
+            Vec::from_iter(rules.elements.into_keys()),
+            [(ADDRESSES, "fd43::7 . tcp . 80".into())]
         );
     }
 }

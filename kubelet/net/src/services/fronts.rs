@@ -6,30 +6,30 @@ use super::{EndpointPort, Here, Name, Port, Service, Services, Target};
 use crate::conntrack::Flow;
 use crate::nft::{Led, Protocol};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddrV4};
+use std::net::SocketAddr;
 
 /// What a client sends to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Front {
     /// An address and port.
-    At(SocketAddrV4),
+    At(SocketAddr),
     /// A port of this node, at any of its addresses.
     Node(u16),
 }
 
 /// The endpoints behind each front.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Fronts(BTreeMap<Front, BTreeSet<SocketAddrV4>>);
+pub struct Fronts(BTreeMap<Front, BTreeSet<SocketAddr>>);
 
 impl Fronts {
     /// Those of this node.
     pub fn new(services: &Services, here: &Here, host_ports: &Led) -> Self {
         let mut fronts = Fronts::default();
         for (pod, port) in host_ports.iter().filter(|(_, p)| p.protocol == Protocol::Udp) {
-            let at = |ip| Front::At(SocketAddrV4::new(ip, port.host_port));
+            let at = |ip| Front::At(SocketAddr::new(ip, port.host_port));
             let front = port.host_ip.map_or(Front::Node(port.host_port), at);
             let behind = fronts.0.entry(front).or_default();
-            behind.insert(SocketAddrV4::new(*pod, port.container_port));
+            behind.insert(SocketAddr::new(*pod, port.container_port));
         }
         for (name, service) in services.iter().filter(|(_, service)| !service.foreign_proxy) {
             for port in service.ports.iter().filter(|port| port.protocol == Protocol::Udp) {
@@ -53,7 +53,7 @@ impl Fronts {
 
     /// Whether a client is led where it should not be.
     pub fn is_stale(&self, flow: &Flow, here: &Here) -> bool {
-        let is_here = here.addresses.contains(&IpAddr::V4(*flow.asked.ip()));
+        let is_here = here.addresses.contains(&flow.asked.ip());
         let node = is_here.then_some(Front::Node(flow.asked.port()));
         let behind = self.0.get(&Front::At(flow.asked)).or_else(|| self.0.get(&node?));
         behind.is_some_and(|behind| !behind.contains(&flow.answers))
@@ -61,22 +61,22 @@ impl Fronts {
 }
 
 /// All endpoints that answer; which of them new clients are led to does not count.
-fn behind(services: &Services, name: &Name, port: &Port) -> BTreeSet<SocketAddrV4> {
+fn behind(services: &Services, name: &Name, port: &Port) -> BTreeSet<SocketAddr> {
     let fits = |p: &&EndpointPort| p.name == port.name && p.protocol == port.protocol;
     let mut behind = BTreeSet::new();
     for slice in services.slices(name) {
         let Some(port) = slice.ports.iter().find(fits) else { continue };
         let answering = slice.endpoints.iter().filter(|e| e.ready || e.serving);
-        behind.extend(answering.map(|e| SocketAddrV4::new(e.ip, port.port)));
+        behind.extend(answering.map(|e| SocketAddr::new(e.ip, port.port)));
     }
     behind
 }
 
 fn of_port(service: &Service, port: &Port, here: &Here) -> Vec<Front> {
-    let Target::Address(address) = service.target else { return Vec::new() };
-    let addresses = [address].into_iter().chain(service.external.iter().copied());
+    let Target::Address(own) = service.target else { return Vec::new() };
+    let addresses = own.iter().chain(service.external.iter().copied());
     let addresses = addresses.chain(service.balancer.iter().copied());
-    let at = addresses.map(|ip| Front::At(SocketAddrV4::new(ip, port.port)));
+    let at = addresses.map(|ip| Front::At(SocketAddr::new(ip, port.port)));
     let balanced = service.is_balanced_by(here).then_some(Front::Node(port.port));
     at.chain(port.node_port.map(Front::Node)).chain(balanced).collect()
 }

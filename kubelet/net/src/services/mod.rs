@@ -19,8 +19,9 @@ use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1 as discovery;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use object::{service, slice};
+use rkube_api::family::{Dual, Family};
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
 /// The label that names a slice's Service.
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
@@ -57,8 +58,8 @@ pub struct Port {
 /// What a Service's name leads to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// An address of its own.
-    Address(Ipv4Addr),
+    /// An address of its own for each of its families.
+    Address(Dual<IpAddr>),
     /// Its endpoints.
     Headless,
     /// Another name.
@@ -72,12 +73,14 @@ pub struct Service {
     pub since: Option<Time>,
     /// What its name leads to.
     pub target: Target,
+    /// The first of its families.
+    pub family: Family,
     /// Its `externalIPs`.
-    pub external: Vec<Ipv4Addr>,
+    pub external: Vec<IpAddr>,
     /// Addresses of a load balancer that deliver to every node: they lead to it from anywhere.
-    pub balancer: Vec<Ipv4Addr>,
-    /// One of them that is the Service's own, for one node at a time to take.
-    pub own_address: Option<Ipv4Addr>,
+    pub balancer: Vec<IpAddr>,
+    /// Those of them that are the Service's own, for one node at a time to take.
+    pub own_addresses: Option<Dual<IpAddr>>,
     /// The addresses of nodes that are its load balancer, each for itself.
     pub nodes: Vec<IpAddr>,
     /// From where its load balancer takes connections; from anywhere if there are none.
@@ -107,7 +110,7 @@ impl Service {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
     /// Where.
-    pub ip: Ipv4Addr,
+    pub ip: IpAddr,
     /// Its name below a headless Service's, if it has one.
     pub hostname: Option<String>,
     /// On this node.
@@ -159,8 +162,10 @@ pub struct EndpointPort {
 }
 
 /// An EndpointSlice.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Slice {
+    /// That of its endpoints' addresses.
+    pub family: Family,
     /// The ports of all its endpoints.
     pub ports: Vec<EndpointPort>,
     /// Its endpoints.
@@ -173,6 +178,8 @@ pub struct Services {
     services: BTreeMap<Name, Service>,
     /// By Service, then by the slice's own name.
     slices: BTreeMap<Name, BTreeMap<String, Slice>>,
+    /// Whose each slice is: its label may say something else by the time it goes.
+    owners: BTreeMap<Name, Name>,
     /// Whether all Services, and all slices, have been told once.
     listed: (bool, bool),
 }
@@ -203,6 +210,7 @@ impl Services {
     pub fn set_slices(&mut self, all: &[discovery::EndpointSlice], node: &str) {
         self.listed.1 = true;
         self.slices.clear();
+        self.owners.clear();
         all.iter().for_each(|slice| self.apply_slice(slice, node));
     }
 
@@ -210,22 +218,18 @@ impl Services {
     pub fn apply_slice(&mut self, object: &discovery::EndpointSlice, node: &str) {
         self.delete_slice(object);
         let Some((name, service)) = slice_names(object) else { return };
-        // There are slices of other families beside.
-        if object.address_type == "IPv4" {
-            self.slices.entry(service).or_default().insert(name, slice(object, node));
-        }
+        let Some(slice) = slice(object, node) else { return };
+        self.owners.insert((service.0.clone(), name.clone()), service.clone());
+        self.slices.entry(service).or_default().insert(name, slice);
     }
 
-    /// A slice is gone. Its label may have been changed before, so it is looked for everywhere in
-    /// its namespace.
+    /// A slice is gone.
     pub fn delete_slice(&mut self, object: &discovery::EndpointSlice) {
-        let Some((namespace, name)) = name_of(&object.metadata) else { return };
-        let from = (namespace.clone(), String::new());
-        let held = self.slices.range_mut(from..).take_while(|(service, _)| service.0 == namespace);
-        let emptied = held.filter_map(|(service, slices)| {
-            slices.remove(&name).filter(|_| slices.is_empty()).map(|_| service.clone())
-        });
-        for service in emptied.collect::<Vec<_>>() {
+        let Some(name) = name_of(&object.metadata) else { return };
+        let Some(service) = self.owners.remove(&name) else { return };
+        let Some(slices) = self.slices.get_mut(&service) else { return };
+        slices.remove(&name.1);
+        if slices.is_empty() {
             self.slices.remove(&service);
         }
     }
@@ -253,13 +257,19 @@ impl Services {
 
     /// How many ready endpoints a Service has on this node.
     pub fn local_endpoints(&self, service: &Name) -> usize {
-        let endpoints = self.slices(service).flat_map(|slice| &slice.endpoints);
+        let endpoints = self.primary_slices(service).flat_map(|slice| &slice.endpoints);
         let local: std::collections::BTreeSet<_> =
             endpoints.filter(|e| e.is_local && e.ready).map(|e| e.ip).collect();
         local.len()
     }
 
-    /// The slices of a Service.
+    /// The slices of a Service's first family, in which each of its pods stands once.
+    pub fn primary_slices(&self, service: &Name) -> impl Iterator<Item = &Slice> {
+        let family = self.get(service).map(|service| service.family);
+        self.slices(service).filter(move |slice| Some(slice.family) == family)
+    }
+
+    /// The slices of a Service, of both families.
     pub fn slices(&self, service: &Name) -> impl Iterator<Item = &Slice> {
         self.slices.get(service).into_iter().flat_map(BTreeMap::values)
     }
@@ -298,14 +308,18 @@ pub(crate) mod testing {
                 json!({"addresses": [ip], "nodeName": if *how == "local" { "n1" } else { "n2" },
                     "conditions": {"ready": ready, "serving": true, "terminating": !ready}})
             };
-            let slice = json!({
-                "metadata": {"namespace": "shop", "name": format!("{name}-x"),
-                    "labels": {SERVICE_NAME: name}},
-                "addressType": "IPv4",
-                "endpoints": endpoints.iter().map(endpoint).collect::<Vec<_>>(),
-                "ports": [{"name": "http", "port": 8080, "protocol": "TCP"}],
-            });
-            services.apply_slice(&serde_json::from_value(slice).unwrap(), "n1");
+            for family in Family::ALL {
+                let endpoints =
+                    endpoints.iter().filter(|(_, ip)| ip.parse().map(Family::of) == Ok(family));
+                let slice = json!({
+                    "metadata": {"namespace": "shop", "name": format!("{name}-{family}"),
+                        "labels": {SERVICE_NAME: name}},
+                    "addressType": family.name(),
+                    "endpoints": endpoints.map(endpoint).collect::<Vec<_>>(),
+                    "ports": [{"name": "http", "port": 8080, "protocol": "TCP"}],
+                });
+                services.apply_slice(&serde_json::from_value(slice).unwrap(), "n1");
+            }
         }
         services
     }
@@ -320,13 +334,14 @@ pub(crate) mod testing {
 
     #[test]
     fn a_slice_follows_its_label() {
-        let mut services = services(&[("web", spec(json!({"clusterIP": "10.43.0.7"})), &[])]);
+        let mut services = Services::default();
         let slice = |service: &str| {
             let slice = json!({"metadata": {"namespace": "shop", "name": "web-x",
                 "labels": {SERVICE_NAME: service}}, "addressType": "IPv4", "endpoints": []});
             serde_json::from_value::<discovery::EndpointSlice>(slice).unwrap()
         };
         let count = |s: &Services, name: &str| s.slices(&("shop".into(), name.into())).count();
+        services.apply_slice(&slice("web"), "n1");
         services.apply_slice(&slice("other"), "n1");
         assert_eq!((count(&services, "web"), count(&services, "other")), (0, 1));
         services.delete_slice(&slice("third"));

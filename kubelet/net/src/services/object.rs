@@ -5,6 +5,7 @@ use crate::nft::Protocol;
 use k8s_openapi::api::core::v1::{self as core, LoadBalancerIngress as Ingress};
 use k8s_openapi::api::discovery::v1 as discovery;
 use rkube_api::balancer;
+use rkube_api::family::{Dual, Family};
 use std::str::FromStr;
 
 /// The label of Services that somebody else serves (KEP-2447).
@@ -12,18 +13,20 @@ const PROXY_NAME: &str = "service.kubernetes.io/service-proxy-name";
 /// How long a client stays with an endpoint if the Service doesn't say it, in seconds.
 const AFFINITY: u32 = 10_800;
 
-/// Those that can be read: addresses of the other family are left out, say.
+/// Those that can be read.
 fn parsed<'a, T: FromStr>(texts: impl IntoIterator<Item = &'a String>) -> Vec<T> {
     texts.into_iter().filter_map(|text| text.trim().parse().ok()).collect()
 }
 
-/// None for what has no address yet, or none of IPv4.
+/// None for what has no address yet.
 pub(super) fn service(object: &core::Service) -> Option<Service> {
     let spec = object.spec.as_ref()?;
     let target = match (spec.type_.as_deref(), spec.cluster_ip.as_deref()) {
         (Some("ExternalName"), _) => Target::External(spec.external_name.clone()?),
         (_, Some("None")) => Target::Headless,
-        (_, address) => Target::Address(address?.parse().ok()?),
+        _ => Target::Address(Dual::first_of(parsed(
+            spec.cluster_ip.iter().chain(spec.cluster_ips.iter().flatten()),
+        ))?),
     };
     // What is told to go to one machine is not led anywhere else on its way.
     let (nodes, everywhere): (Vec<&Ingress>, Vec<&Ingress>) = balancer::ingress(object)
@@ -45,9 +48,15 @@ pub(super) fn service(object: &core::Service) -> Option<Service> {
     Some(Service {
         since: object.metadata.creation_timestamp.clone(),
         target,
+        family: spec
+            .ip_families
+            .iter()
+            .flatten()
+            .find_map(|name| Family::named(name))
+            .unwrap_or(Family::V4),
         external: parsed(spec.external_ips.iter().flatten()),
         balancer: parsed(everywhere.into_iter().filter_map(|entry| entry.ip.as_ref())),
-        own_address: balancer::own_address(object),
+        own_addresses: balancer::own_addresses(object),
         nodes: parsed(nodes.into_iter().filter_map(|entry| entry.ip.as_ref())),
         sources: parsed(spec.load_balancer_source_ranges.iter().flatten()),
         health_port: spec.health_check_node_port.and_then(|port| port.try_into().ok()),
@@ -59,7 +68,8 @@ pub(super) fn service(object: &core::Service) -> Option<Service> {
     })
 }
 
-pub(super) fn slice(object: &discovery::EndpointSlice, node: &str) -> Slice {
+/// None for one of names.
+pub(super) fn slice(object: &discovery::EndpointSlice, node: &str) -> Option<Slice> {
     let port = |port: &discovery::EndpointPort| {
         Some(EndpointPort {
             name: port.name.clone().unwrap_or_default(),
@@ -85,8 +95,9 @@ pub(super) fn slice(object: &discovery::EndpointSlice, node: &str) -> Slice {
             for_zones: zones.map(|zone| zone.name.clone()).collect(),
         })
     };
-    Slice {
+    Some(Slice {
+        family: Family::named(&object.address_type)?,
         ports: object.ports.iter().flatten().filter_map(port).collect(),
         endpoints: object.endpoints.iter().flatten().filter_map(endpoint).collect(),
-    }
+    })
 }

@@ -1,11 +1,12 @@
 //! Which endpoints a connection to a Service's port may go to.
 
 use super::{Endpoint, EndpointPort, Here, Name, Port, Services};
+use rkube_api::family::Family;
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 /// An endpoint's address and port.
-pub type Place = (Ipv4Addr, u16);
+pub type Place = (IpAddr, u16);
 
 /// Where a port of a Service leads to from this node: to those nearby if the endpoints' hints say so, or to
 /// this node's alone with `local`. Endpoints that only finish what they do get new connections if there are no
@@ -14,14 +15,16 @@ pub(super) fn places(
     services: &Services,
     service: &Name,
     port: &Port,
+    family: Family,
     here: &Here,
     local: bool,
 ) -> Vec<Place> {
-    let of_port = services.slices(service).flat_map(|slice| {
-        let fits = |p: &&EndpointPort| p.name == port.name && p.protocol == port.protocol;
-        let port = slice.ports.iter().find(fits).map(|p| p.port);
-        port.into_iter().flat_map(move |port| slice.endpoints.iter().map(move |e| (e, port)))
-    });
+    let of_port =
+        services.slices(service).filter(|slice| slice.family == family).flat_map(|slice| {
+            let fits = |p: &&EndpointPort| p.name == port.name && p.protocol == port.protocol;
+            let port = slice.ports.iter().find(fits).map(|p| p.port);
+            port.into_iter().flat_map(move |port| slice.endpoints.iter().map(move |e| (e, port)))
+        });
     let of_port: Vec<(&Endpoint, u16)> = of_port.filter(|(e, _)| !local || e.is_local).collect();
     let mut ready: Vec<_> = of_port.iter().filter(|(e, _)| e.ready).collect();
     if !local {
@@ -68,8 +71,11 @@ mod tests {
         }
         let here = Here { name: "n1".into(), zone: Some("a".into()), ..Here::default() };
         let port = all.get(&name).unwrap().ports[0].clone();
-        let places = places(&all, &name, &port, &here, false);
-        places.into_iter().map(|(ip, _)| ip.octets()[3]).collect()
+        let places = places(&all, &name, &port, Family::V4, &here, false);
+        places
+            .into_iter()
+            .map(|(ip, _)| ip.to_string()["10.42.1.".len()..].parse().unwrap())
+            .collect()
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Services as rules of nftables: a connection to a Service's address, or to a node's port, is led
 //! to one of its endpoints, drawn at random.
 //!
-//! The table is [`TABLE`]. Verdict maps lead from address, protocol and port to a chain of the
+//! Each family has a table [`NAME`]. Verdict maps lead from address, protocol and port to a chain of the
 //! Service's port, so a packet costs the same whatever the number of Services. What is addressed to
 //! a Service and led nowhere is refused at once.
 //!
@@ -12,26 +12,32 @@
 use super::chains::{ADDRESSES, BALANCERS, NODE_PORTS, UNLESS_TAKEN};
 use super::ruleset::Ruleset;
 use crate::command::{NetError, nft, run};
-use ipnet::Ipv4Net;
-use std::net::Ipv4Addr;
+use crate::family::Spelling;
+use ipnet::IpNet;
+use rkube_api::family::{Family, OfFamily};
+use std::net::IpAddr;
 
-/// The table's family and name.
-pub const TABLE: &str = "ip rkube-services";
+/// The tables' name.
+pub const NAME: &str = "rkube-services";
 
 /// What never changes. Node ports are not served on loopback: see [`crate::loopback`].
 fn base(Ranges { services: service_cidr, pods, dns }: Ranges) -> String {
-    let refuse = format!("ip daddr {service_cidr} ip daddr != {dns} reject");
+    let family = service_cidr.family();
+    let (table, ip) = (family.table(NAME), family.word());
+    let (address, loopback) = (family.addresses(), family.loopback());
+    let but_dns = (dns.family() == family).then(|| format!("{ip} daddr != {dns} "));
+    let refuse = format!("{ip} daddr {service_cidr} {}reject", but_dns.unwrap_or_default());
     format!(
-        "table {TABLE} {{ }}
-delete table {TABLE}
-table {TABLE} {{
-  map {ADDRESSES} {{ type ipv4_addr . inet_proto . inet_service : verdict; }}
+        "table {table} {{ }}
+delete table {table}
+table {table} {{
+  map {ADDRESSES} {{ type {address} . inet_proto . inet_service : verdict; }}
   map {NODE_PORTS} {{ type inet_proto . inet_service : verdict; }}
   map {BALANCERS} {{ type inet_proto . inet_service : verdict; }}
-  set pods {{ type ipv4_addr; flags interval; elements = {{ {pods} }}; }}
+  set pods {{ type {address}; flags interval; elements = {{ {pods} }}; }}
   chain services {{
-    ip daddr . meta l4proto . th dport vmap @{ADDRESSES}
-    ip daddr != 127.0.0.0/8 fib daddr type local meta l4proto . th dport vmap @{NODE_PORTS}
+    {ip} daddr . meta l4proto . th dport vmap @{ADDRESSES}
+    {ip} daddr != {loopback} fib daddr type local meta l4proto . th dport vmap @{NODE_PORTS}
   }}
   chain prerouting {{
     type nat hook prerouting priority dstnat;
@@ -55,15 +61,15 @@ table {TABLE} {{
     )
 }
 
-/// What is whose in the cluster's network.
+/// What is whose in one family of the cluster's network.
 #[derive(Clone, Copy, Debug)]
 pub struct Ranges {
     /// Services' addresses.
-    pub services: Ipv4Net,
+    pub services: IpNet,
     /// Pods' addresses.
-    pub pods: Ipv4Net,
-    /// The address of cluster DNS, which the node itself serves.
-    pub dns: Ipv4Addr,
+    pub pods: IpNet,
+    /// The address of cluster DNS, which the node itself serves; it may be of the other family.
+    pub dns: IpAddr,
 }
 
 /// The rules of this node as they are in the kernel.
@@ -82,6 +88,11 @@ impl Proxy {
         Proxy { ranges, made: None, sees_listeners: None }
     }
 
+    /// That of its Services' addresses.
+    pub fn family(&self) -> Family {
+        self.ranges.services.family()
+    }
+
     /// Makes these the kernel's rules, in one transaction.
     ///
     /// # Errors
@@ -92,9 +103,10 @@ impl Proxy {
             wanted.elements.retain(|(map, _), _| *map != BALANCERS);
             wanted.chains.retain(|_, rules| !rules.starts_with(UNLESS_TAKEN));
         }
+        let table = self.family().table(NAME);
         let script = match self.made.take() {
-            Some(made) => wanted.script(&made, TABLE),
-            None => base(self.ranges) + &wanted.script(&Ruleset::default(), TABLE),
+            Some(made) => wanted.script(&made, &table),
+            None => base(self.ranges) + &wanted.script(&Ruleset::default(), &table),
         };
         if !script.is_empty() {
             nft(&script).await?;

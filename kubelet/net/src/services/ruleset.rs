@@ -3,14 +3,16 @@
 //! Only what differs is written, in one transaction: a table of ten thousand Services changes in
 //! the time of one, and no packet meets half of a change.
 
+use crate::family::Spelling;
+use rkube_api::family::Family;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 /// The chains, sets and map elements of one table, besides those that never change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ruleset {
-    /// Sets of clients' addresses by name, with the seconds after which an address is forgotten.
-    pub sets: BTreeMap<String, u32>,
+    /// Sets of clients' addresses by name, with their family and the seconds after which one is forgotten.
+    pub sets: BTreeMap<String, (Family, u32)>,
     /// Chains by name, a rule a line.
     pub chains: BTreeMap<String, String>,
     /// Which chain a key of a verdict map leads to, by map and key.
@@ -46,9 +48,10 @@ impl Ruleset {
         for name in old.sets.keys().filter(|name| !is_same_set(name)) {
             line(format_args!("delete set {table} {name}"));
         }
-        for (name, seconds) in self.sets.iter().filter(|(name, _)| !is_same_set(name)) {
+        for (name, (family, seconds)) in self.sets.iter().filter(|(name, _)| !is_same_set(name)) {
             line(format_args!(
-                "add set {table} {name} {{ type ipv4_addr; flags dynamic,timeout; timeout {seconds}s; }}"
+                "add set {table} {name} {{ type {}; flags dynamic,timeout; timeout {seconds}s; }}",
+                family.addresses()
             ));
         }
         // All chains first: rules name others.
@@ -75,7 +78,7 @@ mod tests {
 
     fn ruleset(timeout: u32, rule: &str) -> Ruleset {
         Ruleset {
-            sets: BTreeMap::from([("s".into(), timeout)]),
+            sets: BTreeMap::from([("s".into(), (Family::V4, timeout))]),
             chains: BTreeMap::from([
                 ("a".into(), "update @s { ip saddr }\naccept".into()),
                 ("b".into(), rule.into()),

@@ -6,7 +6,7 @@ use crate::loopback::{Way, Ways};
 use crate::nft::Protocol;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 
 /// The ports of this node that are a load balancer's, and whose.
 pub fn balanced(services: &Services, here: &Here) -> BTreeMap<(Protocol, u16), Name> {
@@ -18,12 +18,13 @@ pub fn balanced(services: &Services, here: &Here) -> BTreeMap<(Protocol, u16), N
 }
 
 /// The addresses of load balancers that this node may take, and whose they are.
-pub fn own_addresses(services: &Services, here: &Here) -> BTreeMap<Ipv4Addr, Name> {
+pub fn own_addresses(services: &Services, here: &Here) -> BTreeMap<IpAddr, Name> {
     let serves = |name: &Name, service: &super::Service| {
         !here.is_excluded && (!service.external_local || services.local_endpoints(name) > 0)
     };
     let all = services.iter().filter(|(name, service)| serves(name, service));
-    all.filter_map(|(name, service)| Some((service.own_address?, name.clone()))).collect()
+    let own = all.filter_map(|(name, service)| Some((service.own_addresses?, name)));
+    own.flat_map(|(ips, name)| ips.iter().map(|ip| (ip, name.clone()))).collect()
 }
 
 /// The load balancer that has a TCP port of this node, and had it at a moment already.
@@ -56,7 +57,7 @@ pub fn ways(services: &Services, here: &Here) -> Ways {
             if numbers.is_empty() {
                 continue;
             }
-            let places = places(services, name, port, here, false);
+            let places = places(services, name, port, service.family, here, false);
             let to: Vec<SocketAddr> = places.into_iter().map(SocketAddr::from).collect();
             if to.is_empty() {
                 continue;

@@ -15,6 +15,7 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kube::{Api, Client, ResourceExt};
 use parking_lot::RwLock;
 use rkube_api::balancer::{SETTINGS, Settings};
+use rkube_api::family::Dual;
 use rkube_api::ingress::{class_of, is_ours, name_of};
 use rkube_ingress::{Metrics, Table};
 use rkube_net::services::{Here, Name, Services};
@@ -22,7 +23,7 @@ use rkube_process::Tasks;
 use rkube_runtime::list_watch::{Event, ListWatch};
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -56,7 +57,7 @@ pub struct Known<'a> {
     /// Tells that something of this has changed.
     pub news: watch::Receiver<()>,
     /// Where it is told which address Ingresses have that is no machine's.
-    pub address: &'a watch::Sender<Option<Ipv4Addr>>,
+    pub address: &'a watch::Sender<Option<Dual<IpAddr>>>,
 }
 
 /// Serves them as long as it is polled. `node` is this node's name.
@@ -130,7 +131,7 @@ async fn serve(
     show(known.address, None);
 }
 
-fn show(at: &watch::Sender<Option<Ipv4Addr>>, address: Option<Ipv4Addr>) {
+fn show(at: &watch::Sender<Option<Dual<IpAddr>>>, address: Option<Dual<IpAddr>>) {
     at.send_if_modified(|old| std::mem::replace(old, address) != address);
 }
 
@@ -143,7 +144,7 @@ struct Wanted {
     /// Whether this node takes traffic from outside; None before that is known.
     is_entrance: Option<bool>,
     /// The address of all Ingresses, if it is no machine's.
-    address: Option<Ipv4Addr>,
+    address: Option<Dual<IpAddr>>,
     /// What follows, until something changes.
     table: Option<Arc<Table>>,
 }

@@ -5,10 +5,10 @@ use super::{Path, Paths, told};
 use futures::future::join_all;
 use kube::Client;
 use rand::seq::IndexedRandom;
-use rkube_net::Mode;
-use rkube_net::routes::VXLAN_PORT;
+use rkube_net::routes::{vxlan, wireguard};
+use rkube_net::{Mode, Transport};
 use std::io::ErrorKind;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tokio::net::TcpSocket;
 use tokio::sync::watch;
@@ -37,21 +37,23 @@ pub async fn check(
     let mut has_complained = None;
     loop {
         let known = paths.wait_for(|paths| !paths.all.is_empty()).await.map(|known| known.clone());
-        let Ok(Paths { all, are_blocked }) = known else { return };
+        let Ok(Paths { all, are_blocked, fault }) = known else { return };
         // What we have said ourselves is known here before it comes back.
         let is_told = has_complained.unwrap_or(are_blocked);
         let some: Vec<&Path> = all.choose_multiple(&mut rand::rng(), COUNT).collect();
         let told = match closed(&some, kubelets).await {
             None if !is_told => return,
             None => told::complain(client, node, None).await.map(|()| has_complained = Some(false)),
-            Some(path) if chosen == Mode::Auto && !path.is_tunnel => {
+            Some(path) if chosen == Mode::Auto && path.transport == Transport::Direct => {
                 tracing::warn!(
                     to = path.name,
                     "the network drops packets with pods' addresses: they travel by VXLAN now"
                 );
                 let told = told::announce_found(client, node).await;
                 let is_done = |now: &Paths| {
-                    now.all.iter().all(|other| other.name != path.name || other.is_tunnel)
+                    now.all.iter().all(|other| {
+                        other.name != path.name || other.transport != Transport::Direct
+                    })
                 };
                 let _ = timeout(AGAIN, paths.wait_for(is_done)).await;
                 told
@@ -61,7 +63,7 @@ pub async fn check(
                 Ok(())
             }
             Some(path) => {
-                let why = explain(path);
+                let why = fault.unwrap_or_else(|| explain(path));
                 tracing::error!("{why}");
                 let told = told::complain(client, node, Some(&why)).await;
                 told.map(|()| has_complained = Some(true))
@@ -78,13 +80,14 @@ pub async fn check(
 async fn closed<'a>(paths: &[&'a Path], kubelets: u16) -> Option<&'a Path> {
     let tried = paths.iter().map(|path| async { (*path, is_open(path, kubelets).await) });
     let closed = join_all(tried).await.into_iter().filter(|(_, is_open)| !is_open);
-    closed.map(|(path, _)| path).min_by_key(|path| path.is_tunnel)
+    closed.map(|(path, _)| path).min_by_key(|path| path.transport)
 }
 
-async fn is_open(Path { nodes, inner, .. }: &Path, kubelets: u16) -> bool {
+async fn is_open(Path { nodes, inner: [own, other], .. }: &Path, kubelets: u16) -> bool {
     for _ in 0..TRIES {
+        let families = join_all(own.zip(*other).map(|ends| answers(ends.into(), PORT))).await;
         // A node that is gone says nothing of the way.
-        if answers(*inner, PORT).await || !answers(*nodes, kubelets).await {
+        if !families.contains(&false) || !answers(*nodes, kubelets).await {
             return true;
         }
         sleep(PAUSE).await;
@@ -93,9 +96,9 @@ async fn is_open(Path { nodes, inner, .. }: &Path, kubelets: u16) -> bool {
 }
 
 /// Whether something comes back from there, be it a refusal.
-async fn answers([from, to]: [Ipv4Addr; 2], port: u16) -> bool {
+async fn answers([from, to]: [IpAddr; 2], port: u16) -> bool {
     let connect = async {
-        let socket = TcpSocket::new_v4()?;
+        let socket = if to.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
         socket.bind((from, 0).into())?;
         socket.connect(SocketAddr::from((to, port))).await
     };
@@ -106,13 +109,19 @@ async fn answers([from, to]: [Ipv4Addr; 2], port: u16) -> bool {
     }
 }
 
-fn explain(Path { name, nodes: [own, other], is_tunnel, .. }: &Path) -> String {
-    let way = match is_tunnel {
-        true => format!(
-            "VXLAN (UDP port {VXLAN_PORT}) does not get through between {own} and {other}: let it pass on both \
-             machines (`ufw allow {VXLAN_PORT}/udp`) and in the network between them"
-        ),
-        false => format!(
+fn explain(Path { name, nodes: [own, other], transport, .. }: &Path) -> String {
+    let closed = |tunnel: &str, port: u16| {
+        format!(
+            "{tunnel} (UDP port {port}) does not get through between {own} and {other}: let it pass on both \
+             machines (`ufw allow {port}/udp`) and in the network between them"
+        )
+    };
+    let way = match transport {
+        Transport::Vxlan => closed("VXLAN", vxlan::PORT),
+        Transport::Wireguard => {
+            closed("WireGuard", wireguard::PORT) + "; both need wireguard-tools"
+        }
+        Transport::Direct => format!(
             "the network between {own} and {other} drops packets with pods' addresses: teach it where they are, \
              or start the agents with --pod-network vxlan"
         ),
@@ -126,7 +135,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_refusal_is_an_answer_and_silence_is_none() {
-        let near = Ipv4Addr::LOCALHOST;
+        let near = IpAddr::from([127, 0, 0, 1]);
         let listener = tokio::net::TcpListener::bind((near, 0)).await.unwrap();
         let port = listener.local_addr().unwrap().port();
         assert!(answers([near, near], port).await);
@@ -137,13 +146,13 @@ mod tests {
 
     #[test]
     fn what_stands_in_the_way_is_named() {
-        let path = |is_tunnel| Path {
+        let path = |transport| Path {
             name: "n2".into(),
             nodes: ["10.0.0.1", "10.0.1.2"].map(|ip| ip.parse().unwrap()),
             inner: ["10.42.0.0", "10.42.1.0"].map(|ip| ip.parse().unwrap()),
-            is_tunnel,
+            transport,
         };
-        assert!(explain(&path(true)).contains("ufw allow 8472/udp"));
-        assert!(explain(&path(false)).contains("--pod-network vxlan"));
+        assert!(explain(&path(Transport::Vxlan)).contains("ufw allow 8472/udp"));
+        assert!(explain(&path(Transport::Direct)).contains("--pod-network vxlan"));
     }
 }

@@ -7,21 +7,23 @@ mod told;
 pub use check::check;
 
 use crate::pod_network::Pods;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use clap::Args;
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 use kube::{Api, Client, ResourceExt};
+use rkube_api::family::{Dual, pod_cidrs};
 use rkube_api::ingress::EXCLUDED;
 use rkube_net::firewall::{self, Pass};
 use rkube_net::notices::Guard;
 use rkube_net::route_notices::RouteNotices;
+use rkube_net::routes::{Routes, WireguardEnd, wireguard};
 use rkube_net::services::Here;
-use rkube_net::{Links, Local, Mode, Peer, Route, cni, links, nft, routes};
+use rkube_net::{Links, Local, Mode, Peer, Transport, cni, forwarding, links, nft};
 use rkube_runtime::list_watch::{Event, ListWatch};
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,9 +36,17 @@ const RETRY: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug, Args)]
 pub struct PodNetworkArgs {
     /// How packets between the pods of two nodes travel: auto takes routes between neighbours that let them
-    /// pass, and VXLAN else
-    #[arg(long, env = "RKUBE_POD_NETWORK", value_name = "auto|routes|vxlan", default_value_t)]
+    /// pass, and VXLAN else; wireguard encrypts them
+    #[arg(
+        long,
+        env = "RKUBE_POD_NETWORK",
+        value_name = "auto|routes|vxlan|wireguard",
+        default_value_t
+    )]
     pub pod_network: Mode,
+    /// Where other nodes reach this one's WireGuard (UDP port 51842), if that is not at its own address
+    #[arg(long, env = "RKUBE_WIREGUARD_ENDPOINT", value_name = "IP:PORT")]
+    pub wireguard_endpoint: Option<SocketAddr>,
     /// The largest packet of a pod; what this node's network takes if it is not given
     #[arg(long, env = "RKUBE_POD_MTU", value_name = "BYTES",
         value_parser = clap::value_parser!(u32).range(576..=65535))]
@@ -46,17 +56,17 @@ pub struct PodNetworkArgs {
 /// What does not change while the node runs.
 pub struct NodeNetwork {
     pub name: String,
-    pub ip: Ipv4Addr,
+    pub ips: Dual<IpAddr>,
     pub args: PodNetworkArgs,
-    pub cluster_cidr: Ipv4Net,
-    /// Where containerd looks for the pod network's configuration.
-    pub conf_dir: PathBuf,
+    pub cluster_cidr: Dual<IpNet>,
+    /// Where the container runtime may look for the pod network's configuration.
+    pub conf_dirs: Vec<PathBuf>,
     /// Where the address allocator keeps its leases.
     pub ipam_dir: PathBuf,
     /// The pods that run here.
     pub pods: Arc<Pods>,
     /// The range of this node's pods, once their network is set up.
-    pub own_range: watch::Sender<Option<Ipv4Net>>,
+    pub own_range: watch::Sender<Option<Dual<IpNet>>>,
     /// Where it is told what the cluster knows of this node.
     pub here: watch::Sender<Here>,
     /// Where it is told how other nodes' pods are reached.
@@ -70,6 +80,8 @@ pub struct Paths {
     pub all: Vec<Path>,
     /// The cluster believes that some don't work.
     pub are_blocked: bool,
+    /// Why this node can't encrypt what it has to.
+    pub fault: Option<String>,
 }
 
 /// The way to the pods of one other node.
@@ -78,11 +90,11 @@ pub struct Path {
     /// The node.
     pub name: String,
     /// The nodes' own addresses, this one's first.
-    pub nodes: [Ipv4Addr; 2],
+    pub nodes: [IpAddr; 2],
     /// Those that they have among their pods.
-    pub inner: [Ipv4Addr; 2],
-    /// It leads through VXLAN.
-    pub is_tunnel: bool,
+    pub inner: [Dual<IpAddr>; 2],
+    /// What it leads through.
+    pub transport: Transport,
 }
 
 /// What is known of the cluster's nodes, and what was done here.
@@ -95,9 +107,9 @@ struct State {
     announced: Option<String>,
     are_blocked: bool,
     /// The range and the largest packet for which this node is set up.
-    made: Option<(Ipv4Net, u32)>,
+    made: Option<(Dual<IpNet>, u32)>,
     has_links: bool,
-    routes: BTreeSet<Route>,
+    routes: Routes,
 }
 
 impl NodeNetwork {
@@ -105,7 +117,8 @@ impl NodeNetwork {
     pub async fn follow(&self, client: Client) -> Infallible {
         let mut state = State::default();
         let mut nodes = ListWatch::<Node>::new(Api::all(client.clone()));
-        let (mut rules, mut ways) = (Guard::of(nft::TABLE), RouteNotices::open());
+        let (mut rules, mut ways) =
+            (Guard::of_families(self.ips.families(), nft::NAME), RouteNotices::open());
         let mut patience = Duration::MAX;
         loop {
             let event = tokio::select! {
@@ -169,51 +182,71 @@ impl NodeNetwork {
     async fn apply(&self, client: &Client, state: &mut State) -> Result<()> {
         let Some(me) = state.peers.get(&self.name) else { return Ok(()) };
         let local = Local {
-            node_ip: self.ip,
-            pod_cidr: me.pod_cidr,
+            node_ip: self.ips.primary(),
+            pod_cidrs: me.pod_cidrs,
             mode: told::mode(self.args.pod_network, state.announced.as_deref()),
-            links: Links::read(self.ip).await.context("reading this node's networks")?,
+            links: Links::read(self.ips.primary()).await.context("reading this node's networks")?,
         };
         let mtu = self.args.pod_mtu.unwrap_or_else(|| local.pod_mtu());
-        let wanted = Some((local.pod_cidr, mtu));
+        let wanted = Some((local.pod_cidrs, mtu));
         if !state.has_links || state.made != wanted {
-            links::set_up(local.pod_cidr).await.context("the pods' links")?;
+            links::set_up(local.pod_cidrs).await.context("the pods' links")?;
             state.has_links = true;
         }
         if state.made != wanted {
-            self.set_up(local.pod_cidr, mtu).await?;
+            self.set_up(local.pod_cidrs, mtu).await?;
             state.made = wanted;
             self.own_range
-                .send_if_modified(|range| range.replace(local.pod_cidr) != Some(local.pod_cidr));
+                .send_if_modified(|range| range.replace(local.pod_cidrs) != Some(local.pod_cidrs));
         }
         let others: Vec<Peer> = state.peers.values().cloned().collect();
-        let changed = routes::sync(&local, &others, &mut state.routes).await;
-        for action in changed.context("routes to other nodes' pods")? {
-            tracing::info!(?action, "route");
-        }
-        told::announce(client, &self.name, self.args.pod_network, state.announced.as_deref())
-            .await?;
+        state.routes.sync(&local, &others).await.context("routes to other nodes' pods")?;
+        self.announce(client, state).await?;
         let paths = paths(&local, state);
         self.paths.send_if_modified(|old| std::mem::replace(old, paths.clone()) != paths);
-        Ok(())
+        match paths.fault {
+            Some(fault) => bail!(fault),
+            None => Ok(()),
+        }
     }
 
-    async fn set_up(&self, pod_cidr: Ipv4Net, mtu: u32) -> Result<()> {
-        rkube_net::command::sysctl("net/ipv4/ip_forward", "1")?;
-        rkube_net::command::nft(&nft::base_rules(pod_cidr, self.cluster_cidr)).await?;
+    /// Tells other nodes how this one is reached, unless they know.
+    async fn announce(&self, client: &Client, state: &State) -> kube::Result<()> {
+        told::announce(client, &self.name, self.args.pod_network, state.announced.as_deref())
+            .await?;
+        let endpoint =
+            self.args.wireguard_endpoint.unwrap_or((self.ips.primary(), wireguard::PORT).into());
+        let key = state.routes.wireguard.as_ref().and_then(|key| key.as_ref().ok());
+        let end = key.map(|key| WireguardEnd { key: key.clone(), endpoint });
+        match state.peers.get(&self.name).is_some_and(|me| me.wireguard == end) {
+            true => Ok(()),
+            false => told::announce_wireguard(client, &self.name, end.as_ref()).await,
+        }
+    }
+
+    async fn set_up(&self, pod_cidrs: Dual<IpNet>, mtu: u32) -> Result<()> {
+        // For good: pods outlive the agent.
+        forwarding::enable(pod_cidrs.families())?;
+        let rules: String =
+            pod_cidrs.zip(self.cluster_cidr).map(|(own, all)| nft::base_rules(own, all)).collect();
+        rkube_net::command::nft(&rules).await?;
         self.pods.restore_ports().await?;
-        let list = cni::conflist(&self.name, pod_cidr, mtu, &self.ipam_dir);
-        cni::write(&self.conf_dir, &list).context("writing the CNI configuration")
+        let list = cni::conflist(&self.name, pod_cidrs, mtu, &self.ipam_dir);
+        self.conf_dirs
+            .iter()
+            .try_for_each(|dir| cni::write(dir, &list))
+            .context("writing the CNI configuration")
     }
 
     /// Lets the cluster's packets pass this machine's firewall, for ever.
-    pub async fn keep_passage(&self, cluster_dns: Ipv4Addr) -> Infallible {
+    pub async fn keep_passage(&self, cluster_dns: IpAddr) -> Infallible {
         let mut range = self.own_range.subscribe();
         loop {
             let own = *range.borrow_and_update();
-            let own_address = own.map(|range| Pass::To(links::own_address(range)));
-            let all = [Pass::Through(self.cluster_cidr), Pass::To(cluster_dns), Pass::ByService];
-            let all: Vec<Pass> = all.into_iter().chain(own_address).collect();
+            let mut all = Vec::from_iter(self.cluster_cidr.iter().map(Pass::Through));
+            all.push(Pass::To(cluster_dns));
+            all.extend(self.cluster_cidr.families().iter().map(Pass::ByService));
+            all.extend(own.into_iter().flat_map(Dual::iter).map(links::own_address).map(Pass::To));
             tokio::select! {
                 never = firewall::keep(firewall::OF_NODE, &all) => match never {},
                 _ = range.wait_for(|now| *now != own) => {}
@@ -226,14 +259,16 @@ fn paths(local: &Local, state: &State) -> Paths {
     let others = state
         .peers
         .iter()
-        .filter(|(name, peer)| state.answering.contains(*name) && peer.node_ip != local.node_ip);
+        .filter(|(name, peer)| state.answering.contains(*name) && local.is_other(peer));
     let path = |(name, peer): (&String, &Peer)| Path {
         name: name.clone(),
-        nodes: [local.node_ip, peer.node_ip],
-        inner: [local.pod_cidr, peer.pod_cidr].map(links::own_address),
-        is_tunnel: local.takes_tunnel(peer),
+        nodes: [local.node_ip, peer.node_ips.primary()],
+        inner: [local.pod_cidrs, peer.pod_cidrs].map(|ranges| ranges.map(links::own_address)),
+        transport: local.transport(peer),
     };
-    Paths { all: others.map(path).collect(), are_blocked: state.are_blocked }
+    let fault =
+        state.routes.wireguard.as_ref().and_then(|key| key.as_ref().err()).map(ToString::to_string);
+    Paths { all: others.map(path).collect(), are_blocked: state.are_blocked, fault }
 }
 
 /// What Services here depend on.
@@ -249,9 +284,12 @@ fn here(node: &Node) -> Here {
 }
 
 fn peer(node: &Node) -> Option<Peer> {
-    let pod_cidr = node.spec.as_ref()?.pod_cidr.as_ref()?.parse().ok()?;
     let addresses = node.status.as_ref()?.addresses.as_ref()?;
-    let internal = addresses.iter().find(|a| a.type_ == "InternalIP")?;
-    let mode = told::mode(Mode::Auto, told::announced(node).as_deref());
-    Some(Peer { node_ip: internal.address.parse().ok()?, pod_cidr, mode })
+    let internal = addresses.iter().filter(|a| a.type_ == "InternalIP");
+    Some(Peer {
+        node_ips: Dual::first_of(internal.filter_map(|a| a.address.parse().ok()))?,
+        pod_cidrs: pod_cidrs(node)?,
+        mode: told::mode(Mode::Auto, told::announced(node).as_deref()),
+        wireguard: told::wireguard(node),
+    })
 }

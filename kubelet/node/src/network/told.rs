@@ -4,6 +4,7 @@ use k8s_openapi::api::core::v1::Node;
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Client, ResourceExt};
 use rkube_net::Mode;
+use rkube_net::routes::WireguardEnd;
 use serde_json::{Value, json};
 
 /// On a Node: how packets for its pods have to travel. Who says it has an address among its own pods; agents
@@ -11,12 +12,19 @@ use serde_json::{Value, json};
 const ANNOTATION: &str = "rkube.dev/pod-network";
 /// There: VXLAN, which nobody chose. The node has found that nothing else gets through.
 const FOUND: &str = "auto/vxlan";
+/// On a Node: its end of WireGuard.
+const WIREGUARD: &str = "rkube.dev/wireguard";
 /// A Node's condition: pods of other nodes can't be reached.
 const BLOCKED: &str = "PodNetworkBlocked";
 
 /// What a node has said.
 pub fn announced(node: &Node) -> Option<String> {
     node.annotations().get(ANNOTATION).cloned()
+}
+
+/// Its end of WireGuard, if it has one.
+pub fn wireguard(node: &Node) -> Option<WireguardEnd> {
+    WireguardEnd::read(node.annotations().get(WIREGUARD)?)
 }
 
 /// How a node is reached that was started with `chosen` and has said this; of another one only the latter
@@ -64,6 +72,16 @@ pub async fn announce(
 /// Says that only VXLAN gets through to this node.
 pub async fn announce_found(client: &Client, node: &str) -> kube::Result<()> {
     say(client, node, FOUND).await
+}
+
+/// Says what this node's end of WireGuard is, or that it has none.
+pub async fn announce_wireguard(
+    client: &Client,
+    node: &str,
+    end: Option<&WireguardEnd>,
+) -> kube::Result<()> {
+    let end = end.map(ToString::to_string);
+    patch(client, node, json!({"metadata": {"annotations": {(WIREGUARD): end}}})).await
 }
 
 async fn say(client: &Client, node: &str, word: &str) -> kube::Result<()> {

@@ -1,0 +1,93 @@
+//! Which families of addresses a Service is of: what it asks for, completed by what the cluster has. Pure.
+
+use rkube_api::FieldError;
+use rkube_api::family::{Dual, Family};
+use serde_json::Value;
+
+/// The lists with one entry a family, and what messages call one and several of them.
+const LISTS: [(&str, &str, &str); 2] =
+    [("clusterIPs", "cluster IP", "cluster IPs"), ("ipFamilies", "IP family", "IP families")];
+
+/// The families of a Service with this spec, which was `old` before; None if its lists contradict each other.
+///
+/// # Errors
+/// What its policy or the cluster don't allow.
+pub fn choose(
+    cluster: Dual<Family>,
+    spec: &Value,
+    old: &Value,
+) -> Result<Option<Dual<Family>>, FieldError> {
+    let Some(asked) = asked(spec) else { return Ok(None) };
+    check_policy(spec, old)?;
+    // Its endpoints are somebody else's business, and may be anywhere.
+    let is_unmanaged = spec["clusterIP"] == "None"
+        && spec["selector"].as_object().is_none_or(|selector| selector.is_empty());
+    if !is_unmanaged {
+        check_cluster(cluster, spec, &asked)?;
+    }
+    let primary = asked.first().copied().unwrap_or(cluster.primary());
+    let has_both = is_dual(spec) && (is_unmanaged || cluster.has(primary.other()));
+    Ok(Dual::first_of([primary].into_iter().chain(has_both.then_some(primary.other()))))
+}
+
+fn list<'a>(spec: &'a Value, key: &str) -> &'a [Value] {
+    spec[key].as_array().map_or(&[], Vec::as_slice)
+}
+
+fn is_dual(spec: &Value) -> bool {
+    matches!(spec["ipFamilyPolicy"].as_str(), Some("PreferDualStack" | "RequireDualStack"))
+}
+
+/// Those that it names, or that its addresses are of.
+fn asked(spec: &Value) -> Option<Vec<Family>> {
+    let named = list(spec, "ipFamilies").iter().map(|name| Family::named(name.as_str()?));
+    let mut asked: Vec<Family> = named.collect::<Option<_>>()?;
+    let addresses = list(spec, "clusterIPs").iter().filter_map(Value::as_str);
+    for (index, address) in addresses.take_while(|ip| !["None", ""].contains(ip)).enumerate() {
+        let family = Family::of(address.parse().ok()?);
+        match asked.get(index) {
+            None => asked.push(family),
+            Some(named) if *named == family => {}
+            Some(_) => return None,
+        }
+    }
+    let is_twice = asked.len() > 2 || matches!(asked[..], [first, second] if first == second);
+    (!is_twice).then_some(asked)
+}
+
+fn policy_fault(spec: &Value, detail: String) -> FieldError {
+    FieldError::Invalid {
+        path: "spec.ipFamilyPolicy".into(),
+        value: spec["ipFamilyPolicy"].clone(),
+        detail,
+    }
+}
+
+/// A second family comes and goes only with the policy's word.
+fn check_policy(spec: &Value, old: &Value) -> Result<(), FieldError> {
+    for (key, one, several) in LISTS {
+        let detail = match (is_dual(spec), list(old, key).len(), list(spec, key).len()) {
+            (true, 2, 1) => format!("must be 'SingleStack' to release the secondary {one}"),
+            (false, _, 2) => format!(
+                "must be 'RequireDualStack' or 'PreferDualStack' when multiple {several} are specified"
+            ),
+            _ => continue,
+        };
+        return Err(policy_fault(spec, detail));
+    }
+    Ok(())
+}
+
+fn check_cluster(cluster: Dual<Family>, spec: &Value, asked: &[Family]) -> Result<(), FieldError> {
+    if spec["ipFamilyPolicy"] == "RequireDualStack" && cluster.iter().count() < 2 {
+        let detail = "this cluster is not configured for dual-stack services";
+        return Err(policy_fault(spec, detail.into()));
+    }
+    let Some(index) = asked.iter().position(|family| !cluster.has(*family)) else { return Ok(()) };
+    let missing = "not configured on this cluster";
+    let (key, value, detail) = match list(spec, "ipFamilies").get(index) {
+        Some(name) => ("ipFamilies", name, missing.to_owned()),
+        None => ("clusterIPs", &spec["clusterIPs"], format!("{} is {missing}", asked[index])),
+    };
+    Err(FieldError::Invalid { path: format!("spec.{key}[{index}]"), value: value.clone(), detail })
+}

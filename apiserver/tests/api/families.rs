@@ -1,0 +1,118 @@
+//! Services in clusters of IPv4, of IPv6, and of both.
+
+use crate::common::{Answer, Client, Harness};
+use serde_json::{Value, json};
+
+const SERVICES: &str = "/api/v1/namespaces/default/services";
+const V4: &str = "10.43.0.0/16";
+const V6: &str = "fd00:43::/112";
+const BOTH: &str = "10.43.0.0/16,fd00:43::/112";
+
+async fn cluster(ranges: &str) -> Harness {
+    Harness::with(|config| config.service_cidr = ranges.parse().unwrap()).await
+}
+
+fn service(name: &str, mut spec: Value) -> Value {
+    spec["ports"] = json!([{"port": 80}]);
+    json!({"metadata": {"name": name}, "spec": spec})
+}
+
+/// The families of what was written, then those of its addresses; or why it was refused.
+fn outcome(answer: Answer) -> String {
+    if answer.status == 422 {
+        return answer.refused(422, "Invalid");
+    }
+    let spec = &answer.json()["spec"];
+    assert_eq!(spec["clusterIP"], spec["clusterIPs"][0]);
+    let texts = |key: &str| spec[key].as_array().unwrap().iter().map(|one| one.as_str().unwrap());
+    let addresses = texts("clusterIPs").map(|ip| &ip[..4]);
+    format!("[{}]", texts("ipFamilies").chain(addresses).collect::<Vec<_>>().join(" "))
+}
+
+async fn check(ranges: &str, cases: &[(Value, &str)]) {
+    let h = cluster(ranges).await;
+    for (index, (spec, wanted)) in cases.iter().enumerate() {
+        let found =
+            outcome(h.admin().post(SERVICES, &service(&format!("s{index}"), spec.clone())).await);
+        assert!(found.contains(wanted), "{ranges}, {spec}: {found}");
+    }
+}
+
+fn policy(name: &str) -> Value {
+    json!({"ipFamilyPolicy": name})
+}
+
+#[tokio::test]
+async fn a_cluster_of_one_family_gives_no_other() {
+    let of_v4 = [
+        (json!({}), "[IPv4 10.4]"),
+        (policy("PreferDualStack"), "[IPv4 10.4]"),
+        (policy("RequireDualStack"), "not configured for dual-stack services"),
+        (
+            json!({"ipFamilies": ["IPv6"]}),
+            "spec.ipFamilies[0]: Invalid value: \"IPv6\": not configured",
+        ),
+        (json!({"clusterIP": "fd00:43::5"}), "IPv6 is not configured on this cluster"),
+        (json!({"clusterIP": "None"}), "[IPv4 IPv6 None]"),
+    ];
+    check(V4, &of_v4).await;
+    let of_v6 = [
+        (json!({}), "[IPv6 fd00]"),
+        (json!({"clusterIP": "None"}), "[IPv6 IPv4 None]"),
+        (json!({"clusterIP": "None", "selector": {"a": "b"}}), "[IPv6 None]"),
+        // That of the Service `kubernetes`, spelt otherwise.
+        (json!({"clusterIP": "FD00:43:0::01"}), "already allocated"),
+        (json!({"clusterIP": "fd00:44::5"}), "The range of valid IPs is fd00:43::/112"),
+    ];
+    check(V6, &of_v6).await;
+}
+
+#[tokio::test]
+async fn a_service_chooses_among_two_families() {
+    let dual = |key: &str, list: Value| json!({"ipFamilyPolicy": "RequireDualStack", key: list});
+    let cases = [
+        (json!({}), "[IPv4 10.4]"),
+        (json!({"ipFamilies": ["IPv6"]}), "[IPv6 fd00]"),
+        (policy("PreferDualStack"), "[IPv4 IPv6 10.4 fd00]"),
+        (dual("clusterIPs", json!(["fd00:43::5"])), "[IPv6 IPv4 fd00 10.4]"),
+        (dual("clusterIPs", json!(["10.43.0.5", "fd00:43::5"])), "already allocated"),
+        (
+            dual("clusterIPs", json!(["10.43.0.5", "10.43.0.6"])),
+            "no more than one IP for each IP family",
+        ),
+        (
+            dual("clusterIPs", json!(["None", "10.43.0.6"])),
+            "'None' must be the first and only value",
+        ),
+        (dual("clusterIPs", json!(["10.43.0.5", "x"])), "spec.clusterIPs[1]: Invalid value"),
+        (dual("ipFamilies", json!(["IPv6", "IPv6"])), "spec.ipFamilies[1]: Duplicate value"),
+        (dual("ipFamilies", json!(["IPv5"])), "Unsupported value"),
+        (json!({"ipFamilies": ["IPv4", "IPv6"]}), "when multiple IP families are specified"),
+        (json!({"ipFamilies": ["IPv6"], "clusterIP": "10.43.0.5"}), "expected an IPv6 address"),
+    ];
+    check(BOTH, &cases).await;
+}
+
+async fn change(admin: &Client, spec: Value, wanted: &str) {
+    let (path, patch) = (format!("{SERVICES}/web"), json!({"spec": spec}));
+    let found = outcome(admin.patch(&path, "application/merge-patch+json", &patch).await);
+    assert!(found.contains(wanted), "{patch}: {found}");
+}
+
+#[tokio::test]
+async fn the_second_family_comes_and_goes_with_the_policy() {
+    let h = cluster(BOTH).await;
+    let (admin, path) = (h.admin(), format!("{SERVICES}/web"));
+    let plain = service("web", json!({"clusterIP": "10.43.0.5"}));
+    admin.post(SERVICES, &plain).await.expect(201);
+    change(&admin, policy("PreferDualStack"), "[IPv4 IPv6 10.4 fd00]").await;
+    let both = admin.get(&path).await.expect(200)["spec"]["clusterIPs"].clone();
+    assert_eq!(admin.put(&path, &plain).await.expect(200)["spec"]["clusterIPs"], both);
+    change(&admin, json!({"clusterIPs": ["10.43.0.5"]}), "release the secondary cluster IP").await;
+    change(&admin, json!({"clusterIPs": ["10.43.0.5", "fd00:43::9"]}), "may not change once set")
+        .await;
+    change(&admin, json!({"ipFamilies": ["IPv6", "IPv4"]}), "expected an IPv6 address").await;
+    change(&admin, policy("SingleStack"), "[IPv4 10.4]").await;
+    change(&admin, json!({"clusterIP": "10.43.0.6"}), "may not change once set").await;
+    admin.post(SERVICES, &service("heir", json!({"clusterIP": both[1]}))).await.expect(201);
+}

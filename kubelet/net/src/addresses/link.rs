@@ -1,0 +1,143 @@
+//! The networks that this machine shares with others, and sockets that hear and say there who has an address.
+
+use super::message::{Heard, Mac, Word};
+use super::{arp, ndp};
+use crate::devices::is_inner;
+use ipnet::IpNet;
+use nix::ifaddrs::{InterfaceAddress, getifaddrs};
+use nix::net::if_::InterfaceFlags;
+use nix::sys::socket::{LinkAddr, SockaddrLike, SockaddrStorage, bind};
+use socket2::{Domain, Protocol, Socket, Type};
+use std::collections::{BTreeSet, HashMap};
+use std::io::{self, Read, Write};
+use std::net::IpAddr;
+use std::os::fd::AsRawFd;
+use tokio::io::unix::AsyncFd;
+
+/// A device of this machine, and a network that it is on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Link {
+    /// The device's name.
+    pub name: String,
+    /// Its address.
+    pub mac: Mac,
+    /// The network.
+    pub net: IpNet,
+    device: LinkAddr,
+}
+
+/// Those with other machines on them.
+///
+/// # Errors
+/// The kernel's.
+pub fn links() -> io::Result<Vec<Link>> {
+    let all: Vec<InterfaceAddress> = getifaddrs()?.collect();
+    let device = |found: &InterfaceAddress| {
+        let address = *found.address.as_ref()?.as_link_addr()?;
+        Some((found.interface_name.clone(), address))
+    };
+    let devices: HashMap<String, LinkAddr> = all.iter().filter_map(device).collect();
+    let wanted = InterfaceFlags::IFF_UP | InterfaceFlags::IFF_BROADCAST;
+    let link = |found: &InterfaceAddress| {
+        let net = IpNet::with_netmask(ip(found.address?)?, ip(found.netmask?)?).ok()?.trunc();
+        let device = *devices.get(&found.interface_name)?;
+        let name = found.interface_name.clone();
+        let has_others = found.flags.contains(wanted) && net.prefix_len() < net.max_prefix_len();
+        let link = Link { mac: device.addr()?, name, net, device };
+        (has_others && link.mac != Mac::default() && !is_inner(&link.name)).then_some(link)
+    };
+    Ok(all.iter().filter_map(link).collect())
+}
+
+fn ip(address: SockaddrStorage) -> Option<IpAddr> {
+    let v4 = address.as_sockaddr_in().map(|v4| v4.ip().into());
+    v4.or_else(|| address.as_sockaddr_in6().map(|v6| v6.ip().into()))
+}
+
+/// Hears and says words on a link.
+pub struct Ear {
+    socket: AsyncFd<Socket>,
+    link: Link,
+    /// A member of the groups that are asked for addresses of IPv6.
+    member: Option<Socket>,
+}
+
+impl Ear {
+    /// From now on.
+    ///
+    /// # Errors
+    /// The kernel's.
+    pub fn open(link: &Link) -> io::Result<Self> {
+        let is_v6 = link.net.addr().is_ipv6();
+        let ethertype = if is_v6 { ndp::ETHERTYPE } else { arp::ETHERTYPE };
+        let protocol = Protocol::from(i32::from(ethertype.to_be()));
+        let socket = Socket::new(Domain::PACKET, Type::RAW, Some(protocol))?;
+        if is_v6 {
+            socket.attach_filter(&ndp::FILTER)?;
+        }
+        socket.set_nonblocking(true)?;
+        bind(socket.as_raw_fd(), &link.device as &dyn SockaddrLike)?;
+        // Its successor is unsafe; a socket owns its descriptor and always gives the same one.
+        #[expect(deprecated)]
+        let socket = AsyncFd::new(socket)?;
+        Ok(Ear { socket, link: link.clone(), member: None })
+    }
+
+    /// Hears questions about these: those of IPv6 don't go to everybody.
+    ///
+    /// # Errors
+    /// The kernel's.
+    pub fn listen_for(&mut self, addresses: &BTreeSet<IpAddr>) -> io::Result<()> {
+        let groups = addresses.iter().filter_map(|ip| match ip {
+            IpAddr::V4(_) => None,
+            IpAddr::V6(ip) => Some(ndp::group_of(*ip)),
+        });
+        let groups: BTreeSet<_> = groups.collect();
+        if !groups.is_empty() {
+            let member = Socket::new(Domain::IPV6, Type::DGRAM, None)?;
+            for group in groups {
+                member.join_multicast_v6(&group, self.link.device.ifindex() as u32)?;
+            }
+            self.member = Some(member);
+        }
+        Ok(())
+    }
+
+    /// What is said next. Nothing is lost if nobody waits for it to the end.
+    ///
+    /// # Errors
+    /// The kernel's: the device is gone, say.
+    pub async fn next(&self) -> io::Result<Heard> {
+        loop {
+            let mut frame = [0; 128];
+            let mut ready = self.socket.readable().await?;
+            let Ok(read) = ready.try_io(|socket| socket.get_ref().read(&mut frame)) else {
+                continue;
+            };
+            let hear = if self.link.net.addr().is_ipv6() { ndp::hear } else { arp::hear };
+            if let Some(heard) = hear(&frame[..read?], self.link.mac) {
+                return Ok(heard);
+            }
+        }
+    }
+
+    /// Sends a frame. One that is lost is asked for or said again.
+    pub fn send(&self, frame: &[u8]) {
+        if let Err(error) = self.socket.get_ref().write_all(frame) {
+            tracing::debug!(%error, link = self.link.name, "saying who has an address");
+        }
+    }
+
+    /// Says it to all.
+    pub fn say(&self, word: Word, ip: IpAddr) {
+        self.send(&match ip {
+            IpAddr::V4(ip) => arp::say(self.link.mac, word, ip),
+            IpAddr::V6(ip) => ndp::say(self.link.mac, word, ip),
+        });
+    }
+
+    /// Where it is.
+    pub fn link(&self) -> &Link {
+        &self.link
+    }
+}

@@ -1,0 +1,156 @@
+//! Who has an address of IPv6 on a network: solicitations and advertisements of neighbours (RFC 4861, RFC 4862).
+
+use super::message::{Heard, Mac, Message, Word};
+use socket2::SockFilter;
+use std::net::Ipv6Addr;
+
+/// What its frames are marked with, as all of IPv6.
+pub const ETHERTYPE: u16 = 0x86dd;
+const ICMP: u8 = 58;
+/// The hop limit of what no router has passed on.
+const UNROUTED: u8 = 255;
+const SOLICITATION: u8 = 135;
+const ADVERTISEMENT: u8 = 136;
+/// Flags of an advertisement: somebody asked for it; it counts before what is known.
+const SOLICITED: u8 = 0x40;
+const OVERRIDE: u8 = 0x20;
+/// The head of the option that names the device which has the address.
+const DEVICE: [u8; 2] = [2, 1];
+/// A nonce (RFC 3971), which others ignore. A kernel's answer goes to all as well, and is told from a node's word by it.
+const OF_NODE: [u8; 8] = *b"\x0e\x01rkube\0";
+const EVERYBODY: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
+
+/// Where a frame has the kind of its payload, the sender, the kind of message, its address and its options.
+const AT_PROTOCOL: usize = 20;
+const AT_SOURCE: usize = 22;
+const AT_KIND: usize = 54;
+const AT_TARGET: usize = 62;
+const AT_OPTIONS: usize = 78;
+
+/// Has the kernel keep all other packets of IPv6 to itself.
+pub const FILTER: [SockFilter; 7] = {
+    const LOAD_BYTE: u16 = 0x30;
+    const SKIP_IF_EQUAL: u16 = 0x15;
+    const PASS_BYTES: u16 = 0x06;
+    [
+        SockFilter::new(LOAD_BYTE, 0, 0, AT_PROTOCOL as u32),
+        SockFilter::new(SKIP_IF_EQUAL, 0, 4, ICMP as u32),
+        SockFilter::new(LOAD_BYTE, 0, 0, AT_KIND as u32),
+        SockFilter::new(SKIP_IF_EQUAL, 1, 0, SOLICITATION as u32),
+        SockFilter::new(SKIP_IF_EQUAL, 0, 1, ADVERTISEMENT as u32),
+        SockFilter::new(PASS_BYTES, 0, 0, u32::MAX),
+        SockFilter::new(PASS_BYTES, 0, 0, 0),
+    ]
+};
+
+/// A sender or a receiver.
+type End = (Mac, Ipv6Addr);
+
+/// The group that is asked for an address.
+pub fn group_of(ip: Ipv6Addr) -> Ipv6Addr {
+    Ipv6Addr::new(0xff02, 0, 0, 0, 0, 1, 0xff00, 0) | ip & Ipv6Addr::from_bits(0xff_ffff)
+}
+
+fn members(group: Ipv6Addr) -> End {
+    let [.., a, b, c, d] = group.octets();
+    ([0x33, 0x33, a, b, c, d], group)
+}
+
+/// The frame by which a device says something to all whom it concerns.
+pub fn say(from: Mac, word: Word, ip: Ipv6Addr) -> Vec<u8> {
+    match word {
+        Word::Asks => {
+            let nobody = (from, Ipv6Addr::UNSPECIFIED);
+            frame(nobody, members(group_of(ip)), [SOLICITATION, 0], &ip.octets())
+        }
+        Word::Has => advertisement((from, ip), members(EVERYBODY), OVERRIDE, &[]),
+        Word::Tells => advertisement((from, ip), members(EVERYBODY), OVERRIDE, &OF_NODE),
+    }
+}
+
+/// What a frame means to the device `own`; None if it is something else.
+pub fn hear(frame: &[u8], own: Mac) -> Option<Heard> {
+    let options = frame.get(AT_OPTIONS..)?;
+    if frame[AT_PROTOCOL..AT_SOURCE] != [ICMP, UNROUTED] {
+        return None;
+    }
+    let address = |at: usize| Some(Ipv6Addr::from(*frame[at..].first_chunk::<16>()?));
+    let (from, source, ip) = (*frame[6..].first_chunk()?, address(AT_SOURCE)?, address(AT_TARGET)?);
+    let (word, answer) = match frame[AT_KIND] {
+        SOLICITATION if source.is_unspecified() => {
+            (Some(Word::Asks), Some(say(own, Word::Has, ip)))
+        }
+        SOLICITATION => {
+            (None, Some(advertisement((own, ip), (from, source), SOLICITED | OVERRIDE, &[])))
+        }
+        ADVERTISEMENT if options.chunks(8).any(|option| option == OF_NODE) => {
+            (Some(Word::Tells), None)
+        }
+        ADVERTISEMENT => (Some(Word::Has), None),
+        _ => return None,
+    };
+    let message = word.map(|word| Message { from, word, ip: ip.into() });
+    Some(Heard { message, question: answer.map(|answer| (ip.into(), answer)) })
+}
+
+fn advertisement(from: End, to: End, flags: u8, options: &[u8]) -> Vec<u8> {
+    let body = [&from.1.octets()[..], &DEVICE, &from.0, options].concat();
+    frame(from, to, [ADVERTISEMENT, flags], &body)
+}
+
+fn frame(from: End, to: End, [kind, flags]: [u8; 2], body: &[u8]) -> Vec<u8> {
+    let mut message = [&[kind, 0, 0, 0, flags, 0, 0, 0], body].concat();
+    let length = (message.len() as u16).to_be_bytes();
+    let ends = [from.1.octets(), to.1.octets()].concat();
+    let sum = checksum(&[&ends[..], &length, &[0, ICMP], &message].concat());
+    message[2..4].copy_from_slice(&sum.to_be_bytes());
+    let ethernet = [&to.0[..], &from.0, &ETHERTYPE.to_be_bytes()].concat();
+    [&ethernet[..], &[0x60, 0, 0, 0], &length, &[ICMP, UNROUTED], &ends, &message].concat()
+}
+
+/// The Internet's (RFC 1071), of an even number of bytes.
+fn checksum(bytes: &[u8]) -> u16 {
+    let add = |sum: u16, word: &[u8; 2]| {
+        let (sum, carry) = sum.overflowing_add(u16::from_be_bytes(*word));
+        sum + u16::from(carry)
+    };
+    !bytes.as_chunks().0.iter().fold(0, add)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OWN: Mac = [2, 0, 0, 0, 0, 1];
+    const OTHER: Mac = [2, 0, 0, 0, 0, 2];
+    const IP: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0x1234, 0x5678);
+
+    #[test]
+    fn a_word_is_heard_as_it_was_said_and_on_its_link_alone() {
+        for word in [Word::Asks, Word::Has, Word::Tells] {
+            let mut frame = say(OTHER, word, IP);
+            assert_eq!(
+                hear(&frame, OWN).unwrap().message,
+                Some(Message { from: OTHER, word, ip: IP.into() })
+            );
+            assert!((0..AT_OPTIONS).all(|end| hear(&frame[..end], OWN).is_none()));
+            frame[AT_SOURCE - 1] -= 1;
+            assert_eq!(hear(&frame, OWN), None);
+        }
+    }
+
+    #[test]
+    fn a_client_is_answered_and_is_no_rival() {
+        assert_eq!(group_of(IP).to_string(), "ff02::1:ff34:5678");
+        let client = (OTHER, "fe80::2".parse().unwrap());
+        let heard =
+            hear(&frame(client, members(group_of(IP)), [SOLICITATION, 0], &IP.octets()), OWN)
+                .unwrap();
+        let (wanted, answer) = heard.question.unwrap();
+        assert_eq!((heard.message, wanted, &answer[..6]), (None, IP.into(), &OTHER[..]));
+        assert_eq!(
+            hear(&answer, OTHER).unwrap().message,
+            Some(Message { from: OWN, word: Word::Has, ip: wanted })
+        );
+    }
+}

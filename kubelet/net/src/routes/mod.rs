@@ -1,0 +1,203 @@
+//! Routes to the pods of other nodes.
+//!
+//! A node on the same link is the next hop itself. Any other is reached through [`vxlan`], and so is a neighbour if
+//! the network drops what is not the nodes' own; through [`wireguard`] if one of the two asks for that ([`Mode`]).
+
+mod nodes;
+#[cfg(test)]
+mod tests;
+pub mod vxlan;
+pub mod wireguard;
+
+pub use nodes::{Local, Mode, Peer, Transport, WireguardEnd};
+
+use crate::command::{NetError, ip_batch, ip_routes, run};
+use crate::devices::{self, VXLAN, WIREGUARD};
+use crate::route_notices::PROTO;
+use ipnet::IpNet;
+use rkube_api::family::OfFamily;
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+/// What the kernel does with packets for a range.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Hop {
+    /// It hands them to this neighbour.
+    Via(IpAddr),
+    /// WireGuard has them, and refuses them as long as it knows no key of their node.
+    Wireguard,
+    /// It refuses them: they are to be encrypted, and this node can't.
+    Prohibited,
+}
+
+/// A route of ours.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Route {
+    /// Where to.
+    pub to: IpNet,
+    /// How.
+    pub hop: Hop,
+    /// Through VXLAN to this node.
+    pub tunnel_to: Option<IpAddr>,
+}
+
+/// One change of the routing table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Action {
+    /// Make the VXLAN device.
+    AddTunnel,
+    /// Add or replace a route, and the tunnel's neighbour with it.
+    Replace(Route),
+    /// Remove the route to this range.
+    Delete(IpNet),
+}
+
+/// The routes that `local` needs to reach the pods of its peers; `encrypted` is what becomes of packets for
+/// WireGuard. Where no tunnel leads to a node behind a router, the router knows the way.
+fn wanted(local: &Local, peers: &[Peer], encrypted: Hop) -> BTreeSet<Route> {
+    let route = |peer: &Peer, to: IpNet| {
+        let end = peer.node_ips.primary();
+        let (hop, tunnel_to) = match local.transport(peer) {
+            Transport::Wireguard => (encrypted, None),
+            Transport::Vxlan => (Hop::Via(vxlan::next_hop(to, end)), Some(end)),
+            Transport::Direct => {
+                let neighbour = peer.node_ips.get(to.family()).filter(|ip| local.is_neighbour(*ip));
+                (Hop::Via(neighbour?), None)
+            }
+        };
+        Some(Route { to, hop, tunnel_to })
+    };
+    let others = peers.iter().filter(|peer| local.is_other(peer));
+    others.flat_map(|peer| peer.pod_cidrs.iter().filter_map(|to| route(peer, to))).collect()
+}
+
+/// What leads from the routes that are there to those that are wanted.
+///
+/// Of a route that is there only range and next hop can be read back, and a tunnel's next hop does
+/// not tell which node it leads to: a tunnel counts only if it is among those `made` before.
+fn plan(wanted: &BTreeSet<Route>, have: &[(IpNet, Hop)], made: &BTreeSet<Route>) -> Vec<Action> {
+    let mut actions = Vec::new();
+    for (to, _) in have {
+        if !wanted.iter().any(|w| w.to == *to) {
+            actions.push(Action::Delete(*to));
+        }
+    }
+    let is_there =
+        |w: &Route| have.contains(&(w.to, w.hop)) && (w.tunnel_to.is_none() || made.contains(w));
+    let new: Vec<&Route> = wanted.iter().filter(|w| !is_there(w)).collect();
+    if new.iter().any(|r| r.tunnel_to.is_some()) {
+        actions.push(Action::AddTunnel);
+    }
+    actions.extend(new.into_iter().cloned().map(Action::Replace));
+    actions
+}
+
+/// The commands of `ip` for these actions.
+fn script(local: &Local, actions: &[Action], tunnel: vxlan::Device) -> String {
+    let commands = |action: &Action| match action {
+        Action::AddTunnel => tunnel.script(local),
+        Action::Delete(to) => format!("route del {to} proto {PROTO}\n"),
+        Action::Replace(Route { to, hop, tunnel_to }) => match (hop, tunnel_to) {
+            (Hop::Via(via), None) => format!("route replace {to} via {via} proto {PROTO}\n"),
+            (Hop::Via(via), Some(node_ip)) => format!(
+                "neigh replace {via} lladdr {} dev {VXLAN} nud permanent\n\
+                 route replace {to} via {via} dev {VXLAN} onlink proto {PROTO}\n",
+                vxlan::mac(*node_ip)
+            ),
+            (Hop::Wireguard, _) => format!("route replace {to} dev {WIREGUARD} proto {PROTO}\n"),
+            (Hop::Prohibited, _) => format!("route replace prohibit {to} proto {PROTO}\n"),
+        },
+    };
+    actions.iter().map(commands).collect()
+}
+
+/// The forwarding entries of the tunnel, as commands of `bridge`.
+fn forwarding_script(actions: &[Action]) -> String {
+    let ends = actions.iter().filter_map(|action| match action {
+        Action::Replace(route) => route.tunnel_to,
+        _ => None,
+    });
+    ends.map(|ip| format!("fdb replace {} dev {VXLAN} dst {ip}\n", vxlan::mac(ip))).collect()
+}
+
+/// Our routes that are there.
+async fn existing() -> Result<Vec<Value>, NetError> {
+    ip_routes(&["proto", &PROTO.to_string()]).await
+}
+
+/// What one of them says, if it leads to another node's pods.
+fn to_pods(route: &Value) -> Option<(IpNet, Hop)> {
+    let hop = match route["gateway"].as_str() {
+        Some(via) => Hop::Via(via.parse().ok()?),
+        None if route["dev"] == WIREGUARD => Hop::Wireguard,
+        None if route["type"] == "prohibit" => Hop::Prohibited,
+        None => return None,
+    };
+    Some((route["dst"].as_str()?.parse().ok()?, hop))
+}
+
+/// Gives connections to Services a way to begin, and this node as their sender: where they end is decided once
+/// they are under way. The default gateway must not see them, and there may be none.
+pub async fn to_services(services: IpNet, node_ip: IpAddr) -> Result<(), NetError> {
+    let device = match services {
+        IpNet::V4(_) => None,
+        // To IPv6 a route by the loopback device means that there is no way.
+        IpNet::V6(_) => devices::name_with(node_ip).await?,
+    };
+    let device = device.as_deref().unwrap_or("lo");
+    ip_batch(&format!("route replace {services} dev {device} src {node_ip} proto {PROTO}\n")).await
+}
+
+/// Removes our routes, whoever made them; says how many led to other nodes' pods.
+pub async fn remove_all() -> Result<usize, NetError> {
+    let all = existing().await?;
+    let ranges = all.iter().filter_map(|route| route["dst"].as_str());
+    let script: String = ranges.map(|to| format!("route del {to} proto {PROTO}\n")).collect();
+    ip_batch(&script).await?;
+    Ok(all.iter().filter_map(to_pods).count())
+}
+
+/// The ways to other nodes' pods, as this process has made them; none at its start, so that tunnels are made anew.
+#[derive(Debug, Default)]
+pub struct Routes {
+    made: BTreeSet<Route>,
+    /// This node's public key, or why it has none; None if nobody asks for WireGuard.
+    pub wireguard: Option<Result<String, NetError>>,
+}
+
+impl Routes {
+    /// Makes them what they should be.
+    ///
+    /// # Errors
+    /// When `ip` is missing or refuses.
+    pub async fn sync(&mut self, local: &Local, peers: &[Peer]) -> Result<(), NetError> {
+        let is_encrypted =
+            |p: &&Peer| local.is_other(p) && local.transport(p) == Transport::Wireguard;
+        let encrypted: Vec<&Peer> = peers.iter().filter(is_encrypted).collect();
+        self.wireguard = match local.mode == Mode::Wireguard || !encrypted.is_empty() {
+            true => Some(wireguard::sync(local, &encrypted).await),
+            false => None,
+        };
+        let hop =
+            if matches!(self.wireguard, Some(Ok(_))) { Hop::Wireguard } else { Hop::Prohibited };
+        let wanted = wanted(local, peers, hop);
+        let have: Vec<_> = existing().await?.iter().filter_map(to_pods).collect();
+        let actions = plan(&wanted, &have, &self.made);
+        if actions.is_empty() {
+            return Ok(());
+        }
+        let mut script = script(local, &actions, vxlan::Device::read(local).await);
+        if self.wireguard.is_none() && have.iter().any(|(_, hop)| *hop == Hop::Wireguard) {
+            script += &format!("link del {WIREGUARD}\n");
+        }
+        ip_batch(&script).await?;
+        let forwarding = forwarding_script(&actions);
+        if !forwarding.is_empty() {
+            run("bridge", &["-batch", "-"], &forwarding).await?;
+        }
+        actions.iter().for_each(|action| tracing::info!(?action, "route"));
+        self.made = wanted;
+        Ok(())
+    }
+}

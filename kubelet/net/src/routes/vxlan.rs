@@ -1,0 +1,75 @@
+//! The VXLAN tunnel. Each node's end has the node's addresses among its pods, and a MAC made from the node's own
+//! address, so that every node can compute all others'.
+
+use super::nodes::{Local, Transport};
+use crate::command::{add_address, ip_json};
+use crate::devices::VXLAN;
+use crate::links::own_address;
+use ipnet::IpNet;
+use std::net::{IpAddr, Ipv6Addr};
+
+const ID: u32 = 42;
+/// Its UDP port: Linux' own default.
+pub const PORT: u16 = 8472;
+
+/// The device, as it was found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Device {
+    Missing,
+    Ours,
+    /// Made when the node had another address.
+    Outdated,
+}
+
+impl Device {
+    pub async fn read(local: &Local) -> Self {
+        // Not /sys/class/net: a node's namespace may see another network's /sys.
+        let Ok(answer) = ip_json(&["-details", "link", "show", "dev", VXLAN]).await else {
+            return Device::Missing;
+        };
+        let key = if local.node_ip.is_ipv4() { "local" } else { "local6" };
+        match answer[0]["linkinfo"]["info_data"][key] == local.node_ip.to_string() {
+            true => Device::Ours,
+            false => Device::Outdated,
+        }
+    }
+
+    /// The commands of `ip` that make it what the node needs.
+    pub fn script(self, local: &Local) -> String {
+        let (mtu, ip) = (local.mtu(Transport::Vxlan), local.node_ip);
+        let add = format!(
+            "link add {VXLAN} mtu {mtu} address {} type vxlan id {ID} dstport {PORT} local {ip} nolearning\n",
+            mac(ip)
+        );
+        let mut out = match self {
+            Device::Missing => add,
+            Device::Outdated => format!("link del {VXLAN}\n{add}"),
+            Device::Ours => String::new(),
+        };
+        out += &format!("link set {VXLAN} mtu {mtu} up\n");
+        out.extend(local.pod_cidrs.iter().map(|range| add_address(own_address(range), VXLAN)));
+        out
+    }
+}
+
+/// Four bytes that stand for a node.
+fn number(node_ip: IpAddr) -> u32 {
+    match node_ip {
+        IpAddr::V4(ip) => ip.to_bits(),
+        IpAddr::V6(ip) => crc32fast::hash(&ip.octets()),
+    }
+}
+
+/// The MAC of a node's end: a locally administered one.
+pub(super) fn mac(node_ip: IpAddr) -> String {
+    let [a, b, c, d] = number(node_ip).to_be_bytes();
+    format!("0a:52:{a:02x}:{b:02x}:{c:02x}:{d:02x}")
+}
+
+/// The next hop to a range of a node's pods. It only names the MAC; IPv6 takes none that another route leads to.
+pub(super) fn next_hop(to: IpNet, node_ip: IpAddr) -> IpAddr {
+    match to {
+        IpNet::V4(_) => own_address(to),
+        IpNet::V6(_) => Ipv6Addr::from_bits(0xfe80 << 112 | u128::from(number(node_ip))).into(),
+    }
+}

@@ -1,0 +1,145 @@
+//! The WireGuard tunnel, by `wg`.
+//!
+//! The private key is made with the device and is nowhere else: it outlives the agent, and a boot brings a new one.
+
+use super::nodes::{Local, Peer, Transport};
+use crate::command::{NetError, add_address, ip_batch, ip_json, run};
+use crate::devices::{WIREGUARD, addresses, entries};
+use crate::links::own_address;
+use ipnet::IpNet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::UNIX_EPOCH;
+
+/// Its UDP port: not the usual one, which the machine's own WireGuard may have.
+pub const PORT: u16 = 51842;
+/// Seconds between packets that keep the way through a home's router open.
+const KEEPALIVE: u32 = 25;
+/// Peers that hear each other shake hands within so many seconds.
+const SESSION: u64 = 180;
+
+/// Sets the device up for these peers and no others, and gives its public key.
+pub(super) async fn sync(local: &Local, peers: &[&Peer]) -> Result<String, NetError> {
+    set_up(local).await?;
+    let mut state = State::read().await?;
+    if state.key.is_none() || state.port != PORT {
+        give_key().await?;
+        state = State::read().await?;
+    }
+    let changes =
+        state.changes(peers, UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()).join(" ");
+    if !changes.is_empty() {
+        let words: Vec<&str> = ["set", WIREGUARD].into_iter().chain(changes.split(' ')).collect();
+        run("wg", &words, "").await?;
+    }
+    state.key.ok_or_else(|| NetError::Answer { tool: "wg", message: "it names no key".into() })
+}
+
+async fn set_up(local: &Local) -> Result<(), NetError> {
+    let (mtu, own) = (local.mtu(Transport::Wireguard), local.pod_cidrs.map(own_address));
+    match ip_json(&["addr", "show", "dev", WIREGUARD]).await {
+        Ok(found) => {
+            let is_up = entries(&found[0]["flags"]).any(|flag| flag == "UP");
+            let has = |ip| addresses(&found[0]).any(|there| there.addr() == ip);
+            if is_up && found[0]["mtu"] == mtu && own.iter().all(has) {
+                return Ok(());
+            }
+        }
+        Err(_) => add_device().await?,
+    }
+    let mut script = format!("link set {WIREGUARD} mtu {mtu} up\n");
+    script.extend(own.iter().map(|ip| add_address(ip, WIREGUARD)));
+    ip_batch(&script).await
+}
+
+/// The kernel's, or else that of a program which ends with the device.
+async fn add_device() -> Result<(), NetError> {
+    let Err(refusal) = ip_batch(&format!("link add {WIREGUARD} type wireguard")).await else {
+        return Ok(());
+    };
+    // In a session of its own, so that a Ctrl-C for the agent does not end it. With a level for its log it would
+    // keep our pipes, and its errors go to standard output.
+    let start = format!("LOG_LEVEL= setsid --wait wireguard-go {WIREGUARD} >&2");
+    let started = run("sh", &[], &start).await;
+    started.map(drop).map_err(|error| NetError::NoWireguard(format!("{refusal}; {error}")))
+}
+
+async fn give_key() -> Result<(), NetError> {
+    run("wg", &["set", WIREGUARD, "listen-port", &PORT.to_string()], "").await?;
+    let key = run("wg", &["genkey"], "").await?;
+    match run("wg", &["set", WIREGUARD, "private-key", "/dev/stdin"], &key).await {
+        // Errors are logged.
+        Err(NetError::Refused { tool, message, .. }) => {
+            Err(NetError::Refused { tool, message, script: "a key".into() })
+        }
+        outcome => outcome.map(drop),
+    }
+}
+
+/// What the device knows.
+#[derive(Debug)]
+pub(super) struct State {
+    /// The public one.
+    key: Option<String>,
+    port: u16,
+    /// By their keys.
+    peers: BTreeMap<String, Known>,
+}
+
+#[derive(Debug)]
+struct Known {
+    endpoint: Option<SocketAddr>,
+    ranges: BTreeSet<IpNet>,
+    /// The last one, in seconds since 1970.
+    handshake: u64,
+}
+
+impl State {
+    async fn read() -> Result<Self, NetError> {
+        Ok(State::of(&run("wg", &["show", WIREGUARD, "dump"], "").await?))
+    }
+
+    /// By what `wg show … dump` says: a line for the device, and one for each peer.
+    pub fn of(dump: &str) -> Self {
+        let mut state = State { key: None, port: 0, peers: BTreeMap::new() };
+        for line in dump.lines() {
+            match line.split('\t').collect::<Vec<_>>()[..] {
+                [_, key, port, _] => {
+                    state.key = (key != "(none)").then(|| key.to_owned());
+                    state.port = port.parse().unwrap_or(0);
+                }
+                [key, _, endpoint, ranges, handshake, ..] => {
+                    let known = Known {
+                        endpoint: endpoint.parse().ok(),
+                        ranges: ranges.split(',').filter_map(|range| range.parse().ok()).collect(),
+                        handshake: handshake.parse().unwrap_or(0),
+                    };
+                    state.peers.insert(key.into(), known);
+                }
+                _ => {}
+            }
+        }
+        state
+    }
+
+    /// What `wg set` is to be told. A peer that is heard stays where it is heard from: behind a router that is
+    /// not where it believes to be.
+    pub fn changes(&self, peers: &[&Peer], now: u64) -> Vec<String> {
+        let wanted =
+            || peers.iter().filter_map(|peer| Some((peer.wireguard.as_ref()?, peer.pod_cidrs)));
+        let gone = self.peers.keys().filter(|key| wanted().all(|(end, _)| end.key != **key));
+        let mut changes: Vec<String> = gone.map(|key| format!("peer {key} remove")).collect();
+        for (end, ranges) in wanted() {
+            let is_right = self.peers.get(&end.key).is_some_and(|known| {
+                let is_found =
+                    known.endpoint == Some(end.endpoint) || now < known.handshake + SESSION;
+                is_found && known.ranges == ranges.iter().collect()
+            });
+            if !is_right {
+                let (key, endpoint) = (&end.key, end.endpoint);
+                changes.push(format!("peer {key} endpoint {endpoint} persistent-keepalive {KEEPALIVE} allowed-ips {ranges}"));
+            }
+        }
+        changes
+    }
+}

@@ -1,0 +1,257 @@
+//! Clusters with both families of addresses and with IPv6 alone, over each way between nodes.
+
+use crate::Test;
+use crate::balancers::{addresses, on_node, page, until_page};
+use crate::cluster::{Cluster, demo_images};
+use crate::pod_network::{exec, pod, ready};
+use crate::pool::{Pool, holder};
+use crate::run::{eventually, run};
+use nix::sched::{CloneFlags, unshare};
+use rkube_api::ingress::EXCLUDED;
+use rkube_api::uri::authority;
+use serde_json::json;
+
+pub const TESTS: &[Test] = &[
+    ("everything_is_reached_by_both", both),
+    ("ipv6_alone_through_vxlan", ipv6_alone),
+    ("wireguard_shows_the_network_no_pod", wireguard),
+];
+
+const NS: &str = "default";
+const HELLO: &str = "Hello from web";
+
+/// Runs a test in a network of its own, with a cluster that has the pod `client` on its first node, and the pod `web`
+/// behind a load balancer on its second one.
+fn with_cluster(environment: &[(&'static str, &'static str)], test: fn(&Cluster)) {
+    let apart = || {
+        unshare(CloneFlags::CLONE_NEWNET).expect("a network");
+        run("ip", &["link", "set", "lo", "up"]).ok();
+        let mut cluster = Cluster::stopped(2, &demo_images());
+        cluster.environment = environment.into();
+        cluster.up();
+        let logs = LogsOnFailure(&cluster);
+        pod(&cluster, NS, "client", "node-1", "");
+        pod(&cluster, NS, "web", "node-2", "ports: [{containerPort: 8080, hostPort: 8099}]");
+        cluster.apply(
+            "apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec: {type: LoadBalancer, ipFamilyPolicy: PreferDualStack, selector: {app: web},
+  ports: [{port: 81, targetPort: 8080, nodePort: 30081}]}
+",
+        );
+        for name in ["client", "web"] {
+            ready(&cluster, NS, name);
+        }
+        test(&cluster);
+        drop(logs);
+        drop(cluster);
+        assert_eq!(run("nft", &["list", "ruleset"]).ok(), "");
+        assert_eq!(run("cat", &["/proc/sys/net/ipv6/conf/all/forwarding"]).ok(), "0\n");
+    };
+    if let Err(panic) = std::thread::scope(|scope| scope.spawn(apart).join()) {
+        std::panic::resume_unwind(panic);
+    }
+}
+
+struct LogsOnFailure<'a>(&'a Cluster);
+
+impl Drop for LogsOnFailure<'_> {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.0.show_logs();
+        }
+    }
+}
+
+fn list(cluster: &Cluster, object: &str, path: &str) -> Vec<String> {
+    cluster.get(&[object], path).split_whitespace().map(Into::into).collect()
+}
+
+fn pod_ips(cluster: &Cluster, name: &str) -> Vec<String> {
+    list(cluster, &format!("pod/{name}"), "{.status.podIPs[*].ip}")
+}
+
+/// What a pod is answered; empty if nothing.
+fn ask(cluster: &Cluster, from: &str, place: &str) -> String {
+    exec(cluster, NS, from, &format!("timeout 2 wget -qO- http://{place}/ || true"))
+}
+
+/// All ways to `web`, in each family; `second` are the addresses of its node, in the cluster's order.
+fn reach(cluster: &Cluster, second: &[&str]) {
+    let of_node =
+        |node| list(cluster, node, "{.status.addresses[?(@.type=='InternalIP')].address}");
+    assert_eq!(of_node("node/node-2"), second);
+    assert_eq!(list(cluster, "pod/web", "{.status.hostIPs[*].ip}"), second);
+    let (client, web) = (pod_ips(cluster, "client"), pod_ips(cluster, "web"));
+    let (service, first) =
+        (list(cluster, "svc/web", "{.spec.clusterIPs[*]}"), of_node("node/node-1"));
+    for all in [&web, &service] {
+        assert!(
+            all.iter().map(|ip| ip.contains(':')).eq(second.iter().map(|ip| ip.contains(':'))),
+            "{all:?}"
+        );
+    }
+    addresses(cluster, NS, "web", 2 * second.len());
+    until_page("its name", HELLO, || ask(cluster, "client", "web:81"));
+    let names = exec(cluster, NS, "client", "nslookup web.default.svc.cluster.local");
+    // More than fits in a packet, so that one too large for a tunnel would be missed.
+    exec(cluster, NS, "web", "yes | head -c 500000 >/www/big");
+    for family in 0..second.len() {
+        assert!(names.contains(&service[family]), "{names}");
+        let (at_pod, at_service) = (authority(&web[family], 8080), authority(&service[family], 81));
+        for (from, place) in [("client", &at_pod), ("client", &at_service), ("web", &at_service)] {
+            until_page(&format!("{place} to {from}"), HELLO, || ask(cluster, from, place));
+        }
+        let seen = cluster.rkubectl(&["logs", "web"]).ok();
+        assert!(seen.contains(&format!("{}]", client[family])), "{seen}");
+        let big = exec(
+            cluster,
+            NS,
+            "client",
+            &format!("timeout 20 wget -qO- http://{at_service}/big | wc -c"),
+        );
+        assert_eq!(big.trim(), "500000");
+        until_page("the Service to a node", HELLO, || {
+            on_node(cluster, "node-1", || page(&at_service))
+        });
+        for (node, port) in [(&*first[family], 81), (&first[family], 30081), (second[family], 8099)]
+        {
+            let place = authority(node, port);
+            until_page(&place, HELLO, || page(&place));
+        }
+    }
+}
+
+fn both(_: &Cluster) {
+    with_cluster(&[("RKUBE_IP_FAMILY", "dual")], |cluster| {
+        reach(cluster, &["10.99.0.12", "fd00:10:99::c"]);
+        many_endpoints(cluster);
+        own_addresses(cluster);
+        policy(cluster);
+        cluster.node("stop", "control-plane");
+        let dir = format!("--data-dir={}", cluster.data_dir().display());
+        let told =
+            run("timeout", &["30", env!("CARGO_BIN_EXE_rkube"), "server", "--no-agent", &dir])
+                .fails();
+        assert!(told.contains("was made with IPv4,IPv6 and can't have IPv4"), "{told}");
+    });
+}
+
+/// So many that a map chooses among them, and then a client's affinity. All are addresses of `web`'s node.
+fn many_endpoints(cluster: &Cluster) {
+    let spec = json!({"ipFamilyPolicy": "RequireDualStack", "ports": [{"port": 80}]});
+    cluster.apply(
+        &json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "many"}, "spec": spec})
+            .to_string(),
+    );
+    for (family, network, more) in
+        [("IPv4", "10.99.0.", ""), ("IPv6", "fd00:10:99::", "nodad preferred_lft 0")]
+    {
+        let add =
+            format!("for n in $(seq 100 119); do ip addr add {network}$n dev eth0 {more}; done");
+        on_node(cluster, "node-2", || run("sh", &["-ec", &add]).ok());
+        let endpoints =
+            Vec::from_iter((100..120).map(|n| json!({"addresses": [format!("{network}{n}")]})));
+        let slice = json!({"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
+            "metadata": {"name": family.to_lowercase(), "labels": {"kubernetes.io/service-name": "many"}},
+            "addressType": family, "endpoints": endpoints, "ports": [{"name": "", "port": 8099}]});
+        cluster.apply(&slice.to_string());
+    }
+    for (affinity, rule) in [("None", "mod 20 map"), ("ClientIP", "@clients-")] {
+        let patch = json!({"spec": {"sessionAffinity": affinity}}).to_string();
+        cluster.rkubectl(&["patch", "svc/many", "-p", &patch]).ok();
+        let rules = || run("nft", &["list", "table", "ip6", "rkube-services"]).stdout;
+        until_page("nft", rule, || on_node(cluster, "node-1", rules));
+        for ip in list(cluster, "svc/many", "{.spec.clusterIPs[*]}") {
+            until_page(&ip, HELLO, || ask(cluster, "client", &authority(&ip, 80)));
+        }
+    }
+}
+
+fn own_addresses(cluster: &Cluster) {
+    let _pool = Pool::of(
+        cluster,
+        "addresses: '10.99.0.200, fd00:10:99::200', ingress: '10.99.0.201, fd00:10:99::201'",
+    );
+    cluster.rkubectl(&["create", "ingress", "web", "--rule", "/*=web:81"]).ok();
+    assert_eq!(addresses(cluster, NS, "web", 2), ["10.99.0.200", "fd00:10:99::200"]);
+    let places =
+        ["10.99.0.200:81", "[fd00:10:99::200]:81", "10.99.0.201:80", "[fd00:10:99::201]:80"];
+    places.iter().for_each(|place| until_page(place, HELLO, || page(place)));
+    let first = holder(cluster, NS, "fd00:10:99::200", "");
+    cluster.rkubectl(&["label", "node", &first, &format!("{EXCLUDED}=")]).ok();
+    let next = holder(cluster, NS, "fd00:10:99::200", &first);
+    // This machine has learnt it without asking.
+    let device = on_node(cluster, &next, || run("ip", &["-brief", "link", "show", "eth0"]).ok());
+    let mac = device.split_whitespace().nth(2).expect("an address");
+    let known = run("ip", &["neigh", "show", "fd00:10:99::200"]).ok();
+    assert!(known.contains(mac), "{known} is not {device}");
+    on_node(cluster, &next, || {
+        run("ip", &["addr", "del", "fd00:10:99::200/128", "dev", "eth0"]).ok();
+        until_page("ip, once it is put back,", "::200/128", || run("ip", &["addr"]).ok());
+    });
+    places.iter().for_each(|place| until_page(place, HELLO, || page(place)));
+}
+
+fn policy(cluster: &Cluster) {
+    for (from, is_open) in [("nobody", false), ("client", true)] {
+        cluster.apply(&format!(
+            "apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {{name: web}}
+spec: {{podSelector: {{}}, ingress: [{{from: [{{podSelector: {{matchLabels: {{app: {from}}}}}}}]}}]}}
+"
+        ));
+        for ip in pod_ips(cluster, "web") {
+            eventually(&format!("{ip} is open to {from}"), 30, || {
+                (ask(cluster, "client", &authority(&ip, 8080)).contains(HELLO) == is_open)
+                    .then_some(())
+            });
+        }
+    }
+}
+
+fn ipv6_alone(_: &Cluster) {
+    let environment = [
+        ("RKUBE_IP_FAMILY", "ipv6"),
+        ("RKUBE_NODE_SUBNET", "fd00:7::/64"),
+        ("RKUBE_POD_NETWORK", "vxlan"),
+    ];
+    with_cluster(&environment, |cluster| {
+        reach(cluster, &["fd00:7::c"]);
+        let api = "[fd00:10:43::1]:443";
+        assert_eq!(
+            exec(cluster, NS, "client", "echo $KUBERNETES_PORT").trim(),
+            format!("tcp://{api}")
+        );
+        let server = format!("--server=https://{api}");
+        on_node(cluster, "node-1", || cluster.rkubectl(&[&server, "get", "nodes"]).ok());
+        let proxied = cluster.rkubectl(&[
+            "get",
+            "--raw",
+            "/api/v1/namespaces/default/services/web:81/proxy/",
+        ]);
+        assert!(proxied.ok().contains(HELLO));
+    });
+}
+
+fn wireguard(_: &Cluster) {
+    let environment = [
+        ("RKUBE_CLUSTER_CIDR", "fd00:42::/48,10.42.0.0/16"),
+        ("RKUBE_SERVICE_CIDR", "fd00:43::/64,10.43.0.0/16"),
+        ("RKUBE_POD_NETWORK", "wireguard"),
+    ];
+    with_cluster(&environment, |cluster| {
+        let nothing_else = "table bridge wire { chain forward { type filter hook forward priority 0; policy drop; \
+            udp dport 51842 accept; icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept; }; }";
+        run("nft", &[nothing_else]).ok();
+        reach(cluster, &["fd00:10:99::c", "10.99.0.12"]);
+        let key = || cluster.get(&["node/node-2"], r"{.metadata.annotations.rkube\.dev/wireguard}");
+        let first = key();
+        on_node(cluster, "node-2", || run("ip", &["link", "delete", "rkube.wg"]).ok());
+        eventually("a new device has a new key", 30, || (key() != first).then_some(()));
+        until_page("the new tunnel", HELLO, || ask(cluster, "client", "web:81"));
+        run("nft", &["delete table bridge wire"]).ok();
+    });
+}
