@@ -21,6 +21,7 @@ mod process;
 mod requests;
 mod scale;
 mod scheduler;
+mod services;
 mod up;
 mod workloads;
 mod yardstick;
@@ -106,6 +107,7 @@ const GROUPS: &[Group] = &[
     group("kv-memory", false, kv::memory),
     group("kv-failover", false, kv::failover),
     group("policies", true, || show(policies::one_pod_more())),
+    group("services", true, || show(services::programmed())),
     group("dns", false, || show(dns::answers())),
     group("pods", true, || show(node::pods())),
     group("ingress", true, || show(ingress::requests())),

@@ -1,5 +1,6 @@
 //! Requests through an Ingress, beside the same ones to the application itself and through Debian's haproxy, which
-//! stands in the same place: on the node. The application is a haproxy too, which answers by itself.
+//! stands in the same place: on the node. The application is a haproxy too, which answers by itself. And the same
+//! through its Service: to the ClusterIP from the node, to the NodePort from outside.
 
 use crate::connection::{Connection, Credentials};
 use crate::process::{block_on, cpu_us, median};
@@ -18,6 +19,9 @@ const CONNECTIONS: &str = "64";
 /// Where the application listens, and haproxy on the node.
 const APPLICATION: u16 = 8081;
 const PEER: u16 = 8082;
+/// Where its Service is.
+const CLUSTER_IP: &str = "10.43.0.80";
+const NODE_PORT: u16 = 30080;
 
 /// What one run of the load generator found.
 struct Run {
@@ -41,17 +45,19 @@ pub fn requests() -> Vec<Figure> {
     let pass = format!("default_backend b\nbackend b\n server s {own}:{APPLICATION}");
     let peer = haproxy(folder.path(), "peer", &inside, PEER, 2, &pass);
     block_on(publish(&up, own));
-    let [direct, proxy, ingress] = [
-        format!("http://{own}:{APPLICATION}/"),
-        format!("http://{node}:{PEER}/"),
-        format!("http://{node}/"),
+    let ways: [(&[&str], String, u32); 5] = [
+        (&inside, format!("http://{own}:{APPLICATION}/"), application.id()),
+        (&inside, format!("http://{CLUSTER_IP}/"), application.id()),
+        (&[], format!("http://{node}:{NODE_PORT}/"), application.id()),
+        (&[], format!("http://{node}:{PEER}/"), peer.id()),
+        (&[], format!("http://{node}/"), agent),
     ];
-    [&direct, &proxy, &ingress].into_iter().for_each(|url| until_served(url));
-    let (mut directs, mut proxies, mut ingresses) = (Vec::new(), Vec::new(), Vec::new());
+    ways.iter().filter(|(by, ..)| by.is_empty()).for_each(|(_, url, _)| until_served(url));
+    let mut runs: [Vec<Run>; 5] = Default::default();
     for _ in 0..ROUNDS {
-        directs.push(load(&direct, application.id()));
-        proxies.push(load(&proxy, peer.id()));
-        ingresses.push(load(&ingress, agent));
+        for (runs, (by, url, process)) in runs.iter_mut().zip(&ways) {
+            runs.push(load(by, url, *process));
+        }
     }
     for mut child in [application, peer] {
         child.kill().expect("a running haproxy");
@@ -65,18 +71,19 @@ pub fn requests() -> Vec<Figure> {
         format!("{rate:.0}/s, p50 {p50:.1} p99 {p99:.1} ms, {cpu:.0} µs of CPU each")
     };
     let rate = |runs: &[Run]| of(runs, |run| run.per_second);
-    vec![Figure {
-        name: "requests through an Ingress, haproxy's = 100",
-        value: rate(&ingresses) / rate(&proxies) * 100.0,
+    let figure = |name, runs: &[Run], beside: &[Run], target| Figure {
+        name,
+        value: rate(runs) / rate(beside) * 100.0,
         unit: "%",
-        target: Target::Above(90.0),
-        note: format!(
-            "{}; haproxy {}; direct {:.0}/s",
-            told(&ingresses),
-            told(&proxies),
-            rate(&directs)
-        ),
-    }]
+        target: Target::Above(target),
+        note: format!("{}; beside {}", told(runs), told(beside)),
+    };
+    let [direct, cluster_ip, node_port, haproxy, ingress] = &runs;
+    vec![
+        figure("requests to a ClusterIP, direct ones = 100", cluster_ip, direct, 90.0),
+        figure("requests to a NodePort, haproxy's = 100", node_port, haproxy, 100.0),
+        figure("requests through an Ingress, haproxy's = 100", ingress, haproxy, 90.0),
+    ]
 }
 
 /// The node's address, and this machine's as the node sees it.
@@ -116,7 +123,11 @@ async fn publish(up: &Up, application: IpAddr) {
     let backend = json!({"service": {"name": "bench", "port": {"number": 80}}});
     let mut connection = connection(up).await;
     for (path, object) in [
-        ("/api/v1/namespaces/default/services", json!({"spec": {"ports": [{"port": 80}]}})),
+        (
+            "/api/v1/namespaces/default/services",
+            json!({"spec": {"type": "NodePort", "clusterIP": CLUSTER_IP,
+                "ports": [{"port": 80, "nodePort": NODE_PORT}]}}),
+        ),
         (
             "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices",
             json!({"addressType": "IPv4", "endpoints": [{"addresses": [application]}],
@@ -145,10 +156,12 @@ fn until_served(url: &str) {
     }
 }
 
-/// Asks as fast as it goes.
-fn load(url: &str, proxy: u32) -> Run {
+/// Asks as fast as it goes, by another command perhaps.
+fn load(by: &[&str], url: &str, proxy: u32) -> Run {
+    let words = [by, &["wrk"]].concat();
     let before = cpu_us(proxy);
-    let output = Command::new("wrk")
+    let output = Command::new(words[0])
+        .args(&words[1..])
         .args(["--latency", "-t1", "-c", CONNECTIONS, "-d", SECONDS, url])
         .output()
         .expect("wrk (make bench installs it)");
