@@ -2,6 +2,7 @@
 //! asks for, and who wins when several ask for the same.
 
 use k8s_openapi::api::networking::v1::{Ingress, IngressBackend, IngressClass};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, HashMap};
@@ -118,7 +119,7 @@ pub fn canonical(path: &str) -> Cow<'_, str> {
     Cow::Owned(format!("/{}{end}", elements.join("/")))
 }
 
-fn percent_decoded(text: &str) -> String {
+pub(crate) fn percent_decoded(text: &str) -> String {
     let digit = |byte: Option<&u8>| byte.and_then(|b| char::from(*b).to_digit(16));
     let (bytes, mut decoded) = (text.as_bytes(), Vec::with_capacity(text.len()));
     let mut at = 0;
@@ -140,11 +141,12 @@ fn percent_decoded(text: &str) -> String {
 
 /// The order in which Ingresses get what they ask for: the oldest first.
 pub fn by_age(a: &Ingress, b: &Ingress) -> Ordering {
-    let key = |i: &Ingress| {
-        let meta = &i.metadata;
-        (meta.creation_timestamp.clone(), meta.namespace.clone(), meta.name.clone())
-    };
-    key(a).cmp(&key(b))
+    seniority(&a.metadata).cmp(&seniority(&b.metadata))
+}
+
+/// Less for the older object; within one second, by namespace and name.
+pub(crate) fn seniority(meta: &ObjectMeta) -> impl Ord {
+    (&meta.creation_timestamp, &meta.namespace, &meta.name)
 }
 
 /// Something that an Ingress asks for and another one has.

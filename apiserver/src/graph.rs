@@ -1,7 +1,8 @@
 //! Which pods are bound to which node and what they refer to: what a node may read. To it belong the
-//! certificates of the Ingresses that nodes serve.
+//! certificates of the Ingresses and Gateways that nodes serve.
 
 use crate::authz::NodeGraph;
+use rkube_api::gateway::{Gateway, Kind, Object, gateways};
 use rkube_api::ingress::{CONTROLLER, EXCLUDED, OLD_CLASS};
 use rkube_api::meta::metadata_str;
 use rkube_store::{Key, Scope, View};
@@ -66,17 +67,30 @@ impl Graph {
         })
     }
 
-    /// Whether the node serves an Ingress whose certificate the secret is. One that takes no traffic from outside
-    /// needs none.
+    /// Whether the node serves an Ingress or a Gateway whose certificate the secret is. One that takes no traffic
+    /// from outside needs none.
     fn is_certificate(&self, node: &str, namespace: &str, secret: &str) -> bool {
+        (self.is_of_ingress(namespace, secret) || self.is_of_gateway(namespace, secret))
+            && self
+                .get("nodes", "", node)
+                .is_some_and(|node| node["metadata"]["labels"].get(EXCLUDED).is_none())
+    }
+
+    fn is_of_gateway(&self, namespace: &str, secret: &str) -> bool {
+        let kinds = [Kind::GatewayClass, Kind::Gateway, Kind::ReferenceGrant];
+        let scopes = kinds.map(|kind| Scope::all(&kind.definition()));
+        let stored = scopes.iter().flat_map(|scope| self.0.range(scope, None));
+        let objects = stored.filter_map(|o| serde_json::from_slice::<Object>(&o.json).ok());
+        let wanted = (namespace.to_owned(), secret.to_owned());
+        gateways(&objects.collect()).iter().flat_map(Gateway::certificates).any(|c| *c == wanted)
+    }
+
+    fn is_of_ingress(&self, namespace: &str, secret: &str) -> bool {
         let quoted = format!("\"{secret}\"");
         let all = Scope::namespace("ingresses.networking.k8s.io", namespace);
         let near = self.0.range(&all, None).filter(|o| contains(&o.json, quoted.as_bytes()));
         let mut near = near.filter_map(|o| serde_json::from_slice::<Value>(&o.json).ok());
         near.any(|ingress| names_certificate(&ingress, secret) && self.serves_class(&ingress))
-            && self
-                .get("nodes", "", node)
-                .is_some_and(|node| node["metadata"]["labels"].get(EXCLUDED).is_none())
     }
 
     /// Whether an Ingress is of a class that nodes serve.

@@ -20,6 +20,7 @@ pub mod disruption;
 pub mod endpoints;
 pub mod endpointslice;
 pub mod garbage;
+pub mod gateway;
 mod history;
 pub mod ingress;
 pub mod job;

@@ -2,8 +2,8 @@
 
 use crate::{
     ControllersConfig, aggregation, attach, autoscaler, balancer, certificates, context::Context,
-    cronjob, daemonset, deployment, disruption, endpoints, endpointslice, garbage, ingress, job,
-    mirroring, namespace, node, podgc, policy, protection, quota, replicaset, rootca,
+    cronjob, daemonset, deployment, disruption, endpoints, endpointslice, garbage, gateway,
+    ingress, job, mirroring, namespace, node, podgc, policy, protection, quota, replicaset, rootca,
     serviceaccount, statefulset, tokens, volume,
 };
 use futures::future::BoxFuture;
@@ -63,6 +63,7 @@ const CONTROLLERS: &[(&str, Start)] = &[
     ("endpointslice", Plain(|ctx| Box::pin(endpointslice::start(ctx)))),
     ("endpointslice-mirroring", Plain(|ctx| Box::pin(mirroring::start(ctx)))),
     ("ingress", Plain(|ctx| Box::pin(ingress::start(ctx)))),
+    ("gateway", Plain(|ctx| Box::pin(gateway::start(ctx)))),
     ("node-lifecycle", Plain(|ctx| Box::pin(node::start(ctx)))),
     ("node-ipam", Plain(|ctx| Box::pin(node::ipam::start(ctx)))),
     ("pod-garbage-collector", Plain(|ctx| Box::pin(podgc::start(ctx)))),

@@ -10,6 +10,7 @@ pub use attributes::Attributes;
 use crate::authn::{Identity, MASTERS};
 use crate::rbac::Index;
 use rkube_api::authority::ROOT_CA;
+use rkube_api::gateway::{self, Kind};
 use rkube_api::{ApiError, Reason, balancer};
 
 /// Namespace and name of the ConfigMaps for what is on every node: whom cluster DNS asks, and where Ingresses are
@@ -23,7 +24,7 @@ pub trait NodeGraph {
 
     /// Whether a pod bound to the node refers to this object (`secrets`, `configmaps`,
     /// `serviceaccounts`, `persistentvolumeclaims`; `persistentvolumes` by their claims), or an attachment
-    /// is to it (`volumeattachments`), or the node serves an Ingress with this certificate (`secrets`).
+    /// is to it (`volumeattachments`), or the node serves an Ingress or a Gateway with this certificate (`secrets`).
     fn is_referenced(&self, node: &str, resource: &str, namespace: &str, name: &str) -> bool;
 }
 
@@ -73,6 +74,11 @@ fn authorize_node(node: &str, asked: &Attributes<'_>, graph: &dyn NodeGraph) -> 
         ("storage.k8s.io", "csidrivers") => reads,
         ("networking.k8s.io", "ingresses" | "ingressclasses") => {
             reads && asked.subresource.is_empty()
+        }
+        (gateway::GROUP, plural) => reads && Kind::ALL.iter().any(|kind| kind.plural() == plural),
+        // By these a node learns that the Gateway API is installed.
+        ("apiextensions.k8s.io", "customresourcedefinitions") => {
+            reads && Kind::ALL.iter().any(|kind| kind.definition() == asked.name)
         }
         ("storage.k8s.io", "csinodes") => return own_csi_node(node, asked),
         ("storage.k8s.io", "volumeattachments") => return mounted(node, asked, graph),

@@ -15,6 +15,7 @@ mod daemon_sets;
 mod definitions;
 mod endpoints;
 mod families;
+mod gateways;
 mod jobs;
 mod joining;
 mod kubectl;

@@ -31,6 +31,7 @@
 //! | system:masters by a request to sign, approving one's own | src/certificates | requests.rs nobody_gets_what_nobody_gave |
 //! | A node beyond its own (2025-4563, 2025-5187), mirror pods | src/authz/mod.rs, src/admission/nodes.rs | authz: a_node_reaches_its_own_only, access.rs a_node_is_held_to_its_own, a_node_makes_no_pods |
 //! | Secrets for who serves Ingresses, all of them | src/graph.rs `is_certificate` | access.rs a_node_reads_the_certificates_of_ingresses_that_it_serves |
+//! | Secrets of other namespaces by way of a Gateway | src/graph.rs `is_of_gateway` | gateways.rs a_node_reads_the_certificates_that_our_gateways_may_use |
 //! | Smuggling and claims of clients at an Ingress | kubelet/ingress/src/headers.rs, hyper | rkube-ingress: no_request_hides_in_another, what_concerns_one_connection_stays_there_and_claims_are_dropped |
 //! | Ingresses that lead to the node's own programs (2021-25742's kind) | kubelet/ingress/src/upstream.rs | rkube-ingress: nothing_leads_to_the_node_itself |
 //! | Tokens: other audiences, other keys, `alg: none`, what they are bound to is gone | src/service_account | tokens.rs |

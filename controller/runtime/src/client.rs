@@ -125,8 +125,7 @@ impl Client {
     pub async fn create<K: Cached>(&self, object: &K) -> Result<K, ClientError> {
         let key = ObjectKey::of(object.object_meta());
         let api = K::api(self.kube.clone(), &key.namespace);
-        let params =
-            PostParams { field_manager: Some(self.manager.to_string()), ..Default::default() };
+        let params = self.post_params();
         let created =
             api.create(&params, object).await.map_err(ClientError::of::<K>("create", &key))?;
         Ok(self.remember(created))
@@ -186,6 +185,17 @@ impl Client {
         done.map_err(failed_dynamic("get", resource, key))
     }
 
+    /// Creates an object of any kind.
+    pub async fn create_dynamic(
+        &self,
+        resource: &ApiResource,
+        object: &DynamicObject,
+    ) -> Result<(), ClientError> {
+        let key = ObjectKey::of(&object.metadata);
+        let done = self.dynamic(resource, &key).create(&self.post_params(), object).await;
+        done.map(drop).map_err(failed_dynamic("create", resource, &key))
+    }
+
     /// Patches an object of any kind.
     pub async fn patch_dynamic(
         &self,
@@ -196,6 +206,18 @@ impl Client {
         let api = self.dynamic(resource, key);
         let done = api.patch(&key.name, &self.patch_params(&patch), &patch).await;
         done.map(drop).map_err(failed_dynamic("patch", resource, key))
+    }
+
+    /// Patches the status of an object of any kind.
+    pub async fn patch_status_dynamic(
+        &self,
+        resource: &ApiResource,
+        key: &ObjectKey,
+        patch: Patch<Value>,
+    ) -> Result<(), ClientError> {
+        let params = self.patch_params(&patch);
+        let done = self.dynamic(resource, key).patch_status(&key.name, &params, &patch).await;
+        done.map(drop).map_err(failed_dynamic("patch status of", resource, key))
     }
 
     /// Deletes an object of any kind.
@@ -214,6 +236,10 @@ impl Client {
             "" => Api::all_with(self.kube.clone(), resource),
             namespace => Api::namespaced_with(self.kube.clone(), namespace, resource),
         }
+    }
+
+    fn post_params(&self) -> PostParams {
+        PostParams { field_manager: Some(self.manager.to_string()), ..PostParams::default() }
     }
 
     fn patch_params(&self, patch: &Patch<Value>) -> PatchParams {

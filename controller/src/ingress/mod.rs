@@ -1,20 +1,18 @@
 //! Ingresses that the nodes serve: their status tells at which addresses they are reached, and an event what an
 //! older one has taken before them.
 
+mod addresses;
 mod shell;
 
+pub(crate) use addresses::Addresses;
 pub(crate) use shell::start;
 
 use crate::common::{namespace, uid};
-use crate::node::entrances;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
-use rkube_api::family::Dual;
 use rkube_api::ingress::{Lost, class_of, is_ours, lost, name_of};
 use rkube_runtime::{Plan, Reconcile};
 use std::collections::{BTreeSet, HashSet};
-use std::net::IpAddr;
 use std::sync::Arc;
 
 /// All Ingresses and what decides on them.
@@ -24,10 +22,8 @@ pub struct View {
     pub ingresses: Vec<Arc<Ingress>>,
     /// All classes.
     pub classes: Vec<Arc<IngressClass>>,
-    /// All nodes.
-    pub nodes: Vec<Arc<Node>>,
-    /// The one address at which all are reached; None if that is each node's own.
-    pub address: Option<Dual<IpAddr>>,
+    /// Where all are reached.
+    pub addresses: BTreeSet<String>,
     /// What was told, by the Ingress' uid.
     pub told: HashSet<(String, String)>,
 }
@@ -62,15 +58,11 @@ impl Reconcile for Rule {
         };
         let mut served: Vec<&Arc<Ingress>> = view.ingresses.iter().filter(is_served).collect();
         served.sort_by_key(|ingress| name_of(ingress));
-        let addresses = match view.address {
-            Some(address) => address.iter().map(|ip| ip.to_string()).collect(),
-            None => entrances(view.nodes.iter().map(AsRef::as_ref)),
-        };
         let lost = lost(served.iter().map(|ingress| ingress.as_ref()));
         let mut plan = Plan::none();
         for ingress in served {
-            if published(ingress) != addresses {
-                plan.push(Action::Publish(ingress.clone(), addresses.clone()));
+            if published(ingress) != view.addresses {
+                plan.push(Action::Publish(ingress.clone(), view.addresses.clone()));
             }
             let Some(lost) = lost.get(&name_of(ingress)) else { continue };
             let text = text(lost, namespace(&ingress.metadata));
@@ -134,15 +126,11 @@ mod tests {
         let class = |name: &str, controller: &str| {
             read(json!({"metadata": {"name": name}, "spec": {"controller": controller}}))
         };
-        let node = read(json!({"metadata": {"name": "n"}, "status": {
-            "conditions": [{"type": "Ready", "status": "True"}],
-            "addresses": [{"type": "InternalIP", "address": "10.0.0.1"}]}}));
         let (old, new) = (ingress("i", "rkube", "10.0.0.1"), ingress("ii", "rkube", "10.0.0.9"));
         let mut view = View {
             ingresses: vec![new.clone(), old.clone(), ingress("iii", "nginx", "")],
             classes: vec![class("rkube", CONTROLLER), class("nginx", "k8s.io/ingress-nginx")],
-            nodes: vec![node],
-            address: None,
+            addresses: ["10.0.0.1".to_owned()].into(),
             told: HashSet::new(),
         };
         let warning =
@@ -153,10 +141,9 @@ mod tests {
         assert_eq!(actions(&view), [publish.clone(), Action::Warn(new, warning.into())]);
         view.told.insert(("ii".into(), warning.into()));
         assert_eq!(actions(&view), [publish]);
-        view.address = "10.0.0.9".parse().ok();
+        view.addresses = ["10.0.0.9".to_owned()].into();
         assert_eq!(actions(&view), [Action::Publish(old, ["10.0.0.9".to_owned()].into())]);
-        view.address = None;
-        view.nodes.clear();
+        view.addresses.clear();
         assert_eq!(actions(&view).len(), 2, "addresses that are gone are taken back");
     }
 }

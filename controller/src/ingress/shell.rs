@@ -1,36 +1,30 @@
 //! Feeds the rule and carries out what it says.
 
-use super::{Action, Rule, View};
+use super::{Action, Addresses, Rule, View};
 use crate::{
-    balancer::{settings, settings_store},
+    balancer::settings_store,
     claim::{of_seen, unless_gone},
     common::uid,
     context::Context,
-    node::entrances,
 };
 use async_trait::async_trait;
-use k8s_openapi::api::core::v1::{ConfigMap, Node};
+use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use parking_lot::Mutex;
 use rkube_api::balancer::Settings;
-use rkube_api::family::Dual;
 use rkube_runtime::{
     ActError, Change, Controller, EventType, ObjectKey, Recorder, Store, WorkQueue,
 };
 use serde_json::{Value, json};
 use std::collections::HashSet;
 use std::net::IpAddr;
-use std::sync::Arc;
 
 struct Ingresses {
     ctx: Context,
     events: Recorder,
     ingresses: Store<Ingress>,
     classes: Store<IngressClass>,
-    nodes: Store<Node>,
-    settings: Store<ConfigMap>,
-    /// The last address that could be read.
-    address: Mutex<Option<Dual<IpAddr>>>,
+    addresses: Addresses,
     told: Mutex<HashSet<(String, String)>>,
 }
 
@@ -38,11 +32,10 @@ struct Ingresses {
 pub(crate) async fn start(ctx: Context) {
     let queue = WorkQueue::new("ingress", &ctx.metrics);
     let ingresses = ctx.caches.store::<Ingress>();
-    let (classes, nodes) = (ctx.caches.store::<IngressClass>(), ctx.caches.store::<Node>());
+    let classes = ctx.caches.store::<IngressClass>();
     let settings = settings_store(&ctx).await;
     ingresses.wait_synced().await;
     classes.wait_synced().await;
-    nodes.wait_synced().await;
     queue.feed(&ingresses, |_: &Change<Ingress>| vec![()]);
     queue.feed(&classes, |_: &Change<IngressClass>| vec![()]);
     let events = ctx.recorder("ingress-controller");
@@ -56,14 +49,9 @@ pub(crate) async fn start(ctx: Context) {
         vec![()]
     });
     let of = ingresses.clone();
-    queue.feed(&nodes, move |change: &Change<Node>| {
-        let addresses = |node: &Option<Arc<Node>>| entrances(node.iter().map(AsRef::as_ref));
-        let concerns = !of.is_empty() && addresses(&change.old) != addresses(&change.new);
-        concerns.then_some(()).into_iter().collect()
-    });
-    let (address, told) = (Mutex::default(), Mutex::default());
-    let controller =
-        Ingresses { ctx: ctx.clone(), events, ingresses, classes, nodes, settings, address, told };
+    let addresses = Addresses::follow(&ctx, &queue, move || !of.is_empty()).await;
+    let told = Mutex::default();
+    let controller = Ingresses { ctx: ctx.clone(), events, ingresses, classes, addresses, told };
     ctx.run(controller, queue, 1).await;
 }
 
@@ -86,10 +74,12 @@ impl Controller for Ingresses {
         let there: HashSet<&str> = ingresses.iter().map(|i| uid(&i.metadata)).collect();
         told.retain(|(uid, _)| there.contains(uid.as_str()));
         let told = told.clone();
-        let mut address = self.address.lock();
-        *address = settings(&self.settings).ingress_after(*address);
-        let (classes, nodes) = (self.classes.list(), self.nodes.list());
-        Some(View { ingresses, classes, nodes, address: *address, told })
+        Some(View {
+            ingresses,
+            classes: self.classes.list(),
+            addresses: self.addresses.now(),
+            told,
+        })
     }
 
     async fn act(&self, _key: &(), _view: &View, action: Action) -> Result<(), ActError> {

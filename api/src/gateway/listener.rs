@@ -1,0 +1,231 @@
+//! The Gateways of our classes and their listeners. All share the nodes' addresses, so listeners have to be
+//! distinct across Gateways too.
+
+use super::objects::{CONTROLLER, GROUP, Kind, Name, Object, Objects};
+use super::read::{Fault, list, only, port, text};
+use super::reference::{INVALID_KIND, resolve};
+use crate::selector::LabelSelector;
+use serde_json::Value;
+use std::sync::Arc;
+
+/// A Gateway of one of our classes.
+#[derive(Clone, Debug)]
+pub struct Gateway {
+    /// As it was written.
+    pub object: Arc<Object>,
+    /// Why none of it is served.
+    pub refusal: Option<Fault>,
+    /// In the order of its spec.
+    pub listeners: Vec<Listener>,
+}
+
+/// What is spoken at a listener.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Protocol {
+    /// HTTP without TLS.
+    Http,
+    /// HTTP in TLS that ends at the node.
+    Https,
+    /// TLS that ends at the backend.
+    Passthrough,
+}
+
+impl Protocol {
+    /// Whether clients begin with TLS.
+    pub fn is_secure(self) -> bool {
+        self != Protocol::Http
+    }
+
+    fn kinds(self) -> &'static [Kind] {
+        match self {
+            Protocol::Http | Protocol::Https => &[Kind::HTTPRoute, Kind::GRPCRoute],
+            Protocol::Passthrough => &[Kind::TLSRoute],
+        }
+    }
+}
+
+/// A listener of a Gateway.
+#[derive(Clone, Debug)]
+pub struct Listener {
+    /// Its name within the Gateway.
+    pub name: String,
+    /// Its port on every node.
+    pub port: u16,
+    /// Empty for all hosts.
+    pub hostname: String,
+    /// Or what it asks for that is not supported.
+    pub protocol: Result<Protocol, Fault>,
+    /// Who else wants its port or its hostname.
+    pub conflict: Option<Fault>,
+    /// The Secrets that it names, if it may use them all.
+    pub certificates: Result<Vec<Name>, Fault>,
+    /// The kinds of routes that may attach.
+    pub kinds: Vec<Kind>,
+    /// That it allows a kind which can't.
+    pub invalid_kind: Option<Fault>,
+    /// The namespaces whose routes may attach; None for the Gateway's own.
+    pub(super) namespaces: Option<LabelSelector>,
+}
+
+impl Listener {
+    /// Why it is not accepted.
+    pub fn refusal(&self) -> Option<&Fault> {
+        self.protocol.as_ref().err().or(self.conflict.as_ref())
+    }
+}
+
+impl Gateway {
+    /// What nodes speak at one of its listeners; None if they don't serve it.
+    pub fn serves(&self, listener: &Listener) -> Option<Protocol> {
+        let is_valid =
+            self.refusal.is_none() && listener.conflict.is_none() && listener.certificates.is_ok();
+        listener.protocol.as_ref().ok().copied().filter(|_| is_valid)
+    }
+
+    /// The Secrets that nodes need for it.
+    pub fn certificates(&self) -> impl Iterator<Item = &Name> {
+        let served = self.listeners.iter().filter(|listener| self.serves(listener).is_some());
+        served.flat_map(|listener| listener.certificates.iter().flatten())
+    }
+}
+
+/// Our classes, each with why it is not accepted.
+pub fn classes(objects: &Objects) -> impl Iterator<Item = (&Arc<Object>, Option<Fault>)> {
+    let ours = objects.of(Kind::GatewayClass).filter(|c| c.spec["controllerName"] == CONTROLLER);
+    ours.map(|class| {
+        let refusal = only(&class.spec, &["controllerName", "description"]).err();
+        (class, refusal.map(|fault| fault.with_reason("InvalidParameters")))
+    })
+}
+
+/// The Gateways of our classes, the oldest first.
+pub fn gateways(objects: &Objects) -> Vec<Gateway> {
+    let mut all = Vec::new();
+    for object in objects.oldest_first(&[Kind::Gateway]) {
+        let name = object.spec["gatewayClassName"].as_str();
+        let class = classes(objects).find(|(class, _)| class.metadata.name.as_deref() == name);
+        let Some((_, of_class)) = class else { continue };
+        let of_class = of_class.map(|f| Fault::new(f.reason, format!("its class: {}", f.message)));
+        let refusal = of_class.or(check(&object.spec).err());
+        let specs = list(&object.spec["listeners"]).iter();
+        let mut listeners: Vec<_> = specs.map(|spec| listener(objects, object, spec)).collect();
+        for at in 0..listeners.len() {
+            listeners[at].conflict = conflict(&listeners[at], &listeners, &all);
+        }
+        all.push(Gateway { object: object.clone(), refusal, listeners });
+    }
+    all
+}
+
+fn check(spec: &Value) -> Result<(), Fault> {
+    let known =
+        ["gatewayClassName", "listeners", "addresses", "infrastructure", "allowedListeners"];
+    only(spec, &known).map_err(|fault| fault.with_reason("Invalid"))?;
+    // These two are for objects that are made for a Gateway, and there are none.
+    only(&spec["infrastructure"], &["labels", "annotations"])
+        .map_err(|fault| fault.with_reason("InvalidParameters"))?;
+    if !matches!(text(&spec["allowedListeners"]["namespaces"]["from"]), "" | "None") {
+        return Err(Fault::unsupported("ListenerSet").with_reason("Invalid"));
+    }
+    let is_any = |address: &Value| {
+        matches!(text(&address["type"]), "" | "IPAddress") && text(&address["value"]).is_empty()
+    };
+    match list(&spec["addresses"]).iter().all(is_any) {
+        true => Ok(()),
+        false => Err(Fault::new("UnsupportedAddress", "a Gateway can't choose its addresses")),
+    }
+}
+
+fn listener(objects: &Objects, gateway: &Object, spec: &Value) -> Listener {
+    let namespaces = namespaces(&spec["allowedRoutes"]["namespaces"]);
+    let port = port(&spec["port"]);
+    let protocol = port.clone().and(namespaces.clone()).and(protocol(spec));
+    let possible = protocol.as_ref().map_or(&[][..], |protocol| protocol.kinds());
+    let (kinds, invalid_kind) = kinds(list(&spec["allowedRoutes"]["kinds"]), possible);
+    let certificates = match protocol {
+        Ok(Protocol::Https) => certificates(objects, gateway, &spec["tls"]),
+        _ => Ok(Vec::new()),
+    };
+    Listener {
+        name: text(&spec["name"]).to_owned(),
+        port: port.unwrap_or_default(),
+        hostname: text(&spec["hostname"]).to_owned(),
+        protocol,
+        conflict: None,
+        certificates,
+        kinds,
+        invalid_kind,
+        namespaces: namespaces.unwrap_or_default(),
+    }
+}
+
+fn protocol(spec: &Value) -> Result<Protocol, Fault> {
+    only(spec, &["name", "port", "hostname", "protocol", "tls", "allowedRoutes"])?;
+    only(&spec["tls"], &["mode", "certificateRefs", "options"])?;
+    only(&spec["tls"]["options"], &[])?;
+    match (text(&spec["protocol"]), spec["tls"]["mode"].as_str().unwrap_or("Terminate")) {
+        ("HTTP", _) => Ok(Protocol::Http),
+        ("HTTPS", "Terminate") => Ok(Protocol::Https),
+        ("TLS", "Passthrough") => Ok(Protocol::Passthrough),
+        (known @ ("HTTPS" | "TLS"), mode) => {
+            Err(Fault::unsupported(format!("{known} in mode {mode}")))
+        }
+        (other, _) => Err(Fault::unsupported(other).with_reason("UnsupportedProtocol")),
+    }
+}
+
+fn namespaces(spec: &Value) -> Result<Option<LabelSelector>, Fault> {
+    match text(&spec["from"]) {
+        "" | "Same" => Ok(None),
+        "All" => Ok(Some(LabelSelector::everything())),
+        "Selector" if spec["selector"].is_object() => LabelSelector::from_value(&spec["selector"])
+            .map(Some)
+            .map_err(|error| Fault::new("UnsupportedValue", error.to_string())),
+        _ => Err(Fault::unsupported(format!("allowedRoutes.namespaces {spec}"))),
+    }
+}
+
+fn kinds(allowed: &[Value], possible: &[Kind]) -> (Vec<Kind>, Option<Fault>) {
+    let is = |entry: &Value, kind: &Kind| {
+        entry["kind"] == kind.name() && entry["group"].as_str().is_none_or(|group| group == GROUP)
+    };
+    let is_allowed = |kind: &Kind| allowed.is_empty() || allowed.iter().any(|e| is(e, kind));
+    let invalid = allowed.iter().find(|entry| !possible.iter().any(|kind| is(entry, kind)));
+    let invalid = invalid.map(|entry| {
+        Fault::new("InvalidRouteKinds", format!("it can't serve the kind {}", entry["kind"]))
+    });
+    (possible.iter().copied().filter(is_allowed).collect(), invalid)
+}
+
+fn certificates(objects: &Objects, gateway: &Object, tls: &Value) -> Result<Vec<Name>, Fault> {
+    const INVALID: &str = "InvalidCertificateRef";
+    let secret = |reference| match resolve(objects, gateway, reference, "Secret") {
+        Err(fault) if fault.reason == INVALID_KIND => Err(fault.with_reason(INVALID)),
+        other => other,
+    };
+    match list(&tls["certificateRefs"]) {
+        [] => Err(Fault::new(INVALID, "it names no certificate")),
+        references => references.iter().map(secret).collect(),
+    }
+}
+
+/// Within a Gateway neither of two rivals wins; between Gateways the older one does. That one is not named: its
+/// owner may be a stranger.
+fn conflict(listener: &Listener, siblings: &[Listener], older: &[Gateway]) -> Option<Fault> {
+    let mut siblings = siblings.iter().filter(|other| other.name != listener.name);
+    let older = older.iter().filter(|gateway| gateway.refusal.is_none());
+    let mut older = older.flat_map(|gateway| &gateway.listeners).filter(|l| l.conflict.is_none());
+    siblings
+        .find_map(|other| clash(listener, other, "another of the Gateway's listeners"))
+        .or_else(|| older.find_map(|other| clash(listener, other, "an older Gateway")))
+}
+
+fn clash(listener: &Listener, other: &Listener, who: &str) -> Option<Fault> {
+    let (ours, theirs) = (listener.protocol.as_ref().ok()?, other.protocol.as_ref().ok()?);
+    let (reason, what) = match listener.port == other.port {
+        true if ours.is_secure() != theirs.is_secure() => ("ProtocolConflict", "another protocol"),
+        true if listener.hostname == other.hostname => ("HostnameConflict", "the same hostname"),
+        _ => return None,
+    };
+    Some(Fault::new(reason, format!("{who} has port {} for {what}", listener.port)))
+}

@@ -1,0 +1,186 @@
+//! Which requests a rule is for, and which of several rules comes first.
+
+use super::objects::Kind;
+use super::read::{Fault, list, only, optional, parse, text};
+use crate::ingress::{canonical, percent_decoded};
+use http::header::{CONTENT_TYPE, HOST};
+use http::{HeaderName, Method, request};
+use regex::Regex;
+use serde_json::Value;
+use std::borrow::Cow;
+use std::str::FromStr;
+
+/// The most memory that a regular expression takes on every node, in bytes.
+const LARGEST_REGEX: usize = 256 << 10;
+
+/// Conditions that all have to hold.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Match {
+    pub(super) path: PathMatch,
+    method: Option<Method>,
+    headers: Vec<(HeaderName, Text)>,
+    query: Vec<(String, Text)>,
+    /// Only calls of gRPC, so that an HTTPRoute can have the rest of the host.
+    is_grpc: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum PathMatch {
+    /// Without a slash at its end.
+    Prefix(String),
+    Whole(Text),
+    Call {
+        service: Option<Text>,
+        method: Option<Text>,
+    },
+}
+
+/// What a text has to be as a whole.
+#[derive(Clone, Debug)]
+pub(super) struct Text {
+    written: String,
+    regex: Option<Regex>,
+}
+
+impl PartialEq for Text {
+    fn eq(&self, other: &Self) -> bool {
+        self.written == other.written && self.regex.is_some() == other.regex.is_some()
+    }
+}
+
+impl Eq for Text {}
+
+impl Text {
+    fn read(kind: &Value, written: &str) -> Result<Self, Fault> {
+        let compile = |text: &str| crate::regexp::compile(text, LARGEST_REGEX);
+        let regex = match text(kind) {
+            "" | "Exact" => None,
+            // By itself first, or `a)|(b` would pass and leave the anchors behind.
+            "RegularExpression" => Some(compile(written).and(compile(&format!("^(?:{written})$")))),
+            other => return Err(Fault::unsupported(format!("a match of type {other}"))),
+        };
+        let refuse = |_| Fault::unsupported(format!("the regular expression {written:?}"));
+        Ok(Text { written: written.to_owned(), regex: regex.transpose().map_err(refuse)? })
+    }
+
+    fn matches(&self, text: &str) -> bool {
+        self.regex.as_ref().map_or(self.written == text, |regex| regex.is_match(text))
+    }
+}
+
+impl Match {
+    pub(super) fn read(kind: Kind, spec: &Value) -> Result<Self, Fault> {
+        only(spec, &["path", "method", "headers", "queryParams"])?;
+        let is_grpc = kind == Kind::GRPCRoute;
+        let (path, method) = match &spec["method"] {
+            call if is_grpc && call.is_object() => (PathMatch::of_call(call)?, None),
+            method => (PathMatch::read(&spec["path"])?, optional(method, |m| parse(m, "method"))?),
+        };
+        let (headers, query) = (by_name(&spec["headers"])?, by_name(&spec["queryParams"])?);
+        Ok(Match { path, method, headers, query, is_grpc })
+    }
+
+    /// Whether a request meets it; `path` is the [`canonical`] form of the request's.
+    pub fn matches(&self, head: &request::Parts, path: &str) -> bool {
+        let is_call =
+            || header(head, &CONTENT_TYPE).is_some_and(|t| t.starts_with("application/grpc"));
+        let has_header =
+            |(name, text): &(_, Text)| header(head, name).is_some_and(|v| text.matches(&v));
+        let has_parameter =
+            |(name, text): &(String, Text)| parameter(head, name).is_some_and(|v| text.matches(&v));
+        self.path.matches(path)
+            && self.method.as_ref().is_none_or(|method| *method == head.method)
+            && self.headers.iter().all(has_header)
+            && self.query.iter().all(has_parameter)
+            && (!self.is_grpc || is_call())
+    }
+
+    /// Of two that a request meets, the greater one has it.
+    pub fn precedence(&self) -> impl Ord + use<> {
+        let Match { path, method, headers, query, is_grpc } = self;
+        (*is_grpc, path.precedence(), method.is_some(), headers.len(), query.len())
+    }
+
+    /// What `ReplacePrefixMatch` replaces.
+    pub fn prefix(&self) -> &str {
+        match &self.path {
+            PathMatch::Prefix(prefix) => prefix,
+            _ => "",
+        }
+    }
+}
+
+impl PathMatch {
+    fn read(spec: &Value) -> Result<Self, Fault> {
+        let (kind, path) = (&spec["type"], spec["value"].as_str().unwrap_or("/"));
+        Ok(match text(kind) {
+            "" | "PathPrefix" => PathMatch::Prefix(canonical(path).trim_end_matches('/').into()),
+            "Exact" => PathMatch::Whole(Text::read(kind, &canonical(path))?),
+            _ => PathMatch::Whole(Text::read(kind, path)?),
+        })
+    }
+
+    fn of_call(spec: &Value) -> Result<Self, Fault> {
+        let part = |name: &str| {
+            let written = spec[name].as_str().filter(|written| !written.is_empty());
+            written.map(|written| Text::read(&spec["type"], written)).transpose()
+        };
+        Ok(PathMatch::Call { service: part("service")?, method: part("method")? })
+    }
+
+    fn matches(&self, path: &str) -> bool {
+        match self {
+            PathMatch::Prefix(prefix) => below(path, prefix).is_some(),
+            PathMatch::Whole(text) => text.matches(path),
+            PathMatch::Call { service, method } => {
+                let fits = |text: &Option<Text>, part| text.iter().all(|text| text.matches(part));
+                let call = path.trim_start_matches('/').split_once('/');
+                call.is_some_and(|call| fits(service, call.0) && fits(method, call.1))
+            }
+        }
+    }
+
+    /// Upstream leaves open where regular expressions stand; behind prefixes, `/` would hide them all.
+    fn precedence(&self) -> (u8, usize, usize) {
+        let length = |text: &Option<Text>| text.as_ref().map_or(0, |text| text.written.len());
+        match self {
+            PathMatch::Prefix(prefix) => (0, prefix.len(), 0),
+            PathMatch::Call { service, method } => (0, length(service), length(method)),
+            PathMatch::Whole(Text { regex: Some(_), written }) => (1, written.len(), 0),
+            PathMatch::Whole(_) => (2, 0, 0),
+        }
+    }
+}
+
+/// What follows a prefix of whole elements.
+pub(super) fn below<'a>(path: &'a str, prefix: &str) -> Option<&'a str> {
+    path.strip_prefix(prefix).filter(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+/// Of entries with one name the first counts.
+fn by_name<N: FromStr + PartialEq>(entries: &Value) -> Result<Vec<(N, Text)>, Fault> {
+    let mut all: Vec<(N, Text)> = Vec::new();
+    for entry in list(entries) {
+        let name = parse(&entry["name"], "name")?;
+        if all.iter().all(|(other, _)| *other != name) {
+            all.push((name, Text::read(&entry["type"], text(&entry["value"]))?));
+        }
+    }
+    Ok(all)
+}
+
+/// Several lines count as one with commas (RFC 9110, 5.3).
+fn header<'a>(head: &'a request::Parts, name: &HeaderName) -> Option<Cow<'a, str>> {
+    if let Some(authority) = head.uri.authority().filter(|_| name == HOST) {
+        return Some(authority.as_str().into());
+    }
+    let lines = head.headers.get_all(name).into_iter();
+    lines.map(|line| String::from_utf8_lossy(line.as_bytes())).reduce(|all, line| all + "," + line)
+}
+
+/// The first value of a parameter of the query.
+fn parameter(head: &request::Parts, name: &str) -> Option<String> {
+    let decoded = |text: &str| percent_decoded(&text.replace('+', " "));
+    let mut pairs = head.uri.query()?.split('&').map(|p| p.split_once('=').unwrap_or((p, "")));
+    pairs.find(|(key, _)| decoded(key) == name).map(|(_, value)| decoded(value))
+}

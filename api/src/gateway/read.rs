@@ -1,0 +1,71 @@
+//! Reading fields, and refusing them.
+
+use serde_json::Value;
+use std::str::FromStr;
+
+/// Why something is not served, as a condition says it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Fault {
+    /// Upstream's word for it.
+    pub reason: &'static str,
+    /// For people.
+    pub message: String,
+}
+
+impl Fault {
+    /// With this reason.
+    pub fn new(reason: &'static str, message: impl Into<String>) -> Self {
+        Fault { reason, message: message.into() }
+    }
+
+    pub(super) fn unsupported(what: impl std::fmt::Display) -> Self {
+        Fault::new("UnsupportedValue", format!("{what} is not supported"))
+    }
+
+    pub(super) fn with_reason(self, reason: &'static str) -> Self {
+        Fault { reason, ..self }
+    }
+}
+
+/// The items of a field; none if it is not set.
+pub fn list(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// The same, but an empty list stands for one item in which nothing is set.
+pub(super) fn list_or_default(value: &Value) -> &[Value] {
+    match list(value) {
+        [] => &[Value::Null],
+        items => items,
+    }
+}
+
+pub(super) fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+pub(super) fn parse<T: FromStr>(value: &Value, what: &str) -> Result<T, Fault> {
+    text(value).parse().map_err(|_| Fault::unsupported(format!("the {what} {value}")))
+}
+
+pub(super) fn port(value: &Value) -> Result<u16, Fault> {
+    let port = value.as_u64().and_then(|port| port.try_into().ok()).filter(|port| *port != 0);
+    port.ok_or_else(|| Fault::unsupported(format!("the port {value}")))
+}
+
+/// Reads a field if it is set.
+pub(super) fn optional<T>(
+    value: &Value,
+    read: impl FnOnce(&Value) -> Result<T, Fault>,
+) -> Result<Option<T>, Fault> {
+    (!value.is_null()).then(|| read(value)).transpose()
+}
+
+/// Refuses any field but these.
+pub(super) fn only(object: &Value, known: &[&str]) -> Result<(), Fault> {
+    let mut fields = object.as_object().into_iter().flat_map(|fields| fields.keys());
+    match fields.find(|field| !known.contains(&field.as_str())) {
+        Some(field) => Err(Fault::unsupported(format!("the field {field}"))),
+        None => Ok(()),
+    }
+}

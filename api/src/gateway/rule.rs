@@ -1,0 +1,117 @@
+//! The rules of routes, in one form for all three kinds.
+
+use super::filter::Filters;
+use super::matching::{Match, PathMatch};
+use super::objects::{Kind, Name, Object, Objects};
+use super::read::{Fault, list, list_or_default, only, optional, port, text};
+use super::reference::{INVALID_KIND, has_tls_policy, resolve};
+use serde_json::Value;
+use std::time::Duration;
+
+/// A rule of a route.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Rule {
+    /// The requests that it is for: those that meet one of these.
+    pub matches: Vec<Match>,
+    /// What is done with them. If that can't be done they fail, and don't go to another rule: the filter that is
+    /// missing may be the one that keeps strangers out.
+    pub action: Result<Action, Fault>,
+}
+
+/// What is done with a request.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Action {
+    /// What is changed on its way.
+    pub filters: Filters,
+    /// Where it may go.
+    pub backends: Vec<BackendRef>,
+    /// How long the whole answer may take.
+    pub timeout: Option<Duration>,
+}
+
+/// One of a rule's backends.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BackendRef {
+    /// Its share of the requests, which fail if it is not valid.
+    pub weight: u32,
+    /// A Service with its port.
+    pub service: Result<(Name, u16), Fault>,
+    /// What is changed for this one alone: headers.
+    pub filters: Filters,
+}
+
+impl Rule {
+    pub(super) fn read(objects: &Objects, route: &Object, spec: &Value) -> Self {
+        let matches = list_or_default(&spec["matches"]).iter().map(|m| Match::read(route.kind, m));
+        match matches.collect::<Result<Vec<_>, _>>() {
+            Ok(matches) => Rule { action: action(objects, route, spec, &matches), matches },
+            Err(fault) => Rule { matches: Vec::new(), action: Err(fault) },
+        }
+    }
+
+    /// What it asks for that is not supported.
+    pub fn refusal(&self) -> Option<&Fault> {
+        self.action.as_ref().err().filter(|fault| fault.reason != INVALID_KIND)
+    }
+
+    /// What it refers to: ports of Services, and what can't be referred to.
+    pub fn references(&self) -> impl Iterator<Item = Result<&(Name, u16), &Fault>> {
+        let extension = self.action.as_ref().err().filter(|fault| fault.reason == INVALID_KIND);
+        let backends = self.action.iter().flat_map(|action| &action.backends);
+        backends.map(|backend| backend.service.as_ref()).chain(extension.map(Err))
+    }
+}
+
+impl Action {
+    /// The place of the backend on which a random number falls; None if none has any weight.
+    pub fn choose(&self, random: u64) -> Option<usize> {
+        let mut weights = self.backends.iter().map(|backend| u64::from(backend.weight));
+        let point = random.checked_rem(weights.clone().sum())?;
+        let mut end = 0;
+        weights.position(|weight| {
+            end += weight;
+            point < end
+        })
+    }
+}
+
+fn action(
+    objects: &Objects,
+    route: &Object,
+    spec: &Value,
+    matches: &[Match],
+) -> Result<Action, Fault> {
+    only(spec, &["name", "matches", "filters", "backendRefs", "timeouts"])?;
+    let filters = Filters::of_rule(list(&spec["filters"]))?;
+    let are_prefixes = matches.iter().all(|m| matches!(m.path, PathMatch::Prefix(_)));
+    if filters.replaces_prefix() && !are_prefixes {
+        return Err(Fault::unsupported("ReplacePrefixMatch without a match by PathPrefix"));
+    }
+    let backends = list(&spec["backendRefs"]).iter().map(|spec| backend(objects, route, spec));
+    let backends = backends.collect::<Result<_, _>>()?;
+    Ok(Action { filters, backends, timeout: timeout(&spec["timeouts"])? })
+}
+
+fn backend(objects: &Objects, route: &Object, spec: &Value) -> Result<BackendRef, Fault> {
+    only(spec, &["group", "kind", "namespace", "name", "port", "weight", "filters"])?;
+    let service = resolve(objects, route, spec, "Service").and_then(|name| {
+        if route.kind != Kind::TLSRoute && has_tls_policy(objects, &name) {
+            let what = format!("the BackendTLSPolicy of Service {}", name.1);
+            return Err(Fault::unsupported(what).with_reason("UnsupportedProtocol"));
+        }
+        Ok((name, port(&spec["port"])?))
+    });
+    let weight = spec["weight"].as_u64().map_or(1, |weight| weight.try_into().unwrap_or(u32::MAX));
+    Ok(BackendRef { weight, service, filters: Filters::of_backend(list(&spec["filters"]))? })
+}
+
+/// The shorter of the two, since a request that took too long is not sent again. Zero is for ever.
+fn timeout(spec: &Value) -> Result<Option<Duration>, Fault> {
+    only(spec, &["request", "backendRequest"])?;
+    let read = |value: &Value| {
+        let nanos = crate::duration::parse(text(value)).and_then(|nanos| nanos.try_into().ok());
+        nanos.ok_or_else(|| Fault::unsupported(format!("the timeout {value}")))
+    };
+    let both = [optional(&spec["request"], read)?, optional(&spec["backendRequest"], read)?];
+    Ok(both.into_iter().flatten().map(Duration::from_nanos).filter(|time| !time.is_zero()).min())
+}

@@ -1,0 +1,41 @@
+//! Secrets that hold a certificate with its key.
+
+use k8s_openapi::api::core::v1::Secret;
+use rustls::Error;
+use rustls::crypto::ring;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::CertifiedKey;
+
+/// Their type.
+pub const TYPE: &str = "kubernetes.io/tls";
+
+/// What a server needs to show the certificate.
+///
+/// # Errors
+/// What is wrong with the Secret.
+pub fn read(secret: &Secret) -> Result<CertifiedKey, String> {
+    let part = |key: &str| {
+        let data = secret.data.as_ref().and_then(|data| data.get(key));
+        data.map(|data| data.0.as_slice()).ok_or_else(|| format!("it has no {key}"))
+    };
+    from_pem(part("tls.crt")?, part("tls.key")?)
+}
+
+/// The same of its two entries.
+///
+/// # Errors
+/// What is wrong with them.
+pub fn from_pem(chain: &[u8], key: &[u8]) -> Result<CertifiedKey, String> {
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain).collect();
+    let chain = chain.map_err(|error| format!("its tls.crt can't be read: {error}"))?;
+    if chain.is_empty() {
+        return Err("its tls.crt has no certificate".into());
+    }
+    let key = PrivateKeyDer::from_pem_slice(key);
+    let key = key.map_err(|error| format!("its tls.key can't be read: {error}"))?;
+    CertifiedKey::from_der(chain, key, &ring::default_provider()).map_err(|error| match error {
+        Error::InconsistentKeys(_) => "its tls.key is not the key of its tls.crt".to_owned(),
+        error => format!("its certificate can't be used: {error}"),
+    })
+}

@@ -1,0 +1,181 @@
+//! Follows the objects of the Gateway API, whose kinds come and go with their CustomResourceDefinitions.
+//!
+//! Until GatewayClass is defined, a watch of that one definition by its name is all there is.
+
+use crate::list_watch::{Event, ListWatch};
+use futures::FutureExt;
+use futures::future::select_all;
+use k8s_openapi::api::core::v1::Namespace;
+use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
+use kube::{Api, Client, ResourceExt};
+use rkube_api::gateway::{GROUP, Kind, Object, Objects, list};
+use rkube_api::meta::api_version;
+use serde_json::Value;
+
+/// Where the objects of a kind are, in one of its versions.
+pub fn resource(kind: Kind, version: &str) -> ApiResource {
+    let names = GroupVersionKind::gvk(GROUP, version, kind.name());
+    ApiResource::from_gvk_with_plural(&names, kind.plural())
+}
+
+/// The watches, and what they have told.
+pub struct GatewayWatch {
+    client: Client,
+    /// As [`Kind::ALL`].
+    kinds: [KindWatch; Kind::ALL.len()],
+    namespaces: ListWatch<Namespace>,
+    are_namespaces_listed: bool,
+    objects: Objects,
+}
+
+struct KindWatch {
+    kind: Kind,
+    definition: ListWatch<DynamicObject>,
+    /// The version that is read; None while the kind is not defined.
+    served: Option<(String, ListWatch<DynamicObject>)>,
+    /// It is known which objects there are, or that there can be none.
+    is_complete: bool,
+}
+
+enum News {
+    Definition(Event<DynamicObject>),
+    Objects(Event<DynamicObject>),
+}
+
+impl GatewayWatch {
+    /// Asks nothing before it is asked.
+    pub fn new(client: Client) -> Self {
+        GatewayWatch {
+            kinds: Kind::ALL.map(|kind| KindWatch::new(&client, kind)),
+            namespaces: ListWatch::new(Api::all(client.clone())),
+            are_namespaces_listed: false,
+            objects: Objects::default(),
+            client,
+        }
+    }
+
+    /// All objects after the next change. Never a part of them: a grant that is still to be listed would look
+    /// revoked. Who drops the future and asks again loses nothing.
+    pub async fn next(&mut self) -> Objects {
+        loop {
+            self.step().await;
+            while self.step().now_or_never().is_some() {}
+            if self.is_complete() {
+                return self.objects.clone();
+            }
+        }
+    }
+
+    fn is_installed(&self) -> bool {
+        self.kinds[0].served.is_some()
+    }
+
+    fn is_complete(&self) -> bool {
+        match self.is_installed() {
+            true => self.are_namespaces_listed && self.kinds.iter().all(|kind| kind.is_complete),
+            false => self.kinds[0].is_complete,
+        }
+    }
+
+    async fn step(&mut self) {
+        let was_installed = self.is_installed();
+        let watched = if was_installed { &mut self.kinds[..] } else { &mut self.kinds[..1] };
+        let news = select_all(watched.iter_mut().map(|kind| kind.next().boxed()));
+        tokio::select! {
+            (news, at) = news.map(|(news, at, _)| (news, at)) => {
+                let watch = &mut self.kinds[at];
+                if let Err(error) = watch.take(news, &self.client, &mut self.objects) {
+                    tracing::warn!(%error, "watching {}", watch.kind.definition());
+                }
+            }
+            event = self.namespaces.next(), if was_installed => self.take_namespace(event),
+        }
+        if was_installed && !self.is_installed() {
+            *self = GatewayWatch::new(self.client.clone());
+        }
+    }
+
+    fn take_namespace(&mut self, event: Event<Namespace>) {
+        let entry = |namespace: &Namespace| (namespace.name_any(), namespace.labels().clone());
+        let known = &mut self.objects.namespaces;
+        match event {
+            Event::Listed { items, .. } => {
+                *known = items.iter().map(entry).collect();
+                self.are_namespaces_listed = true;
+            }
+            Event::Applied(namespace) => known.extend([entry(&namespace)]),
+            Event::Deleted(namespace) => _ = known.remove(&namespace.name_any()),
+            Event::Failed(error) => tracing::warn!(%error, "watching namespaces for Gateways"),
+        }
+    }
+}
+
+impl KindWatch {
+    fn new(client: &Client, kind: Kind) -> Self {
+        let names = GroupVersionKind::gvk("apiextensions.k8s.io", "v1", "CustomResourceDefinition");
+        let all = ListWatch::new(Api::all_with(client.clone(), &ApiResource::from_gvk(&names)));
+        let definition = all.fields(&format!("metadata.name={}", kind.definition()));
+        KindWatch { kind, definition, served: None, is_complete: false }
+    }
+
+    async fn next(&mut self) -> News {
+        let definition = self.definition.next().map(News::Definition);
+        let Some((_, objects)) = &mut self.served else { return definition.await };
+        tokio::select! {
+            news = definition => news,
+            event = objects.next() => News::Objects(event),
+        }
+    }
+
+    fn take(&mut self, news: News, client: &Client, objects: &mut Objects) -> kube::Result<()> {
+        match news {
+            News::Definition(event) => {
+                self.define(event.applied()?.first().and_then(served_version), client, objects);
+            }
+            News::Objects(Event::Listed { items, .. }) => {
+                objects.kinds.entry(self.kind).or_default().clear();
+                items.into_iter().for_each(|item| objects.insert(self.read(item)));
+                self.is_complete = true;
+            }
+            News::Objects(Event::Applied(object)) => objects.insert(self.read(object)),
+            News::Objects(Event::Deleted(object)) => {
+                objects.kinds.entry(self.kind).or_default().remove(&self.read(object).name());
+            }
+            News::Objects(Event::Failed(error)) => return Err(error),
+        }
+        Ok(())
+    }
+
+    fn version(&self) -> Option<&str> {
+        self.served.as_ref().map(|(version, _)| version.as_str())
+    }
+
+    fn define(&mut self, version: Option<&str>, client: &Client, objects: &mut Objects) {
+        if version.is_some() && version == self.version() {
+            return;
+        }
+        objects.kinds.remove(&self.kind);
+        self.is_complete = version.is_none();
+        self.served = version.map(|version| {
+            let api = Api::all_with(client.clone(), &resource(self.kind, version));
+            (version.to_owned(), ListWatch::new(api))
+        });
+    }
+
+    fn read(&self, DynamicObject { mut metadata, mut data, .. }: DynamicObject) -> Object {
+        (metadata.managed_fields, metadata.annotations) = (None, None);
+        let api_version = api_version(GROUP, self.version().unwrap_or_default());
+        let (spec, status) = (data["spec"].take(), data["status"].take());
+        Object { api_version, kind: self.kind, metadata, spec, status }
+    }
+}
+
+/// The version to read: releases differ in which they serve, and hardly in what the fields mean.
+fn served_version(definition: &DynamicObject) -> Option<&str> {
+    let is_established = |c: &Value| c["type"] == "Established" && c["status"] == "True";
+    let is_served = list(&definition.data["status"]["conditions"]).iter().any(is_established)
+        && definition.metadata.deletion_timestamp.is_none();
+    let versions = list(&definition.data["spec"]["versions"]).iter();
+    let served = versions.filter(|version| is_served && version["served"] == true);
+    served.max_by_key(|version| version["storage"] == true)?["name"].as_str()
+}

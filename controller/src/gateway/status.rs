@@ -1,0 +1,221 @@
+//! What the status of each kind is to say.
+
+use super::conditions::Conditions;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Secret, Service, ServicePort};
+use rkube_api::gateway::{
+    CONTROLLER, Fault, GROUP, Gateway, Listener, Name, Object, Objects, Parent, Protocol, Route,
+    Rule, hostname, list,
+};
+use rkube_api::tls_secret;
+use rkube_runtime::Store;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+/// What works, in the words of upstream's conformance suite and in the order that it asks for.
+const FEATURES: &[&str] = &[
+    "GRPCRoute",
+    "Gateway",
+    "GatewayAddressEmpty",
+    "GatewayHTTPListenerIsolation",
+    "GatewayHTTPSListenerDetectMisdirectedRequests",
+    "GatewayPort8080",
+    "HTTPRoute",
+    "HTTPRoute303RedirectStatusCode",
+    "HTTPRoute307RedirectStatusCode",
+    "HTTPRoute308RedirectStatusCode",
+    "HTTPRouteBackendProtocolH2C",
+    "HTTPRouteBackendProtocolWebSocket",
+    "HTTPRouteBackendRequestHeaderModification",
+    "HTTPRouteBackendTimeout",
+    "HTTPRouteCORS",
+    "HTTPRouteHostRewrite",
+    "HTTPRouteMethodMatching",
+    "HTTPRouteNamedRouteRule",
+    "HTTPRouteParentRefPort",
+    "HTTPRoutePathRedirect",
+    "HTTPRoutePathRewrite",
+    "HTTPRoutePortRedirect",
+    "HTTPRouteQueryParamMatching",
+    "HTTPRouteRequestTimeout",
+    "HTTPRouteResponseHeaderModification",
+    "HTTPRouteSchemeRedirect",
+    "ReferenceGrant",
+    "TLSRoute",
+];
+/// The schema has no room for more.
+const MOST_ADDRESSES: usize = 16;
+
+/// All objects of the Gateway API, and what they refer to.
+#[derive(Clone, Default)]
+pub struct View {
+    /// Of whatever class.
+    pub objects: Objects,
+    /// All Services.
+    pub services: Store<Service>,
+    /// Those with certificates.
+    pub secrets: Store<Secret>,
+    /// Where all Gateways are reached.
+    pub addresses: BTreeSet<String>,
+}
+
+pub(super) fn class(class: &Object, refusal: Option<Fault>, now: Timestamp) -> Value {
+    let conditions = Conditions::of(class, &class.status, now).unless("Accepted", refusal.as_ref());
+    let features: Vec<Value> = FEATURES.iter().map(|name| json!({"name": name})).collect();
+    json!({"conditions": conditions.done(), "supportedFeatures": features})
+}
+
+/// How many routes are attached to each listener of a Gateway, by their places.
+pub(super) fn attached(routes: &[Route], gateway: usize) -> BTreeMap<usize, u32> {
+    let mut counts = BTreeMap::new();
+    for route in routes {
+        let parents = route.parents.iter().filter(|parent| parent.gateway == gateway);
+        let attachments = parents.flat_map(|parent| parent.attachments.iter().flatten());
+        for listener in attachments.map(|at| at.listener).collect::<BTreeSet<_>>() {
+            *counts.entry(listener).or_default() += 1;
+        }
+    }
+    counts
+}
+
+pub(super) fn gateway(
+    view: &View,
+    gateway: &Gateway,
+    attached: &BTreeMap<usize, u32>,
+    now: Timestamp,
+) -> Value {
+    let (mut listeners, mut has_valid) = (Vec::new(), false);
+    for (at, listener) in gateway.listeners.iter().enumerate() {
+        let certificate = check_certificates(view, listener).err();
+        has_valid |= gateway.serves(listener).is_some() && certificate.is_none();
+        let kinds = listener.kinds.iter().map(|kind| json!({"group": GROUP, "kind": kind.name()}));
+        listeners.push(json!({
+            "name": listener.name,
+            "supportedKinds": kinds.collect::<Value>(),
+            "attachedRoutes": attached.get(&at).unwrap_or(&0),
+            "conditions": of_listener(gateway, listener, certificate.as_ref(), now),
+        }));
+    }
+    let idle = match (has_valid, view.addresses.is_empty()) {
+        (false, _) => Some(Fault::new("Invalid", "none of its listeners is served")),
+        (true, true) => {
+            Some(Fault::new("AddressNotAssigned", "no node takes traffic from outside"))
+        }
+        (true, false) => None,
+    };
+    let conditions = accepted(gateway, now).unless("Programmed", idle.as_ref()).done();
+    let addresses = view.addresses.iter().filter(|_| gateway.refusal.is_none());
+    let addresses: Value = addresses.take(MOST_ADDRESSES).map(|at| address(at)).collect();
+    json!({"addresses": addresses, "conditions": conditions, "listeners": listeners})
+}
+
+fn address(value: &str) -> Value {
+    let kind = if value.parse::<IpAddr>().is_ok() { "IPAddress" } else { "Hostname" };
+    json!({"type": kind, "value": value})
+}
+
+/// A Gateway is accepted as long as one of its listeners is.
+fn accepted(gateway: &Gateway, now: Timestamp) -> Conditions {
+    let conditions = Conditions::of(&gateway.object, &gateway.object.status, now);
+    let refused = gateway.listeners.iter().filter(|listener| listener.refusal().is_some());
+    let refused: Vec<&str> = refused.map(|listener| listener.name.as_str()).collect();
+    if gateway.refusal.is_some() || refused.is_empty() {
+        return conditions.unless("Accepted", gateway.refusal.as_ref());
+    }
+    let message = format!("these listeners are not accepted: {}", refused.join(", "));
+    let has_others = refused.len() < gateway.listeners.len();
+    conditions.set("Accepted", has_others, "ListenersNotValid", &message)
+}
+
+fn of_listener(
+    gateway: &Gateway,
+    listener: &Listener,
+    certificate: Option<&Fault>,
+    now: Timestamp,
+) -> Vec<Value> {
+    let old = list(&gateway.object.status["listeners"]).iter().find(|l| l["name"] == listener.name);
+    let idle = gateway.refusal.as_ref().or(listener.refusal()).or(certificate);
+    let idle = idle.map(|fault| Fault::new("Invalid", &fault.message));
+    Conditions::of(&gateway.object, old.unwrap_or(&Value::Null), now)
+        .unless("Accepted", listener.refusal())
+        .unless("ResolvedRefs", certificate.or(listener.invalid_kind.as_ref()))
+        .unless("Programmed", idle.as_ref())
+        .only_if("Conflicted", listener.conflict.as_ref())
+        .only_if("OverlappingTLSConfig", overlap(gateway, listener).as_ref())
+        .done()
+}
+
+fn check_certificates(view: &View, listener: &Listener) -> Result<(), Fault> {
+    for (namespace, name) in listener.certificates.clone()? {
+        let secret = view.secrets.named(&namespace, &name);
+        let secret = secret.ok_or_else(|| format!("there is none of type {}", tls_secret::TYPE));
+        secret.and_then(|secret| tls_secret::read(&secret)).map_err(|why| {
+            Fault::new("InvalidCertificateRef", format!("Secret {namespace}/{name}: {why}"))
+        })?;
+    }
+    Ok(())
+}
+
+/// Browsers may use a connection to one of two such listeners for the other, and are told to make a new one.
+fn overlap(gateway: &Gateway, listener: &Listener) -> Option<Fault> {
+    let ends_tls = |listener| gateway.serves(listener) == Some(Protocol::Https);
+    let other = gateway.listeners.iter().filter(|other| ends_tls(other)).find(|other| {
+        other.name != listener.name
+            && other.port == listener.port
+            && hostname::intersect(&other.hostname, &listener.hostname)
+    })?;
+    let message = format!("its hostname overlaps with that of listener {}", other.name);
+    ends_tls(listener).then(|| Fault::new("OverlappingHostnames", message))
+}
+
+/// Other controllers' entries stay, and all keep their places, or two controllers would sort them for ever.
+pub(super) fn route(view: &View, route: &Route, now: Timestamp) -> Value {
+    let mut left: Vec<&Parent> = route.parents.iter().collect();
+    let mut entries = Vec::new();
+    for old in list(&route.object.status["parents"]) {
+        if old["controllerName"] != CONTROLLER {
+            entries.push(old.clone());
+        } else if let Some(at) = left.iter().position(|new| new.reference == old["parentRef"]) {
+            entries.push(of_parent(view, route, left.remove(at), old, now));
+        }
+    }
+    entries.extend(left.into_iter().map(|new| of_parent(view, route, new, &Value::Null, now)));
+    json!({"parents": entries})
+}
+
+fn of_parent(view: &View, route: &Route, parent: &Parent, old: &Value, now: Timestamp) -> Value {
+    let mut references = route.rules.iter().flat_map(Rule::references);
+    let resolved = references.try_for_each(|to| check_service(view, to.map_err(Fault::clone)?));
+    let conditions = Conditions::of(&route.object, old, now)
+        .unless("Accepted", parent.attachments.as_ref().err())
+        .unless("ResolvedRefs", resolved.as_ref().err())
+        .only_if(
+            "PartiallyInvalid",
+            dropped(route).filter(|_| parent.attachments.is_ok()).as_ref(),
+        );
+    json!({"parentRef": parent.reference, "controllerName": CONTROLLER, "conditions": conditions.done()})
+}
+
+/// Upstream prescribes how the message begins.
+fn dropped(route: &Route) -> Option<Fault> {
+    let tell = |(at, rule): (usize, &Rule)| {
+        Some(format!("Dropped Rule spec.rules[{at}]: {}", rule.refusal()?.message))
+    };
+    let all: Vec<String> = route.rules.iter().enumerate().filter_map(tell).collect();
+    (!all.is_empty()).then(|| Fault::new("UnsupportedValue", all.join("; ")))
+}
+
+fn check_service(view: &View, ((namespace, name), port): &(Name, u16)) -> Result<(), Fault> {
+    let is_wanted = |p: &ServicePort| {
+        p.port == i32::from(*port) && p.protocol.as_deref().is_none_or(|p| p == "TCP")
+    };
+    let service = view.services.named(namespace, name);
+    let why = match service.as_ref().and_then(|service| service.spec.as_ref()) {
+        None => "does not exist".into(),
+        Some(spec) if spec.type_.as_deref() == Some("ExternalName") => "is an ExternalName".into(),
+        Some(spec) if spec.ports.iter().flatten().any(is_wanted) => return Ok(()),
+        Some(_) => format!("has no TCP port {port}"),
+    };
+    Err(Fault::new("BackendNotFound", format!("Service {namespace}/{name} {why}")))
+}

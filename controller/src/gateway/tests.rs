@@ -1,0 +1,243 @@
+//! From objects to their statuses.
+
+use super::*;
+use crate::testing::at;
+use rkube_api::gateway::GROUP;
+use rkube_api::yaml::parse_value;
+use serde_json::json;
+
+const PLAIN: &str = "{name: http, port: 80, protocol: HTTP}";
+
+/// A cluster with our class, a node, and a Service `web` in `shop` and in `far`.
+struct Cluster(View);
+
+impl Cluster {
+    fn new() -> Self {
+        let mut view = View { addresses: ["fd00::1".into()].into(), ..View::default() };
+        for name in ["shop", "far"] {
+            let service = json!({"metadata": {"namespace": name, "name": "web"},
+                "spec": {"ports": [{"port": 80}]}});
+            view.services.apply(serde_json::from_value(service).unwrap());
+            view.objects.namespaces.insert(name.into(), [("team".into(), name.into())].into());
+        }
+        let mut cluster = Cluster(view);
+        cluster.put("GatewayClass", "/rkube", "controllerName: rkube.dev/gateway");
+        cluster
+    }
+
+    /// Writes an object's spec, and gives its status once all is said. Longer names are younger.
+    fn put(&mut self, kind: &str, name: &str, spec: &str) -> Value {
+        let (namespace, name) = name.split_once('/').unwrap();
+        let spec = parse_value(&format!("spec: {{{spec}}}")).unwrap()["spec"].take();
+        let metadata = json!({"namespace": namespace, "name": name, "generation": 3,
+            "creationTimestamp": format!("2026-01-01T00:00:0{}Z", name.len())});
+        let object = json!({"kind": kind, "metadata": metadata, "spec": spec});
+        let mut object: Object = serde_json::from_value(object).unwrap();
+        let (kind, name) = (object.kind, object.name());
+        object.status = self.0.objects.get(kind, &name).map_or(Value::Null, |o| o.status.clone());
+        self.0.objects.insert(object);
+        for action in Rule.reconcile(&self.0, at(0)).actions {
+            let Action::Report(statuses) = action else { panic!("{action:?}") };
+            for (object, status) in statuses {
+                self.0.objects.insert(Object { status, ..Object::clone(&object) });
+            }
+        }
+        assert_eq!(Rule.reconcile(&self.0, at(60)).actions, [], "it comes to rest");
+        self.0.objects.get(kind, &name).unwrap().status.clone()
+    }
+
+    fn gateway(&mut self, name: &str, listeners: &str) -> Value {
+        self.put("Gateway", name, &format!("gatewayClassName: rkube, listeners: [{listeners}]"))
+    }
+
+    fn route(&mut self, rules: &str) -> Value {
+        let spec = format!("parentRefs: [{{name: g}}], rules: [{rules}]");
+        self.put("HTTPRoute", "shop/r", &spec)["parents"][0].clone()
+    }
+
+    fn grant(&mut self, from: &str, to: &str) {
+        let spec = format!("from: [{{group: {GROUP}, {from}}}], to: [{{group: '', {to}}}]");
+        self.put("ReferenceGrant", "far/g", &spec);
+    }
+}
+
+/// The conditions that say more than that all is well; `!` before those that are false.
+fn told(part: &Value) -> String {
+    let all = part["conditions"].as_array().expect("conditions").iter();
+    let tell = |c: &Value| {
+        let not = if c["status"] == "True" { "" } else { "!" };
+        format!("{not}{}:{}", c["type"], c["reason"]).replace('"', "")
+    };
+    all.filter(|c| c["type"] != c["reason"]).map(tell).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn our_class_is_made_and_others_are_left_alone() {
+    assert_eq!(Rule.reconcile(&View::default(), at(0)).actions, [Action::CreateClass]);
+    let mut cluster = Cluster::new();
+    assert!(cluster.put("GatewayClass", "/x", "controllerName: example.com/x").is_null());
+    assert!(cluster.put("Gateway", "shop/g", "gatewayClassName: x").is_null());
+    assert!(cluster.route("").is_null());
+    let spec = "controllerName: rkube.dev/gateway, parametersRef: {name: p}";
+    let status = cluster.put("GatewayClass", "/y", spec);
+    assert_eq!(told(&status), "!Accepted:InvalidParameters");
+    assert!(list(&status["supportedFeatures"]).is_sorted_by_key(|f| f["name"].as_str()));
+}
+
+#[test]
+fn a_gateway_that_is_served_says_where_and_for_how_many() {
+    let mut cluster = Cluster::new();
+    cluster.put("GRPCRoute", "shop/r", "parentRefs: [{name: g}, {name: g, port: 80}]");
+    let holds = |kind: &str| {
+        json!({"type": kind, "status": "True", "reason": kind, "message": "",
+            "observedGeneration": 3, "lastTransitionTime": at(0)})
+    };
+    let kinds = ["HTTPRoute", "GRPCRoute"].map(|kind| json!({"group": GROUP, "kind": kind}));
+    let wanted = json!({
+        "addresses": [{"type": "IPAddress", "value": "fd00::1"}],
+        "conditions": [holds("Accepted"), holds("Programmed")],
+        "listeners": [{"name": "http", "attachedRoutes": 1, "supportedKinds": kinds,
+            "conditions": [holds("Accepted"), holds("ResolvedRefs"), holds("Programmed")]}],
+    });
+    assert_eq!(cluster.gateway("shop/g", PLAIN), wanted);
+    cluster.0.addresses.clear();
+    assert_eq!(told(&cluster.gateway("shop/g", PLAIN)), "!Programmed:AddressNotAssigned");
+}
+
+#[test]
+fn a_gateway_is_refused_for_what_is_not_supported() {
+    let status = |more: &str| {
+        let spec = format!("gatewayClassName: rkube, listeners: [{PLAIN}], {more}");
+        told(&Cluster::new().put("Gateway", "shop/g", &spec))
+    };
+    assert_eq!(status("addresses: [{type: IPAddress}]"), "");
+    for (more, reason) in [
+        ("addresses: [{value: 192.0.2.1}]", "UnsupportedAddress"),
+        ("infrastructure: {parametersRef: {name: p}}", "InvalidParameters"),
+        ("tls: {frontend: {}}", "Invalid"),
+        ("allowedListeners: {namespaces: {from: All}}", "Invalid"),
+    ] {
+        assert_eq!(status(more), format!("!Accepted:{reason} !Programmed:Invalid"));
+    }
+}
+
+#[test]
+fn a_listener_says_what_is_wrong_with_it() {
+    let mut cluster = Cluster::new();
+    let empty = json!({"metadata": {"namespace": "shop", "name": "empty"}});
+    cluster.0.secrets.apply(serde_json::from_value(empty).unwrap());
+    let mut status = |more: &str| {
+        let listener = format!("{{name: l, port: 1, protocol: {more}}}");
+        told(&cluster.gateway("shop/g", &listener)["listeners"][0])
+    };
+    assert_eq!(status("UDP"), "!Accepted:UnsupportedProtocol !Programmed:Invalid");
+    assert_eq!(status("TLS"), "!Accepted:UnsupportedValue !Programmed:Invalid");
+    let kinds = "HTTP, allowedRoutes: {kinds: [{kind: TLSRoute}]}";
+    assert_eq!(status(kinds), "!ResolvedRefs:InvalidRouteKinds");
+    for (reference, reason) in [
+        ("name: none", "InvalidCertificateRef"),
+        ("name: empty", "InvalidCertificateRef"),
+        ("name: c, kind: ConfigMap", "InvalidCertificateRef"),
+        ("name: c, namespace: far", "RefNotPermitted"),
+    ] {
+        let status = status(&format!("HTTPS, tls: {{certificateRefs: [{{{reference}}}]}}"));
+        assert_eq!(status, format!("!ResolvedRefs:{reason} !Programmed:Invalid"));
+    }
+}
+
+#[test]
+fn of_two_rivals_the_older_gateway_wins_and_within_one_neither() {
+    let mut cluster = Cluster::new();
+    let lost = |reason| format!("!Accepted:{reason} !Programmed:Invalid Conflicted:{reason}");
+    let both = format!("{PLAIN}, {{name: own, port: 80, protocol: HTTP, hostname: a}}");
+    cluster.gateway("far/gg", &both);
+    assert_eq!(told(&cluster.gateway("shop/g", PLAIN)), "");
+    let young = cluster.gateway("far/gg", &both);
+    assert_eq!(told(&young), "Accepted:ListenersNotValid");
+    assert_eq!(told(&young["listeners"][0]), lost("HostnameConflict"));
+    assert_eq!(told(&young["listeners"][1]), "");
+    let mixed =
+        format!("{PLAIN}, {{name: t, port: 80, protocol: TLS, tls: {{mode: Passthrough}}}}");
+    let old = cluster.gateway("shop/g", &mixed);
+    assert_eq!(told(&old), "!Accepted:ListenersNotValid !Programmed:Invalid");
+    assert_eq!(told(&old["listeners"][0]), lost("ProtocolConflict"));
+    assert_eq!(told(&cluster.gateway("far/gg", &both)["listeners"][0]), "");
+}
+
+#[test]
+fn a_route_attaches_where_name_kind_namespace_and_hostname_fit() {
+    let mut cluster = Cluster::new();
+    let listeners = "{name: same, port: 1, protocol: HTTP, hostname: '*.a'},
+        {name: all, port: 2, protocol: HTTP, allowedRoutes: {namespaces: {from: All}}},
+        {name: some, port: 3, protocol: HTTP,
+         allowedRoutes: {namespaces: {from: Selector, selector: {matchLabels: {team: far}}}}}";
+    cluster.gateway("shop/g", listeners);
+    for (kind, name, parent, host, wanted) in [
+        ("HTTPRoute", "shop/r", "sectionName: same", "c.b.a", ""),
+        ("HTTPRoute", "shop/r", "port: 1", "a", "!Accepted:NoMatchingListenerHostname"),
+        ("HTTPRoute", "shop/r", "sectionName: same, port: 2", "b.a", "!Accepted:NoMatchingParent"),
+        ("HTTPRoute", "far/r", "port: 1", "b.a", "!Accepted:NotAllowedByListeners"),
+        ("HTTPRoute", "far/r", "port: 2", "a", ""),
+        ("TLSRoute", "far/r", "port: 2", "a", "!Accepted:NotAllowedByListeners"),
+        ("GRPCRoute", "far/r", "port: 3", "a", ""),
+        ("GRPCRoute", "shop/r", "port: 3", "a", "!Accepted:NotAllowedByListeners"),
+    ] {
+        let spec =
+            format!("parentRefs: [{{namespace: shop, name: g, {parent}}}], hostnames: [{host}]");
+        assert_eq!(told(&cluster.put(kind, name, &spec)["parents"][0]), wanted, "{name} {spec}");
+    }
+}
+
+#[test]
+fn a_route_says_what_is_wrong_with_its_rules() {
+    let mut cluster = Cluster::new();
+    cluster.gateway("shop/g", PLAIN);
+    let good = "{name: named, backendRefs: [{name: web, port: 80}]}";
+    for (rules, wanted) in [
+        ("{backendRefs: [{name: none, port: 80}]}", "!ResolvedRefs:BackendNotFound"),
+        ("{backendRefs: [{name: web, port: 81}]}", "!ResolvedRefs:BackendNotFound"),
+        ("{backendRefs: [{name: web, kind: Bucket}]}", "!ResolvedRefs:InvalidKind"),
+        ("{filters: [{type: ExtensionRef}]}", "!ResolvedRefs:InvalidKind"),
+        ("{retry: {}}", "!Accepted:UnsupportedValue"),
+        ("{}, {retry: {}}", "PartiallyInvalid:UnsupportedValue"),
+        (good, ""),
+    ] {
+        assert_eq!(told(&cluster.route(rules)), wanted, "{rules}");
+    }
+    cluster.put("BackendTLSPolicy", "shop/p", "targetRefs: [{kind: Service, name: web}]");
+    assert_eq!(told(&cluster.route(good)), "!ResolvedRefs:UnsupportedProtocol");
+}
+
+#[test]
+fn a_grant_has_to_fit_in_every_field() {
+    let mut cluster = Cluster::new();
+    cluster.gateway("shop/g", PLAIN);
+    let (ours, refused) = ("kind: HTTPRoute, namespace: shop", "!ResolvedRefs:RefNotPermitted");
+    for (from, to, wanted) in [
+        (ours, "kind: Service", ""),
+        (ours, "kind: Service, name: web", ""),
+        (ours, "kind: Service, name: other", refused),
+        (ours, "kind: Secret", refused),
+        ("kind: GRPCRoute, namespace: shop", "kind: Service", refused),
+        ("kind: HTTPRoute, namespace: far", "kind: Service", refused),
+    ] {
+        cluster.grant(from, to);
+        let status = cluster.route("{backendRefs: [{namespace: far, name: web, port: 80}]}");
+        assert_eq!(told(&status), wanted, "{from}; {to}");
+    }
+}
+
+#[test]
+fn what_others_wrote_stays_and_ours_goes_with_its_parent() {
+    let mut cluster = Cluster::new();
+    cluster.gateway("shop/g", PLAIN);
+    let mut ours = cluster.route("");
+    let note = json!({"type": "example.com/Seen", "status": "True"});
+    ours["conditions"].as_array_mut().unwrap().insert(0, note);
+    let theirs = json!({"parentRef": {"name": "g"}, "controllerName": "example.com/x"});
+    let status = json!({"parents": [ours, theirs]});
+    let route = Object::clone(cluster.0.objects.of(Kind::HTTPRoute).next().unwrap());
+    cluster.0.objects.insert(Object { status: status.clone(), ..route });
+    assert_eq!(cluster.put("HTTPRoute", "shop/r", "parentRefs: [{name: g}]"), status);
+    assert_eq!(cluster.put("HTTPRoute", "shop/r", "parentRefs: []"), json!({"parents": [theirs]}));
+}

@@ -1,0 +1,48 @@
+//! Where the nodes' proxy is reached, for the status of Ingresses and Gateways.
+
+use crate::balancer::{settings, settings_store};
+use crate::context::Context;
+use crate::node::entrances;
+use k8s_openapi::api::core::v1::{ConfigMap, Node};
+use parking_lot::Mutex;
+use rkube_api::family::Dual;
+use rkube_runtime::{Change, Store, WorkQueue};
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+pub(crate) struct Addresses {
+    nodes: Store<Node>,
+    settings: Store<ConfigMap>,
+    /// The last address of the settings that could be read.
+    own: Mutex<Option<Dual<IpAddr>>>,
+}
+
+impl Addresses {
+    /// Tells a queue when they change, and of nodes only while anybody cares.
+    pub async fn follow(
+        ctx: &Context,
+        queue: &WorkQueue<()>,
+        cares: impl Fn() -> bool + Send + Sync + 'static,
+    ) -> Self {
+        let (nodes, settings) = (ctx.caches.store::<Node>(), settings_store(ctx).await);
+        nodes.wait_synced().await;
+        queue.feed(&settings, |_| vec![()]);
+        queue.feed(&nodes, move |change: &Change<Node>| {
+            let addresses = |node: &Option<Arc<Node>>| entrances(node.iter().map(AsRef::as_ref));
+            let concerns = cares() && addresses(&change.old) != addresses(&change.new);
+            concerns.then_some(()).into_iter().collect()
+        });
+        Addresses { nodes, settings, own: Mutex::default() }
+    }
+
+    /// Those that the settings give it, or else the nodes' own.
+    pub fn now(&self) -> BTreeSet<String> {
+        let mut own = self.own.lock();
+        *own = settings(&self.settings).ingress_after(*own);
+        match *own {
+            Some(address) => address.iter().map(|ip| ip.to_string()).collect(),
+            None => entrances(self.nodes.list().iter().map(AsRef::as_ref)),
+        }
+    }
+}
