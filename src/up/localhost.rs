@@ -1,14 +1,15 @@
-//! Load balancers and Ingresses at this machine's own `localhost`, where a browser looks for them: the nodes are on a
-//! network of their own. Each port is opened here as long as it leads somewhere; one that this machine uses itself
-//! is replaced by another. What is found where is printed.
+//! Load balancers, Ingresses and Gateways at this machine's own `localhost`, where a browser looks for them: the nodes
+//! are on a network of their own. Each port is opened here as long as it leads somewhere; one that this machine uses
+//! itself is replaced by another. What is found where is printed.
 
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Service, ServicePort};
 use k8s_openapi::api::networking::v1::{Ingress, IngressLoadBalancerIngress};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::{Api, Client, Resource, ResourceExt};
 use rkube_api::balancer;
-use rkube_runtime::ListWatch;
+use rkube_api::gateway::{self, Gateway, Listener, Protocol};
 use rkube_runtime::list_watch::Event;
+use rkube_runtime::{GatewayWatch, ListWatch};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io::{Error, ErrorKind};
@@ -47,15 +48,20 @@ type Goals = BTreeMap<u16, Goal>;
 pub async fn serve(client: Client) -> Infallible {
     let mut services =
         ListWatch::<Service>::new(Api::all(client.clone())).fields("spec.type=LoadBalancer");
-    let mut ingresses = ListWatch::<Ingress>::new(Api::all(client));
+    let mut ingresses = ListWatch::<Ingress>::new(Api::all(client.clone()));
+    let (mut gateways, mut of_gateways) = (GatewayWatch::new(client), Vec::new());
     let (mut of_services, mut of_ingresses) = (BTreeMap::new(), BTreeMap::new());
     let mut doors = Doors::default();
     loop {
         tokio::select! {
             event = services.next() => take(event, &mut of_services, of_service),
             event = ingresses.next() => take(event, &mut of_ingresses, of_ingress),
+            objects = gateways.next() => {
+                of_gateways = gateway::gateways(&objects).iter().flat_map(of_gateway).collect();
+            }
         }
-        doors.set(goals(of_ingresses.values().chain(of_services.values()).flatten()));
+        let of_proxy = of_ingresses.values().chain([&of_gateways]);
+        doors.set(goals(of_proxy.chain(of_services.values()).flatten()));
     }
 }
 
@@ -143,6 +149,23 @@ fn of_ingress(ingress: &Ingress) -> Vec<(u16, Goal)> {
         (port, Goal { what, scheme, since, nodes: at(&nodes, port) })
     };
     [goal(80, "http")].into_iter().chain(has_tls.then(|| goal(443, "https"))).collect()
+}
+
+fn of_gateway(gateway: &Gateway) -> Vec<(u16, Goal)> {
+    let addresses = gateway::list(&gateway.object.status["addresses"]).iter();
+    let nodes: Vec<IpAddr> = addresses.filter_map(|a| a["value"].as_str()?.parse().ok()).collect();
+    let (namespace, name) = gateway.object.name();
+    let goal = |listener: &Listener| {
+        let scheme = match gateway.serves(listener).filter(|_| !nodes.is_empty())? {
+            Protocol::Http => "http",
+            Protocol::Https => "https",
+            Protocol::Passthrough => "",
+        };
+        let what = format!("the gateway {namespace}/{name}");
+        let since = gateway.object.metadata.creation_timestamp.clone();
+        Some((listener.port, Goal { what, scheme, since, nodes: at(&nodes, listener.port) }))
+    };
+    gateway.listeners.iter().filter_map(goal).collect()
 }
 
 fn at(nodes: &[IpAddr], port: u16) -> Vec<SocketAddr> {

@@ -9,7 +9,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use tokio::time::Sleep;
+use tokio::time::{Instant, Sleep};
 
 /// So long a client may say nothing in the midst of what it sends. Streams of HTTP/2 may rest as they like:
 /// they take no connection for themselves.
@@ -69,23 +69,41 @@ pub enum Answer {
     /// All of it at once.
     Whole(Option<Bytes>),
     /// What the application says. Once all of it is read, the connection can take another request.
-    Passed { body: Incoming, lease: Option<Lease>, has_ended: bool },
+    Passed {
+        body: Incoming,
+        lease: Option<Lease>,
+        has_ended: bool,
+        deadline: Option<Pin<Box<Sleep>>>,
+    },
+}
+
+impl Answer {
+    /// Breaks off if it has not ended by then.
+    pub fn until(mut self, end: Instant) -> Self {
+        if let Answer::Passed { deadline, .. } = &mut self {
+            *deadline = Some(Box::pin(tokio::time::sleep_until(end)));
+        }
+        self
+    }
 }
 
 impl Body for Answer {
     type Data = Bytes;
-    type Error = hyper::Error;
+    type Error = Box<dyn Error + Send + Sync>;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         match &mut *self {
             Answer::Whole(text) => Poll::Ready(text.take().map(|text| Ok(Frame::data(text)))),
-            Answer::Passed { body, has_ended, .. } => {
+            Answer::Passed { body, has_ended, deadline, .. } => {
+                if deadline.as_mut().is_some_and(|end| end.as_mut().poll(cx).is_ready()) {
+                    return Poll::Ready(Some(Err("the answer takes too long".into())));
+                }
                 let frame = ready!(Pin::new(body).poll_frame(cx));
                 *has_ended = frame.is_none();
-                Poll::Ready(frame)
+                Poll::Ready(frame.map(|frame| frame.map_err(Into::into)))
             }
         }
     }
@@ -109,7 +127,7 @@ impl Body for Answer {
 
 impl Drop for Answer {
     fn drop(&mut self) {
-        if let Answer::Passed { body, lease, has_ended } = self
+        if let Answer::Passed { body, lease, has_ended, .. } = self
             && (*has_ended || body.is_end_stream())
             && let Some(lease) = lease.take()
         {

@@ -1,11 +1,14 @@
 //! The certificates of hosts, chosen by the name that a client asks for (SNI).
 
+use crate::listeners::Socket;
 use crate::routing::Shared;
 use k8s_openapi::api::core::v1::Secret;
+use rkube_api::gateway::{Name, hostname::Specificity};
+use rkube_api::tls_secret;
+use rustls::client::verify_server_name;
 use rustls::crypto::ring;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, Error, ServerConfig};
 use std::collections::HashMap;
@@ -25,18 +28,7 @@ impl Certificate {
     /// # Errors
     /// What is wrong with the Secret.
     pub fn new(secret: &Secret) -> Result<Self, String> {
-        let part = |key: &str| {
-            let data = secret.data.as_ref().and_then(|data| data.get(key));
-            data.map(|data| data.0.as_slice()).ok_or_else(|| format!("it has no {key}"))
-        };
-        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(part("tls.crt")?).collect();
-        let chain = chain.map_err(|error| format!("its tls.crt can't be read: {error}"))?;
-        if chain.is_empty() {
-            return Err("its tls.crt has no certificate".into());
-        }
-        let key = PrivateKeyDer::from_pem_slice(part("tls.key")?);
-        let key = key.map_err(|error| format!("its tls.key can't be read: {error}"))?;
-        Self::of(chain, key)
+        tls_secret::read(secret).map(Arc::new).map(Certificate)
     }
 
     /// One that nobody believes, for hosts that have none yet.
@@ -46,48 +38,52 @@ impl Certificate {
     pub fn self_signed() -> Result<Self, String> {
         let names = vec!["ingress.invalid".to_owned()];
         let made = rcgen::generate_simple_self_signed(names).map_err(|error| error.to_string())?;
-        let key = PrivateKeyDer::try_from(made.signing_key.serialize_der())?;
-        Self::of(vec![made.cert.der().clone()], key)
+        let (chain, key) = (made.cert.pem(), made.signing_key.serialize_pem());
+        tls_secret::from_pem(chain.as_bytes(), key.as_bytes()).map(Arc::new).map(Certificate)
     }
 
-    fn of(
-        chain: Vec<CertificateDer<'static>>,
-        key: PrivateKeyDer<'static>,
-    ) -> Result<Self, String> {
-        let key = CertifiedKey::from_der(chain, key, &ring::default_provider());
-        let key = key.map_err(|error| match error {
-            Error::InconsistentKeys(_) => "its tls.key is not the key of its tls.crt".to_owned(),
-            error => format!("its certificate can't be used: {error}"),
-        })?;
-        Ok(Certificate(Arc::new(key)))
+    /// Whether it is for the name that a client asks for, with a key that the client can check.
+    fn suits(&self, hello: &ClientHello<'_>) -> bool {
+        let name = hello.server_name().and_then(|name| ServerName::try_from(name).ok());
+        let parsed = self.0.end_entity_cert().and_then(ParsedCertificate::try_from).ok();
+        parsed.zip(name).is_some_and(|(parsed, name)| verify_server_name(&parsed, &name).is_ok())
+            && self.0.key.choose_scheme(hello.signature_schemes()).is_some()
     }
 }
 
 /// All certificates.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Certificates {
-    hosts: HashMap<String, Certificate>,
-    own: Certificate,
+    /// By host, as Ingresses name them; the empty one is for all others.
+    pub hosts: HashMap<String, Certificate>,
+    /// By Secret, as listeners name them.
+    pub secrets: HashMap<Name, Certificate>,
 }
 
 impl Certificates {
-    /// By host, as Ingresses name them; the empty one is for all others, and `own` if there is none.
-    pub fn new(hosts: HashMap<String, Certificate>, own: Certificate) -> Self {
-        Certificates { hosts, own }
-    }
-
-    fn find(&self, host: &str) -> &Certificate {
+    pub(crate) fn of_host(&self, host: &str) -> Option<(Specificity, &Certificate)> {
+        let get = |name: &str, specificity| Some((specificity, self.hosts.get(name)?));
         let wildcard = || {
             let (_, domain) = host.split_once('.')?;
-            self.hosts.get(&format!("*.{domain}"))
+            get(&format!("*.{domain}"), Specificity::Wildcard(domain.len()))
         };
-        let found = self.hosts.get(host).or_else(wildcard).or_else(|| self.hosts.get(""));
-        found.unwrap_or(&self.own)
+        let exact = get(host, Specificity::Exact).filter(|_| !host.is_empty());
+        exact.or_else(wildcard).or_else(|| get("", Specificity::Any))
+    }
+
+    /// The first of a listener's that suits a client, or else its first.
+    pub(crate) fn best_of(
+        &self,
+        secrets: &[Name],
+        hello: &ClientHello<'_>,
+    ) -> Option<&Certificate> {
+        let mut all = secrets.iter().filter_map(|name| self.secrets.get(name));
+        all.clone().find(|one| secrets.len() == 1 || one.suits(hello)).or_else(|| all.next())
     }
 }
 
 /// The newest certificates: a connection that is there keeps its own.
-struct Newest(Shared);
+struct Newest(Shared, Socket);
 
 impl fmt::Debug for Newest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -97,8 +93,7 @@ impl fmt::Debug for Newest {
 
 impl ResolvesServerCert for Newest {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let host = hello.server_name().unwrap_or_default().to_ascii_lowercase();
-        Some(self.0.read().certificates.find(&host).0.clone())
+        Some(self.0.read().certificate(self.1, &hello)?.0.clone())
     }
 }
 
@@ -106,12 +101,12 @@ impl ResolvesServerCert for Newest {
 ///
 /// # Errors
 /// If TLS can't be set up at all.
-pub fn for_clients(routing: Shared) -> Result<Arc<ServerConfig>, Error> {
+pub fn for_clients(routing: Shared, socket: Socket) -> Result<Arc<ServerConfig>, Error> {
     let provider = Arc::new(ring::default_provider());
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
-        .with_cert_resolver(Arc::new(Newest(routing)));
+        .with_cert_resolver(Arc::new(Newest(routing, socket)));
     config.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).to_vec();
     config.ticketer = ring::Ticketer::new()?;
     Ok(Arc::new(config))
@@ -142,7 +137,7 @@ impl rustls::client::danger::ServerCertVerifier for Anybody {
         &self,
         _end_entity: &CertificateDer<'_>,
         _intermediates: &[CertificateDer<'_>],
-        _server_name: &rustls::pki_types::ServerName<'_>,
+        _server_name: &ServerName<'_>,
         _ocsp_response: &[u8],
         _now: rustls::pki_types::UnixTime,
     ) -> Result<rustls::client::danger::ServerCertVerified, Error> {

@@ -12,6 +12,7 @@ use rkube_net::services::Speech;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use std::io::{Error, Result};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -63,8 +64,7 @@ impl Sender {
 /// Connects to an endpoint.
 pub async fn connect((address, speech): Place, tls: &Arc<ClientConfig>) -> Result<Sender> {
     let greet = async {
-        let stream = TcpStream::connect(address).await?;
-        watch_over(&stream, ASK_AFTER);
+        let stream = open(address).await?;
         let _ = setsockopt(&stream, sockopt::TcpUserTimeout, &GIVE_UP_AFTER);
         match speech {
             Speech::Plain => one_by_one(stream).await,
@@ -80,6 +80,13 @@ pub async fn connect((address, speech): Place, tls: &Arc<ClientConfig>) -> Resul
         }
     };
     tokio::time::timeout(PATIENCE, greet).await?
+}
+
+/// A connection to an endpoint on which nothing is said yet.
+pub async fn open(address: SocketAddr) -> Result<TcpStream> {
+    let stream = tokio::time::timeout(PATIENCE, TcpStream::connect(address)).await??;
+    watch_over(&stream, ASK_AFTER);
+    Ok(stream)
 }
 
 /// Sends at once, and learns of a machine that is gone, `silence` seconds after its last word: who waits for

@@ -1,7 +1,7 @@
 //! The way of one request to an endpoint, and to another one if the first can't have heard of it.
 
 use crate::body::{Answer, Upload};
-use crate::connect::connect;
+use crate::connect::{connect, open};
 use crate::headers::is_idempotent;
 use crate::pool::{Lease, Pool};
 use crate::routing::Running;
@@ -12,9 +12,11 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use std::collections::hash_map::DefaultHasher;
 use std::hash::{Hash, Hasher};
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use tokio::net::TcpStream;
 
 /// How often a request is sent at most.
 const TRIES: usize = 4;
@@ -84,6 +86,21 @@ pub async fn forward(
     Err(why)
 }
 
+/// A connection of its own to one of the endpoints, for a client that speaks for itself.
+pub async fn dial(pool: &Pool, running: &Running, client: IpAddr) -> io::Result<TcpStream> {
+    let (mut failed, mut why) = (Vec::new(), io::Error::other("no endpoint is ready"));
+    for _ in 0..TRIES {
+        let Some(endpoint) = choose(running, client, &failed, |e| pool.avoids(e)) else { break };
+        match open(endpoint).await {
+            Ok(stream) => return Ok(stream),
+            Err(error) => why = error,
+        }
+        pool.avoid(endpoint);
+        failed.push(endpoint);
+    }
+    Err(why)
+}
+
 /// What the client gets: all of a short answer if it could be asked for again, else whatever comes.
 async fn answer(
     response: Response<Incoming>,
@@ -99,7 +116,7 @@ async fn answer(
             lease.end();
             Answer::Whole(Some(text))
         }
-        lease => Answer::Passed { body, lease, has_ended: false },
+        lease => Answer::Passed { body, lease, has_ended: false, deadline: None },
     };
     Ok(Response::from_parts(head, body))
 }

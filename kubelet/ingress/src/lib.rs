@@ -1,6 +1,6 @@
-//! The proxy by which a node serves Ingresses.
+//! The proxy by which a node serves Ingresses and Gateways.
 //!
-//! What to do with a request follows from a [`Table`], which [`table`] makes of the cluster's Ingresses, and
+//! What to do with a request follows from a [`Table`], which [`table`] makes of Ingresses and routes, and
 //! from the endpoints of the Services that it names ([`upstream`]). Both are data: the node's agent puts new
 //! ones in the place of the old, and requests that are under way end as they began.
 //!
@@ -16,7 +16,9 @@ mod certificates;
 mod connect;
 mod forward;
 mod headers;
+mod listeners;
 mod metrics;
+mod passthrough;
 mod pool;
 mod port;
 mod proxy;
@@ -27,7 +29,8 @@ mod tunnel;
 pub mod upstream;
 mod workers;
 
-pub use certificates::Certificate;
+pub use certificates::{Certificate, Certificates};
+pub use listeners::Socket;
 pub use metrics::Metrics;
 pub use proxy::{Proxy, Settings};
 pub use table::Table;

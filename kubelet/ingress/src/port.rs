@@ -1,6 +1,8 @@
 //! A port of the node, and the connections that come in there.
 
 use crate::connect::watch_over;
+use crate::listeners::Socket;
+use crate::passthrough;
 use crate::service::{Core, Visitor};
 use crate::workers::{DRAIN, Worker, Workers, freest};
 use http::Request;
@@ -9,18 +11,19 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use nix::errno::Errno;
-use rkube_process::{Tasks, descriptors};
+use rkube_process::Tasks;
 use rustls::ServerConfig;
 use std::convert::Infallible;
-use std::io::{Error, Result};
+use std::io::{Cursor, Error, Result};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener as PlainListener};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
+use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -61,6 +64,7 @@ pub struct Port {
 /// What all connections of a port share.
 struct Door {
     listener: TcpListener,
+    socket: Socket,
     workers: Arc<[Worker]>,
     tls: Option<TlsAcceptor>,
     room: Arc<Semaphore>,
@@ -74,6 +78,7 @@ impl Port {
     /// If the listener can't be used.
     pub fn open(
         listener: PlainListener,
+        socket: Socket,
         workers: &Workers,
         tls: Option<Arc<ServerConfig>>,
         tasks: &Tasks,
@@ -85,13 +90,12 @@ impl Port {
             TcpListener::from_std(listener)?
         };
         let end = CancellationToken::new();
-        // Each connection has another one to an endpoint. The rest is for the agent, and for the other port.
-        let room = Arc::new(Semaphore::new((descriptors::limit() / 6).max(1)));
         let door = Door {
             listener,
             workers: workers.all.clone(),
             tls: tls.map(TlsAcceptor::from),
-            room,
+            socket,
+            room: workers.room.clone(),
             end: end.clone(),
         };
         let (tasks, door) = (tasks.clone(), Arc::new(door));
@@ -148,14 +152,39 @@ impl Drop for Counted {
 
 async fn greet(core: Arc<Core>, stream: TcpStream, from: IpAddr, door: &Door) {
     watch_over(&stream, ASK_AFTER);
-    match &door.tls {
-        None => serve(Visitor::new(core, from, false), stream, &door.end).await,
-        Some(tls) => match tokio::time::timeout(HANDSHAKE, tls.accept(stream)).await {
-            Ok(Ok(stream)) => serve(Visitor::new(core, from, true), stream, &door.end).await,
-            Ok(Err(error)) => tracing::debug!(%error, %from, "a TLS greeting at an Ingress"),
-            Err(_) => tracing::debug!(%from, "a TLS greeting at an Ingress takes too long"),
-        },
+    let Some(tls) = &door.tls else {
+        return serve(Visitor::new(core, from, door.socket, None), stream, &door.end).await;
+    };
+    if let Err(error) = greet_by_tls(core, stream, from, door, tls).await {
+        tracing::debug!(%error, %from, "a TLS greeting");
     }
+}
+
+async fn greet_by_tls(
+    core: Arc<Core>,
+    mut stream: TcpStream,
+    from: IpAddr,
+    door: &Door,
+    tls: &TlsAcceptor,
+) -> Result<()> {
+    let may_pass = core.routing.read().has_passthrough(door.socket);
+    let (hello, backend) = if may_pass {
+        let (server, hello) = timeout(HANDSHAKE, passthrough::read_hello(&mut stream)).await??;
+        (hello, passthrough::backend(&core, door.socket, &server, from).await?)
+    } else {
+        (Vec::new(), None)
+    };
+    // Whoever ends TLS has to hear it from its beginning.
+    let (rest, write) = stream.into_split();
+    let stream = tokio::io::join(Cursor::new(hello).chain(rest), write);
+    if let Some(backend) = backend {
+        passthrough::join(stream, backend).await;
+    } else {
+        let stream = timeout(HANDSHAKE, tls.accept(stream)).await??;
+        let server = stream.get_ref().1.server_name().unwrap_or_default().to_ascii_lowercase();
+        serve(Visitor::new(core, from, door.socket, Some(server)), stream, &door.end).await;
+    }
+    Ok(())
 }
 
 async fn serve<S>(visitor: Visitor, stream: S, end: &CancellationToken)
@@ -177,7 +206,7 @@ where
         return;
     }
     connection.as_mut().graceful_shutdown();
-    let _ = tokio::time::timeout(DRAIN, connection).await;
+    let _ = timeout(DRAIN, connection).await;
 }
 
 fn builder() -> Builder<TokioExecutor> {

@@ -1,10 +1,18 @@
 //! What the threads look at: the table, and who answers now.
+//!
+//! Where Ingresses and Gateways share a port, a host goes to whichever names it more closely, and to the Gateway if
+//! both do so alike: an Ingress can be replaced route by route.
 
-use crate::certificates::Certificates;
+use crate::certificates::{Certificate, Certificates};
+use crate::listeners::{Entry, Misdirected, Socket, Target};
 use crate::metrics::{Counts, Metrics};
 use crate::table::{Route, Table};
 use crate::upstream::Upstream;
+use http::request;
 use parking_lot::RwLock;
+use rkube_api::gateway::BackendRef;
+use rkube_api::gateway::hostname::Specificity;
+use rustls::server::ClientHello;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
@@ -25,19 +33,29 @@ pub struct Routing {
     pub table: Arc<Table>,
     /// As the table's backends.
     pub running: Vec<Running>,
-    /// As the table's Ingresses, and one for requests that are for none.
-    pub counts: Arc<[Counts]>,
-    pub certificates: Certificates,
+    /// As the table's owners, and one for requests that are for none.
+    counts: Arc<[Counts]>,
+    certificates: Certificates,
+    /// Where Ingresses are served.
+    of_ingresses: Vec<Socket>,
+    /// For their hosts that have none.
+    own: Certificate,
 }
 
 /// Where the threads find the newest one.
 pub type Shared = Arc<RwLock<Arc<Routing>>>;
 
+/// Whose a request is.
+pub enum Found<'a> {
+    Ingress(Route),
+    Gateway(Result<&'a Entry, Misdirected>),
+}
+
 impl Routing {
     /// One that leads nowhere.
-    pub fn none(certificates: Certificates, metrics: &Metrics) -> Self {
-        let (table, running) = (Arc::default(), Vec::new());
-        Routing { counts: counts(&table, metrics), table, running, certificates }
+    pub fn none(of_ingresses: Vec<Socket>, own: Certificate, metrics: &Metrics) -> Self {
+        let (table, running, certificates) = (Arc::default(), Vec::new(), Certificates::default());
+        Routing { counts: counts(&table, metrics), table, running, certificates, of_ingresses, own }
     }
 
     /// The next one. `upstreams` are those of the table's backends, in their order.
@@ -53,16 +71,81 @@ impl Routing {
             false => counts(&table, metrics),
         };
         let running = upstreams.into_iter().map(Running::new).collect();
-        Routing { table, running, counts, certificates }
+        let (of_ingresses, own) = (self.of_ingresses.clone(), self.own.clone());
+        Routing { table, running, counts, certificates, of_ingresses, own }
     }
 
-    /// Those of a route's Ingress.
-    pub fn counts(&self, route: Option<Route>) -> &Counts {
-        &self.counts[route.map_or(self.counts.len() - 1, |route| route.ingress)]
+    /// Those of an Ingress or a route.
+    pub fn counts(&self, owner: Option<usize>) -> &Counts {
+        &self.counts[owner.unwrap_or(self.counts.len() - 1)]
     }
+
+    /// The sockets at which something is served, those of Ingresses first.
+    pub fn sockets(&self) -> Vec<Socket> {
+        let first = self.of_ingresses.iter().filter(|socket| self.has_ingresses(**socket));
+        let others = self.table.listeners.keys().filter(|socket| !self.has_ingresses(**socket));
+        first.chain(others).copied().collect()
+    }
+
+    fn has_ingresses(&self, socket: Socket) -> bool {
+        !self.table.ingresses.is_empty() && self.of_ingresses.contains(&socket)
+    }
+
+    /// `server` is the name that the client has greeted by TLS.
+    pub fn find(
+        &self,
+        socket: Socket,
+        server: Option<&str>,
+        host: &str,
+        head: &request::Parts,
+    ) -> Option<Found<'_>> {
+        let of_gateway = self.table.listeners.get(&socket).and_then(|l| l.find(server, host, head));
+        let of_ingress = self.has_ingresses(socket).then(|| self.table.find(host, head.uri.path()));
+        closer(
+            of_gateway.map(|(specificity, entry)| (specificity, Found::Gateway(entry))),
+            of_ingress.flatten().map(|(specificity, route)| (specificity, Found::Ingress(route))),
+        )
+    }
+
+    /// Whether a connection may be one of a TLSRoute.
+    pub fn has_passthrough(&self, socket: Socket) -> bool {
+        self.table.listeners.get(&socket).is_some_and(|listeners| listeners.has_passthrough)
+    }
+
+    /// The rule of the TLSRoute that has a server's name.
+    pub fn passthrough(&self, socket: Socket, server: &str) -> Option<&Target> {
+        let (specificity, target) = self.table.listeners.get(&socket)?.passthrough(server)?;
+        let is_taken = self.has_ingresses(socket) && self.table.specificity(server) > specificity;
+        (!is_taken).then_some(target)
+    }
+
+    /// What a client is shown; None ends the handshake.
+    pub fn certificate(&self, socket: Socket, hello: &ClientHello<'_>) -> Option<&Certificate> {
+        let server = hello.server_name().unwrap_or_default().to_ascii_lowercase();
+        let named = self.table.listeners.get(&socket).and_then(|l| l.certificates(&server));
+        let of_gateway = named.and_then(|(specificity, secrets)| {
+            Some((specificity, self.certificates.best_of(secrets, hello)?))
+        });
+        let of_host =
+            || self.certificates.of_host(&server).unwrap_or((Specificity::Any, &self.own));
+        closer(of_gateway, self.has_ingresses(socket).then(of_host))
+    }
+
+    /// One of a rule's backends, by their weights; None if that one is not valid.
+    pub fn choose<'a>(&'a self, target: &'a Target) -> Option<(&'a BackendRef, &'a Running)> {
+        let at = target.action.choose(rand::random())?;
+        let running = &self.running[target.backends[at]?];
+        running.upstream.exists.then_some((&target.action.backends[at], running))
+    }
+}
+
+fn closer<T>(gateway: Option<(Specificity, T)>, ingress: Option<(Specificity, T)>) -> Option<T> {
+    // Of equals it gives the last.
+    let closest = ingress.into_iter().chain(gateway).max_by_key(|(specificity, _)| *specificity);
+    closest.map(|(_, found)| found)
 }
 
 fn counts(table: &Table, metrics: &Metrics) -> Arc<[Counts]> {
     let none = Default::default();
-    table.ingresses.iter().chain([&none]).map(|name| metrics.of(name)).collect()
+    table.owners().chain([&none]).map(|name| metrics.of(name)).collect()
 }

@@ -3,17 +3,19 @@
 use crate::body::{Answer, Upload};
 use crate::forward::{Failure, forward};
 use crate::headers::{self, Client};
+use crate::listeners::{Entry, Misdirected, Socket};
 use crate::pool::Pool;
-use crate::routing::{Routing, Shared};
-use crate::table::Route;
+use crate::routing::{Found, Routing, Running, Shared};
 use crate::tunnel;
 use bytes::Bytes;
-use http::header::{CONNECTION, CONTENT_TYPE, HeaderValue, UPGRADE};
-use http::{Method, Request, Response, StatusCode, Version};
+use http::header::{CONNECTION, CONTENT_TYPE, HeaderValue, LOCATION, UPGRADE};
+use http::{Method, Request, Response, StatusCode, Uri, Version, request::Parts};
 use hyper::body::Incoming;
+use rkube_api::gateway::cors;
+use rkube_api::gateway::filter::{Origin, Redirect};
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// What the connections of one thread share.
 pub struct Core {
@@ -28,17 +30,19 @@ pub struct Visitor {
     core: Arc<Core>,
     address: IpAddr,
     shown: HeaderValue,
-    is_secure: bool,
+    socket: Socket,
+    /// The name that it has greeted, if it came by TLS.
+    server: Option<String>,
 }
 
 type Reply = Response<Answer>;
 
 impl Visitor {
-    pub fn new(core: Arc<Core>, address: IpAddr, is_secure: bool) -> Self {
+    pub fn new(core: Arc<Core>, address: IpAddr, socket: Socket, server: Option<String>) -> Self {
         let address = address.to_canonical();
         let shown = HeaderValue::from_str(&address.to_string());
         let shown = shown.unwrap_or_else(|_| HeaderValue::from_static("unknown"));
-        Visitor { core, address, shown, is_secure }
+        Visitor { core, address, shown, socket, server }
     }
 
     /// Answers a request, whatever comes.
@@ -50,10 +54,10 @@ impl Visitor {
             let host = request.uri().host().or(host).unwrap_or_default().to_owned();
             (request.method().clone(), host, request.uri().path().to_owned())
         });
-        let (route, reply) = self.route(&routing, request).await;
-        routing.counts(route).count(reply.status(), began.elapsed());
+        let (owner, reply) = self.route(&routing, request).await;
+        routing.counts(owner).count(reply.status(), began.elapsed());
         if let Some((method, host, path)) = asked {
-            let ingress = route.map(|route| &routing.table.ingresses[route.ingress]);
+            let ingress = owner.and_then(|owner| routing.table.owners().nth(owner));
             let ingress = ingress.map(|(namespace, name)| format!("{namespace}/{name}"));
             let (client, status) = (self.address, reply.status().as_u16());
             let seconds = began.elapsed().as_secs_f64();
@@ -62,7 +66,7 @@ impl Visitor {
         reply
     }
 
-    async fn route(&self, routing: &Routing, request: Request<Incoming>) -> (Option<Route>, Reply) {
+    async fn route(&self, routing: &Routing, request: Request<Incoming>) -> (Option<usize>, Reply) {
         let refused = |status, why| (None, own(status, why));
         if request.method() == Method::CONNECT {
             return refused(StatusCode::METHOD_NOT_ALLOWED, "this is no proxy to elsewhere");
@@ -74,21 +78,92 @@ impl Visitor {
         };
         let found = {
             let name = headers::name(host.to_str().unwrap_or_default());
-            routing.table.find(&name, head.uri.path())
+            routing.find(self.socket, self.server.as_deref(), &name, &head)
         };
-        let Some(route) = found else {
-            return refused(StatusCode::NOT_FOUND, "nothing is served at this host and path");
-        };
-        let request = Request::from_parts(head, body);
-        (Some(route), self.pass(routing, route, host, request).await)
+        match found {
+            None => refused(StatusCode::NOT_FOUND, "nothing is served at this host and path"),
+            Some(Found::Ingress(route)) => {
+                let (running, request) =
+                    (&routing.running[route.backend], Request::from_parts(head, body));
+                (Some(route.ingress), self.pass(running, host, request, |_| Ok(())).await)
+            }
+            Some(Found::Gateway(Ok(entry))) => {
+                // Boxed, so that requests to Ingresses don't carry its size.
+                (Some(entry.1.owner), Box::pin(self.follow(routing, entry, host, head, body)).await)
+            }
+            Some(Found::Gateway(Err(Misdirected))) => {
+                refused(StatusCode::MISDIRECTED_REQUEST, "this host needs a connection of its own")
+            }
+        }
     }
 
-    async fn pass(
+    /// Does what the rule of a route says.
+    async fn follow(
         &self,
         routing: &Routing,
-        route: Route,
+        entry: &Entry,
+        host: HeaderValue,
+        head: Parts,
+        body: Incoming,
+    ) -> Reply {
+        let (wanted, target) = entry;
+        let filters = &target.action.filters;
+        let grant = filters.cors.as_ref().map(|cors| cors.grant(&head));
+        let mut reply = if grant.is_some() && cors::is_preflight(&head) {
+            empty(StatusCode::NO_CONTENT)
+        } else if let Some(redirect) = &filters.redirect {
+            self.redirect(redirect, &host, &head.uri, wanted.prefix())
+        } else {
+            let answer = self.ask_backend(routing, entry, host, Request::from_parts(head, body));
+            within(target.action.timeout, answer).await
+        };
+        if let Some(grant) = grant {
+            cors::apply(grant, reply.headers_mut());
+        }
+        filters.edit_response(reply.headers_mut());
+        reply
+    }
+
+    fn redirect(&self, redirect: &Redirect, host: &HeaderValue, uri: &Uri, prefix: &str) -> Reply {
+        let Socket { port, is_secure } = self.socket;
+        let host = &headers::name(host.to_str().unwrap_or_default());
+        let location = redirect.location(Origin { is_secure, host, port }, uri, prefix);
+        let mut reply = empty(redirect.status);
+        reply.headers_mut().extend(HeaderValue::try_from(location).map(|to| (LOCATION, to)));
+        reply
+    }
+
+    async fn ask_backend(
+        &self,
+        routing: &Routing,
+        (wanted, target): &Entry,
+        host: HeaderValue,
+        request: Request<Incoming>,
+    ) -> Reply {
+        let Some((backend, running)) = routing.choose(target) else {
+            // Clients of gRPC are to see UNAVAILABLE, which they make of this.
+            let status = match target.is_grpc {
+                true => StatusCode::SERVICE_UNAVAILABLE,
+                false => StatusCode::INTERNAL_SERVER_ERROR,
+            };
+            return own(status, "the route has no valid backend for this request");
+        };
+        let edit = |head: &mut Parts| {
+            target.action.filters.edit_request(head, wanted.prefix())?;
+            backend.filters.edit_request(head, wanted.prefix())
+        };
+        let mut reply = self.pass(running, host, request, edit).await;
+        backend.filters.edit_response(reply.headers_mut());
+        reply
+    }
+
+    /// `edit` has the last word, so that a client can't undo it by what it names in `Connection`.
+    async fn pass(
+        &self,
+        running: &Running,
         host: HeaderValue,
         mut request: Request<Incoming>,
+        edit: impl FnOnce(&mut Parts) -> http::Result<()>,
     ) -> Reply {
         // Taken out here, or the connection would wait for it.
         let changes = request.headers().contains_key(UPGRADE);
@@ -96,10 +171,12 @@ impl Visitor {
         let (mut head, body) = request.into_parts();
         let upload = Upload::new(body, head.version < Version::HTTP_2);
         let upgrade = headers::upgrade(&head);
-        let client = Client { address: &self.shown, is_secure: self.is_secure, host };
+        let client = Client { address: &self.shown, is_secure: self.socket.is_secure, host };
         headers::send_on(&mut head, client, upgrade.clone());
+        if edit(&mut head).is_err() {
+            return own(StatusCode::URI_TOO_LONG, "the path is too long once it is rewritten");
+        }
         let request = Request::from_parts(head, upload);
-        let running = &routing.running[route.backend];
         let mut response = match forward(&self.core.pool, running, self.address, request).await {
             Ok(response) => response,
             Err(failure) => return failed(&failure),
@@ -120,6 +197,23 @@ impl Visitor {
         headers::send_back(&mut head);
         Response::from_parts(head, body)
     }
+}
+
+/// An answer that has not begun in time is a 504; one that has not ended is broken off.
+async fn within(time: Option<Duration>, answer: impl Future<Output = Reply>) -> Reply {
+    let Some(end) = time.map(|time| tokio::time::Instant::now() + time) else {
+        return answer.await;
+    };
+    match tokio::time::timeout_at(end, answer).await {
+        Ok(reply) => reply.map(|body| body.until(end)),
+        Err(_) => own(StatusCode::GATEWAY_TIMEOUT, "the application did not answer in time"),
+    }
+}
+
+fn empty(status: StatusCode) -> Reply {
+    let mut reply = Response::new(Answer::Whole(None));
+    *reply.status_mut() = status;
+    reply
 }
 
 fn failed(failure: &Failure) -> Reply {

@@ -1,12 +1,16 @@
-//! Which Ingress, and which Service, a request is for. Pure.
+//! Which Ingress or route, and which Service, a request is for. Pure.
 
+use crate::listeners::{self, Entry, Listeners, Socket, Target};
 use k8s_openapi::api::networking::v1::{Ingress, IngressBackend};
+use rkube_api::gateway::hostname::Specificity;
+use rkube_api::gateway::{self, Gateway, Kind, Objects};
 use rkube_api::ingress::{Path, by_age, canonical, name_of, rules};
 use rkube_net::services::Name;
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 
 /// Where requests go, by host and path.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Table {
     hosts: HashMap<String, Paths>,
     /// By what follows `*.`, which stands for one label.
@@ -14,17 +18,26 @@ pub struct Table {
     any: Paths,
     /// What the routes lead to.
     pub backends: Vec<Backend>,
+    places: HashMap<Backend, usize>,
     /// Whose routes they are.
     pub ingresses: Vec<Name>,
     /// The Secrets with the hosts' certificates; the empty host is for those that are not named.
     pub certificates: BTreeMap<String, Name>,
+    /// Those of Gateways.
+    pub listeners: BTreeMap<Socket, Listeners>,
+    /// The Secrets with their certificates.
+    pub listener_certificates: Vec<Name>,
+    /// The routes that are attached to them, each with its kind: `httproute/web`.
+    routes: Vec<Name>,
 }
 
-/// What an Ingress leads to.
+/// What an Ingress or a route leads to.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Backend {
     /// A port of a Service.
     Service(Name, Port),
+    /// The same, where HTTP/2 is spoken though the port may not say so.
+    Grpc(Name, Port),
     /// An object of another kind, which nobody here knows.
     Other,
 }
@@ -60,22 +73,74 @@ impl Table {
     pub fn new<'a>(ingresses: impl IntoIterator<Item = &'a Ingress>) -> Self {
         let mut all: Vec<&Ingress> = ingresses.into_iter().collect();
         all.sort_by(|a, b| by_age(a, b));
-        let (mut table, mut places) = (Table::default(), HashMap::new());
+        let mut table = Table::default();
         for ingress in all {
             let name = name_of(ingress);
             table.add_certificates(ingress, &name.0);
             for rule in rules(ingress) {
-                let backend = backend(rule.backend, &name.0);
-                let backend = *places.entry(backend).or_insert_with_key(|backend| {
-                    table.backends.push(backend.clone());
-                    table.backends.len() - 1
-                });
+                let backend = table.place(backend(rule.backend, &name.0));
                 let route = Route { backend, ingress: table.ingresses.len() };
                 table.paths(rule.host).add(rule.path, route);
             }
             table.ingresses.push(name);
         }
         table
+    }
+
+    /// With the Gateways of our classes and their routes too.
+    pub fn with_gateways(mut self, objects: &Objects) -> Self {
+        let gateways = gateway::gateways(objects);
+        self.listeners = listeners::by_socket(&gateways);
+        self.listener_certificates =
+            gateways.iter().flat_map(Gateway::certificates).cloned().collect();
+        let is_accepted =
+            |route: &&gateway::Route| route.parents.iter().any(|p| p.attachments.is_ok());
+        for route in gateway::routes(objects, &gateways).iter().filter(is_accepted) {
+            let entries = self.add_route(route);
+            for parent in &route.parents {
+                self.attach(&gateways[parent.gateway], parent, &entries);
+            }
+        }
+        self
+    }
+
+    fn add_route(&mut self, route: &gateway::Route) -> Vec<Entry> {
+        let (kind, (namespace, name)) = (route.object.kind, route.object.name());
+        let (owner, is_grpc) = (self.ingresses.len() + self.routes.len(), kind == Kind::GRPCRoute);
+        self.routes.push((namespace, format!("{}/{name}", kind.name().to_lowercase())));
+        let backend = if is_grpc { Backend::Grpc } else { Backend::Service };
+        let mut place = |(name, port)| self.place(backend(name, Port::Number(port)));
+        let mut entries = Vec::new();
+        for rule in &route.rules {
+            let action = rule.action.clone().unwrap_or_default();
+            let services = action.backends.iter().map(|backend| backend.service.clone().ok());
+            let backends = services.map(|service| service.map(&mut place)).collect();
+            let target = Arc::new(Target { action, backends, owner, is_grpc });
+            entries.extend(rule.matches.iter().map(|wanted| (wanted.clone(), target.clone())));
+        }
+        entries
+    }
+
+    fn attach(&mut self, gateway: &Gateway, parent: &gateway::Parent, entries: &[Entry]) {
+        for attachment in parent.attachments.iter().flatten() {
+            let listener = &gateway.listeners[attachment.listener];
+            let socket = listeners::socket_of(gateway, listener);
+            if let Some(listeners) = socket.and_then(|socket| self.listeners.get_mut(&socket)) {
+                listeners.attach(&listener.hostname, &attachment.hostnames, entries);
+            }
+        }
+    }
+
+    /// Those whose requests are counted apart: Ingresses, then routes.
+    pub(crate) fn owners(&self) -> impl Iterator<Item = &Name> {
+        self.ingresses.iter().chain(&self.routes)
+    }
+
+    fn place(&mut self, backend: Backend) -> usize {
+        *self.places.entry(backend).or_insert_with_key(|backend| {
+            self.backends.push(backend.clone());
+            self.backends.len() - 1
+        })
     }
 
     fn add_certificates(&mut self, ingress: &Ingress, namespace: &str) {
@@ -101,15 +166,24 @@ impl Table {
 
     /// The route of a request: that of the host that is named most closely and has one for the path; of
     /// several the longest, an exact one first. `host` is in lower case.
-    pub fn find(&self, host: &str, path: &str) -> Option<Route> {
-        let path = canonical(path);
-        let domain = host.split_once('.').map(|(_, domain)| domain);
-        let wildcard = domain.and_then(|domain| self.wildcards.get(domain));
-        let near = [self.hosts.get(host), wildcard, Some(&self.any)];
-        let mut near_paths = near.into_iter().flatten();
-        near_paths
-            .find_map(|paths| paths.find(&path))
-            .or_else(|| near.into_iter().flatten().find_map(|paths| paths.rest))
+    pub fn find(&self, host: &str, path: &str) -> Option<(Specificity, Route)> {
+        let (path, mut near) = (canonical(path), self.near(host));
+        near.clone()
+            .find_map(|(specificity, paths)| Some((specificity, paths.find(&path)?)))
+            .or_else(|| near.find_map(|(specificity, paths)| Some((specificity, paths.rest?))))
+    }
+
+    /// How closely Ingresses name a host.
+    pub(crate) fn specificity(&self, host: &str) -> Specificity {
+        self.near(host).next().map_or(Specificity::Any, |(specificity, _)| specificity)
+    }
+
+    fn near(&self, host: &str) -> impl Iterator<Item = (Specificity, &Paths)> + Clone {
+        let exact = self.hosts.get(host).map(|paths| (Specificity::Exact, paths));
+        let wildcard = host.split_once('.').and_then(|(_, domain)| {
+            Some((Specificity::Wildcard(domain.len()), self.wildcards.get(domain)?))
+        });
+        [exact, wildcard, Some((Specificity::Any, &self.any))].into_iter().flatten()
     }
 }
 
@@ -179,7 +253,7 @@ mod tests {
 
     /// The Service that a request reaches.
     fn reached<'a>(table: &'a Table, host: &str, path: &str) -> &'a str {
-        match table.find(host, path).map(|route| &table.backends[route.backend]) {
+        match table.find(host, path).map(|(_, route)| &table.backends[route.backend]) {
             Some(Backend::Service((_, name), _)) => name,
             _ => "",
         }

@@ -15,6 +15,8 @@ pub struct Upstream {
     pub speech: Speech,
     /// A client comes to the same one every time.
     pub is_sticky: bool,
+    /// There is such a port of such a Service, with endpoints or without.
+    pub exists: bool,
 }
 
 impl Upstream {
@@ -23,7 +25,9 @@ impl Upstream {
     /// the node's own programs.
     pub fn new(services: &Services, backend: &Backend) -> Self {
         let none = Upstream::default();
-        let Backend::Service(name, port) = backend else { return none };
+        let (Backend::Service(name, port) | Backend::Grpc(name, port)) = backend else {
+            return none;
+        };
         let Some(service) = services.get(name) else { return none };
         let wanted = |p: &&rkube_net::services::Port| match port {
             Port::Number(number) => p.port == *number,
@@ -48,9 +52,12 @@ impl Upstream {
                 };
             }
         }
+        if speech == Speech::Plain && matches!(backend, Backend::Grpc(..)) {
+            speech = Speech::Http2;
+        }
         let endpoints = if ready.is_empty() { ending } else { ready };
         let is_sticky = service.affinity.is_some();
-        Upstream { endpoints: endpoints.into_iter().collect(), speech, is_sticky }
+        Upstream { endpoints: endpoints.into_iter().collect(), speech, is_sticky, exists: true }
     }
 }
 
@@ -68,7 +75,7 @@ mod tests {
     use serde_json::{Value, json};
 
     /// The Service `web` with this spec, and a slice of it with these endpoints.
-    fn upstream(spec: &Value, port: Port, endpoints: &[(&str, bool, bool)]) -> Upstream {
+    fn services(spec: &Value, endpoints: &[(&str, bool, bool)]) -> Services {
         let metadata = json!({"namespace": "shop", "name": "web",
             "labels": {"kubernetes.io/service-name": "web"}});
         let mut services = Services::default();
@@ -83,7 +90,14 @@ mod tests {
             "ports": [{"name": "http", "port": 8080, "protocol": "TCP"},
                 {"name": "rpc", "port": 9090, "protocol": "TCP", "appProtocol": "grpc"}]});
         services.apply_slice(&serde_json::from_value(slice).unwrap(), "n1");
-        Upstream::new(&services, &Backend::Service(("shop".into(), "web".into()), port))
+        services
+    }
+
+    fn upstream(spec: &Value, port: Port, endpoints: &[(&str, bool, bool)]) -> Upstream {
+        Upstream::new(
+            &services(spec, endpoints),
+            &Backend::Service(("shop".into(), "web".into()), port),
+        )
     }
 
     fn spec(more: Value) -> Value {
@@ -117,6 +131,7 @@ mod tests {
                 endpoints: vec!["10.42.0.2:9090".parse().unwrap()],
                 speech: Speech::Http2,
                 is_sticky: true,
+                exists: true,
             };
             let sticky = spec(json!({"sessionAffinity": "ClientIP", "clusterIP": "None"}));
             assert_eq!(upstream(&sticky, port, &endpoints), wanted);
@@ -124,6 +139,12 @@ mod tests {
         for port in [Port::Number(8080), Port::Number(53), Port::Name("other".into())] {
             assert_eq!(upstream(&spec(json!({})), port, &endpoints), Upstream::default());
         }
+    }
+
+    #[test]
+    fn grpc_is_http2_though_the_port_does_not_say_so() {
+        let backend = Backend::Grpc(("shop".into(), "web".into()), Port::Number(80));
+        assert_eq!(Upstream::new(&services(&spec(json!({})), &[]), &backend).speech, Speech::Http2);
     }
 
     #[test]

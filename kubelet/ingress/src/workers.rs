@@ -4,11 +4,13 @@ use crate::certificates::for_endpoints;
 use crate::pool::Pool;
 use crate::routing::Shared;
 use crate::service::Core;
+use rkube_process::descriptors;
 use std::io::{Error, Result};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::runtime::{Builder, Handle};
+use tokio::sync::Semaphore;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
@@ -32,6 +34,8 @@ pub struct Worker {
 /// All threads. Dropped, they finish what is under way.
 pub struct Workers {
     pub all: Arc<[Worker]>,
+    /// For connections of clients, at all ports together.
+    pub room: Arc<Semaphore>,
     _end: DropGuard,
 }
 
@@ -59,7 +63,9 @@ impl Workers {
             thread.spawn(move || runtime.block_on(work))?;
             all.push(Worker { core, handle, connections, count: AtomicUsize::new(0) });
         }
-        Ok(Workers { all: all.into(), _end: end.drop_guard() })
+        // Each connection has another one to an endpoint. The rest is for the agent.
+        let room = Arc::new(Semaphore::new((descriptors::limit() / 3).max(1)));
+        Ok(Workers { all: all.into(), room, _end: end.drop_guard() })
     }
 }
 

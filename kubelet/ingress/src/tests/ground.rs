@@ -1,7 +1,7 @@
 //! A proxy, and applications behind it.
 
 use crate::port::Port;
-use crate::{Certificate, Metrics, Proxy, Settings, Table, Upstream};
+use crate::{Certificate, Certificates, Metrics, Proxy, Settings, Table, Upstream};
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::Full;
@@ -35,14 +35,15 @@ pub struct Ground {
 
 impl Ground {
     pub fn new() -> Self {
-        let settings = Settings { http_port: 0, https_port: 0, access_log: false };
+        // Free ports stand in for these.
+        let settings = Settings { http_port: 80, https_port: 443, access_log: false };
         let metrics = Metrics::default();
         let proxy = Proxy::new(settings, metrics.clone(), Tasks::default()).unwrap();
         let listeners =
             [(); 2].map(|()| PlainListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port"));
         let [http, https] = [0, 1].map(|at: usize| listeners[at].local_addr().unwrap());
-        let ports = listeners.into_iter().zip([false, true]);
-        let ports = ports.map(|(listener, is_secure)| proxy.serve(listener, is_secure).unwrap());
+        let ports = listeners.into_iter().zip(settings.sockets());
+        let ports = ports.map(|(listener, socket)| proxy.serve(listener, socket).unwrap());
         let ports = ports.collect();
         Ground { proxy, http, https, ports, metrics }
     }
@@ -60,15 +61,10 @@ impl Ground {
         speech: Speech,
         certificates: HashMap<String, Certificate>,
     ) {
-        let backend = json!({"service": {"name": "app", "port": {"number": 80}}});
-        let path = json!({"path": "/", "pathType": "Prefix", "backend": backend});
-        let ingress: Ingress = serde_json::from_value(json!({
-            "metadata": {"namespace": "shop", "name": "app"},
-            "spec": {"rules": [{"host": "app.example", "http": {"paths": [path]}}]},
-        }))
-        .unwrap();
-        let upstream = Upstream { endpoints: endpoints.to_vec(), speech, is_sticky: false };
-        self.proxy.show(Arc::new(Table::new([&ingress])), vec![upstream], certificates);
+        let upstream =
+            Upstream { endpoints: endpoints.to_vec(), speech, is_sticky: false, exists: true };
+        let certificates = Certificates { hosts: certificates, ..Certificates::default() };
+        self.proxy.show(Arc::new(Table::new([&ingress()])), vec![upstream], certificates);
     }
 
     /// What the proxy counts, as monitors read it.
@@ -79,6 +75,17 @@ impl Ground {
         prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
         text
     }
+}
+
+/// Leads `app.example` to the Service `app`.
+pub fn ingress() -> Ingress {
+    let backend = json!({"service": {"name": "app", "port": {"number": 80}}});
+    let path = json!({"path": "/", "pathType": "Prefix", "backend": backend});
+    serde_json::from_value(json!({
+        "metadata": {"namespace": "shop", "name": "app"},
+        "spec": {"rules": [{"host": "app.example", "http": {"paths": [path]}}]},
+    }))
+    .unwrap()
 }
 
 /// An application that answers each request so, by HTTP/1 or HTTP/2.

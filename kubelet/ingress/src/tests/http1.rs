@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 /// Answers with what it was asked: method, target, headers in order, body.
-async fn echo(request: Request<Incoming>) -> Response<Full<Bytes>> {
+pub async fn echo(request: Request<Incoming>) -> Response<Full<Bytes>> {
     let mut text = format!("{} {}", request.method(), request.uri());
     let mut headers: Vec<String> =
         request.headers().iter().map(|(n, v)| format!("{n}={}", v.to_str().unwrap())).collect();

@@ -13,7 +13,7 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use tokio::net::TcpStream;
 
-async fn client(to: SocketAddr) -> http2::SendRequest<Full<Bytes>> {
+pub async fn client(to: SocketAddr) -> http2::SendRequest<Full<Bytes>> {
     let stream = TcpStream::connect(to).await.unwrap();
     let handshake = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
     let (client, connection) = handshake.unwrap();
@@ -21,14 +21,14 @@ async fn client(to: SocketAddr) -> http2::SendRequest<Full<Bytes>> {
     client
 }
 
-fn call(path: &str) -> Request<Full<Bytes>> {
+pub fn call(path: &str) -> Request<Full<Bytes>> {
     let request = Request::post(format!("http://app.example{path}"));
     let request = request.header("te", "trailers").header("content-type", "application/grpc");
     request.body(Full::new(Bytes::from("question"))).unwrap()
 }
 
 /// Answers a call as gRPC does: the status comes after the body.
-async fn answer(
+pub async fn answer(
     request: Request<Incoming>,
 ) -> Response<StreamBody<impl futures::Stream<Item = Result<Frame<Bytes>, Infallible>>>> {
     assert_eq!(

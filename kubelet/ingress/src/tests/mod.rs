@@ -1,5 +1,6 @@
 //! The proxy with real clients and applications, all on this machine's loopback device.
 
+mod gateway;
 mod ground;
 mod http1;
 mod http2;

@@ -16,7 +16,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 /// A certificate for a host, and what believes it.
-fn certificate(host: &str) -> (Certificate, Arc<ClientConfig>) {
+pub fn certificate(host: &str) -> (Certificate, Arc<ClientConfig>) {
     let made = rcgen::generate_simple_self_signed([host.to_owned()]).unwrap();
     let secret = secret(&made.cert.pem(), &made.signing_key.serialize_pem());
     let mut roots = RootCertStore::empty();
@@ -37,7 +37,7 @@ fn secret(certificate: &str, key: &str) -> Secret {
     Secret { data: Some(encoded.collect()), ..Secret::default() }
 }
 
-async fn greet(
+pub async fn greet(
     to: SocketAddr,
     host: &str,
     config: &Arc<ClientConfig>,

@@ -1,13 +1,14 @@
-//! The Secrets with certificates, each watched by its name: a node may read those that Ingresses name, and
-//! no others.
+//! The Secrets with certificates, each watched by its name: a node may read those that Ingresses and
+//! Gateways name, and no others.
 
 use k8s_openapi::api::core::v1::Secret;
 use kube::{Api, Client};
-use rkube_ingress::{Certificate, Table};
+use rkube_api::tls_secret;
+use rkube_ingress::{Certificate, Certificates, Table};
 use rkube_net::services::Name;
 use rkube_process::Tasks;
 use rkube_runtime::ListWatch;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -30,6 +31,8 @@ pub struct Secrets {
 
 struct Watched {
     is_read: bool,
+    /// It has the type that Gateways ask for; Ingresses take any.
+    is_typed: bool,
     certificate: Option<Certificate>,
     _task: AbortOnDropHandle<()>,
 }
@@ -51,7 +54,7 @@ impl Secrets {
             let (client, tell, secret) = (self.client.clone(), self.tell.clone(), name.clone());
             let watch = move || watch(client.clone(), secret.clone(), tell.clone());
             let _task = self.tasks.spawn("ingress-certificate", watch);
-            let watched = Watched { is_read: false, certificate: None, _task };
+            let watched = Watched { is_read: false, is_typed: false, certificate: None, _task };
             self.watched.insert(name.clone(), watched);
         }
     }
@@ -61,6 +64,8 @@ impl Secrets {
         let Some((name, secret)) = self.news.recv().await else { return };
         let Some(watched) = self.watched.get_mut(&name) else { return };
         watched.is_read = true;
+        watched.is_typed =
+            secret.as_ref().and_then(|s| s.type_.as_deref()) == Some(tls_secret::TYPE);
         self.changes += 1;
         match secret.as_ref().map(Certificate::new) {
             None => watched.certificate = None,
@@ -68,7 +73,7 @@ impl Secrets {
             // One that served until now is better than none.
             Some(Err(why)) => {
                 let (namespace, name) = name;
-                tracing::warn!(namespace, name, why, "the Secret of an Ingress is no certificate");
+                tracing::warn!(namespace, name, why, "a Secret for TLS is no certificate");
             }
         }
     }
@@ -78,12 +83,19 @@ impl Secrets {
         self.watched.values().all(|watched| watched.is_read)
     }
 
-    /// The certificates of a table's hosts, as far as there are some.
-    pub fn of(&self, table: &Table) -> HashMap<String, Certificate> {
-        let certificate = |(host, secret): (&String, &Name)| {
+    /// The certificates of a table's hosts and listeners, as far as there are some.
+    pub fn of(&self, table: &Table) -> Certificates {
+        let of_host = |(host, secret): (&String, &Name)| {
             Some((host.clone(), self.watched.get(secret)?.certificate.clone()?))
         };
-        table.certificates.iter().filter_map(certificate).collect()
+        let of_listener = |secret: &Name| {
+            let watched = self.watched.get(secret).filter(|watched| watched.is_typed)?;
+            Some((secret.clone(), watched.certificate.clone()?))
+        };
+        Certificates {
+            hosts: table.certificates.iter().filter_map(of_host).collect(),
+            secrets: table.listener_certificates.iter().filter_map(of_listener).collect(),
+        }
     }
 }
 
@@ -94,7 +106,7 @@ async fn watch(client: Client, (namespace, name): Name, tell: mpsc::Sender<News>
         let secret = match secrets.next().await.applied() {
             Ok(secrets) => secrets.into_iter().next(),
             Err(error) => {
-                tracing::warn!(%error, namespace, name, "watching the certificate of an Ingress");
+                tracing::warn!(%error, namespace, name, "watching a Secret for TLS");
                 continue;
             }
         };

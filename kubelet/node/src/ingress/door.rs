@@ -1,21 +1,22 @@
 //! The proxy of this node: there as long as it has something to serve. Who has its ports is told to the
-//! Ingresses that wait for them.
+//! Ingresses and Gateways that wait for them.
 
 use super::IngressArgs;
 use super::certificates::Secrets;
 use k8s_openapi::api::networking::v1::Ingress;
 use kube::Client;
-use rkube_api::ingress::name_of;
-use rkube_ingress::{Metrics, Proxy, Settings, Table, Upstream};
+use rkube_api::gateway::Object;
+use rkube_ingress::{Metrics, Proxy, Settings, Socket, Table, Upstream};
 use rkube_net::services::ways::balanced_since;
 use rkube_net::services::{Here, Name, Services};
 use rkube_process::Tasks;
+use rkube_runtime::event::reference;
 use rkube_runtime::{EventType, Recorder};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Error;
 use std::sync::Arc;
 
-/// So many Ingresses are told of a port that can't be opened: each node tells them.
+/// So many of each kind are told of a port that can't be opened: each node tells them.
 const MOST_TOLD: usize = 10;
 
 /// What decides about the ports, and who is told.
@@ -26,11 +27,18 @@ pub struct Around<'a> {
     pub here: &'a Here,
 }
 
+/// Those who are served at a socket, each kind the oldest first.
+struct Users<'a> {
+    ingresses: Vec<&'a Ingress>,
+    gateways: &'a [Arc<Object>],
+}
+
 impl Around<'_> {
-    /// Of an Ingress and a load balancer that want one port, the older one has it on every node.
-    fn may_open(&self, table: &Table, port: u16) -> Result<(), Error> {
-        let served = table.ingresses.iter().filter_map(|name| self.ingresses.get(name));
-        let first = served.filter_map(|i| i.metadata.creation_timestamp.as_ref()).min();
+    /// Of these and a load balancer that want one port, the oldest has it on every node.
+    fn may_open(&self, users: &Users, port: u16) -> Result<(), Error> {
+        let ingresses = users.ingresses.iter().map(|ingress| &ingress.metadata);
+        let all = ingresses.chain(users.gateways.iter().map(|gateway| &gateway.metadata));
+        let first = all.filter_map(|metadata| metadata.creation_timestamp.as_ref()).min();
         match balanced_since(self.services, self.here, port, first) {
             Some((namespace, name)) => {
                 Err(Error::other(format!("the load balancer {namespace}/{name} was there before")))
@@ -50,8 +58,8 @@ pub struct Door {
     proxy: Option<Proxy>,
     /// What the proxy knows, with the count of the certificates' changes.
     shown: Option<(Arc<Table>, Vec<Upstream>, u64)>,
-    /// The ports that can't be opened, and whom this was told.
-    told: BTreeSet<(u16, Name)>,
+    /// The ports that can't be opened, and the uids of those who were told.
+    told: BTreeSet<(Socket, Option<String>)>,
 }
 
 impl Door {
@@ -80,8 +88,8 @@ impl Door {
 
     /// Serves this from now on, or closes if it is nothing; false if something is to be tried again.
     pub fn serve(&mut self, table: &Arc<Table>, secrets: &Secrets, around: &Around) -> bool {
-        let is_off = self.settings.http_port == 0 && self.settings.https_port == 0;
-        if table.ingresses.is_empty() || is_off {
+        let has_ingresses = !table.ingresses.is_empty() && !self.settings.sockets().is_empty();
+        if !has_ingresses && table.listeners.is_empty() {
             (self.proxy, self.shown) = (None, None);
             self.told.clear();
             return true;
@@ -89,20 +97,26 @@ impl Door {
         let mut proxy = match self.proxy.take().map_or_else(|| self.start(), Ok) {
             Ok(proxy) => proxy,
             Err(error) => {
-                tracing::error!(%error, "starting the proxy for Ingresses; it is tried again");
+                tracing::error!(%error, "starting the proxy; it is tried again");
                 return false;
             }
         };
         let upstreams =
             table.backends.iter().map(|backend| Upstream::new(around.services, backend));
-        let next = (table.clone(), upstreams.collect(), secrets.changes);
-        if self.shown.as_ref().is_none_or(|shown| !Arc::ptr_eq(&shown.0, table) || *shown != next) {
+        let next = (table.clone(), upstreams.collect::<Vec<_>>(), secrets.changes);
+        let is_shown = self.shown.as_ref().is_some_and(|(old, upstreams, changes)| {
+            Arc::ptr_eq(old, table) && (upstreams, *changes) == (&next.1, next.2)
+        });
+        if !is_shown {
             proxy.show(table.clone(), next.1.clone(), secrets.of(table));
             self.shown = Some(next);
         }
-        let faults = proxy.open(|port| around.may_open(table, port));
+        let faults = proxy.open(|at| around.may_open(&self.users(at, table, around), at.port));
         self.proxy = Some(proxy);
-        self.tell(&faults, table.ingresses.iter().filter_map(|name| around.ingresses.get(name)));
+        self.told.retain(|(socket, _)| faults.iter().any(|(closed, _)| closed == socket));
+        for (socket, error) in &faults {
+            self.tell(*socket, error, &self.users(*socket, table, around));
+        }
         faults.is_empty()
     }
 
@@ -110,28 +124,31 @@ impl Door {
         Proxy::new(self.settings, self.metrics.clone(), self.tasks.clone())
     }
 
-    /// Says what keeps ports closed, once to each.
-    fn tell<'a>(
-        &mut self,
-        faults: &[(u16, Error)],
-        waiting: impl Iterator<Item = &'a Ingress> + Clone,
-    ) {
-        self.told.retain(|(port, _)| faults.iter().any(|(closed, _)| closed == port));
-        for (port, error) in faults {
-            let Settings { http_port, .. } = self.settings;
-            let flag =
-                if *port == http_port { "--ingress-http-port" } else { "--ingress-https-port" };
-            let message = format!(
-                "node {} can't serve at port {port}: {error}; free it, or give the node another one with {flag}",
-                self.node
-            );
-            if !self.told.iter().any(|(closed, _)| closed == port) {
-                tracing::warn!("Ingresses: {message}");
-            }
-            for ingress in waiting.clone().take(MOST_TOLD) {
-                if self.told.insert((*port, name_of(ingress))) {
-                    self.recorder.event(ingress, EventType::Warning, "PortClosed", &message);
-                }
+    fn users<'a>(&self, socket: Socket, table: &'a Table, around: &Around<'a>) -> Users<'a> {
+        let names =
+            if self.settings.sockets().contains(&socket) { &table.ingresses[..] } else { &[] };
+        Users {
+            ingresses: names.iter().filter_map(|name| around.ingresses.get(name)).collect(),
+            gateways: table.listeners.get(&socket).map_or(&[], |listeners| &listeners.gateways),
+        }
+    }
+
+    /// Says what keeps a port closed, once to each.
+    fn tell(&mut self, socket: Socket, error: &Error, users: &Users) {
+        let fault = format!("node {} can't serve at port {}: {error}", self.node, socket.port);
+        if !self.told.iter().any(|(closed, _)| *closed == socket) {
+            tracing::warn!("{fault}");
+        }
+        let advice = match socket.is_secure {
+            false => "the node another one with --ingress-http-port",
+            true => "the node another one with --ingress-https-port",
+        };
+        let ingresses = users.ingresses.iter().map(|ingress| (reference(*ingress), advice));
+        let gateways = users.gateways.iter().map(|g| (g.reference(), "the listener another one"));
+        for (user, advice) in ingresses.take(MOST_TOLD).chain(gateways.take(MOST_TOLD)) {
+            if self.told.insert((socket, user.uid.clone())) {
+                let message = format!("{fault}; free it, or give {advice}");
+                self.recorder.event_about(user, EventType::Warning, "PortClosed", &message);
             }
         }
     }

@@ -1,6 +1,6 @@
-//! The cluster's Ingresses on this node: served from the first one on, whose ports the last one closes.
+//! The cluster's Ingresses and Gateways on this node: served from the first one on, whose ports the last one closes.
 //!
-//! As long as there is none, their watch is all that this costs. Then classes and certificates are followed too;
+//! As long as there is none, their watches are all that this costs. Then classes and certificates are followed too;
 //! Services and endpoints are those that the node knows anyway.
 
 mod certificates;
@@ -16,10 +16,12 @@ use kube::{Api, Client, ResourceExt};
 use parking_lot::RwLock;
 use rkube_api::balancer::{SETTINGS, Settings};
 use rkube_api::family::Dual;
+use rkube_api::gateway::{Kind, Objects};
 use rkube_api::ingress::{class_of, is_ours, name_of};
 use rkube_ingress::{Metrics, Table};
 use rkube_net::services::{Here, Name, Services};
 use rkube_process::Tasks;
+use rkube_runtime::GatewayWatch;
 use rkube_runtime::list_watch::{Event, ListWatch};
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -43,7 +45,7 @@ pub struct IngressArgs {
     /// The same for HTTPS
     #[arg(long, env = "RKUBE_INGRESS_HTTPS_PORT", value_name = "PORT", default_value_t = 443)]
     pub ingress_https_port: u16,
-    /// Log each request to an Ingress
+    /// Log each request to an Ingress or a Gateway
     #[arg(long, env = "RKUBE_INGRESS_ACCESS_LOG")]
     pub ingress_access_log: bool,
 }
@@ -68,25 +70,42 @@ pub async fn follow(
     mut known: Known<'_>,
     tasks: &Tasks,
 ) -> Infallible {
-    let mut ingresses = ListWatch::new(Api::<Ingress>::all(client.clone()));
-    let metrics = Metrics::default();
+    let ingresses = ListWatch::new(Api::all(client.clone()));
+    let mut watches = Watches { ingresses, gateways: GatewayWatch::new(client.clone()) };
+    let (metrics, mut wanted) = (Metrics::default(), Wanted::default());
     loop {
-        let mut wanted = Wanted::default();
-        while wanted.ingresses.is_empty() {
-            wanted.take(ingresses.next().await);
+        // They are not watched meanwhile.
+        (wanted.classes, wanted.address) = (None, None);
+        while wanted.is_empty() {
+            watches.next(&mut wanted).await;
         }
         let shown = metrics.clone();
         tasks.show("ingress", move |registry| shown.register(registry));
         let door = Door::new(args, client.clone(), node, metrics.clone(), tasks);
-        serve(&client, &mut ingresses, wanted, &mut known, door, tasks).await;
+        serve(&client, &mut watches, &mut wanted, &mut known, door, tasks).await;
     }
 }
 
-/// Serves until there is no Ingress.
+/// What is watched even while there is nothing to serve.
+struct Watches {
+    ingresses: ListWatch<Ingress>,
+    gateways: GatewayWatch,
+}
+
+impl Watches {
+    async fn next(&mut self, wanted: &mut Wanted) {
+        tokio::select! {
+            event = self.ingresses.next() => wanted.take(event),
+            objects = self.gateways.next() => wanted.take_gateways(objects),
+        }
+    }
+}
+
+/// Serves until there is no Ingress and no Gateway.
 async fn serve(
     client: &Client,
-    ingresses: &mut ListWatch<Ingress>,
-    mut wanted: Wanted,
+    watches: &mut Watches,
+    wanted: &mut Wanted,
     known: &mut Known<'_>,
     mut door: Door,
     tasks: &Tasks,
@@ -97,9 +116,9 @@ async fn serve(
     let mut settings = ListWatch::new(maps).fields(&format!("metadata.name={name}"));
     let mut secrets = Secrets::new(client.clone(), tasks.clone());
     let (begun, mut patience) = (Instant::now(), PATIENCE);
-    while !wanted.ingresses.is_empty() {
+    while !wanted.is_empty() {
         tokio::select! {
-            event = ingresses.next() => wanted.take(event),
+            () = watches.next(wanted) => {}
             event = classes.next() => wanted.take_class(event),
             event = settings.next() => wanted.take_settings(event),
             () = secrets.next() => {}
@@ -108,14 +127,12 @@ async fn serve(
             () = tokio::time::sleep(patience) => {}
         }
         // What has come meanwhile is served at once too.
-        while let Some(event) = ingresses.next().now_or_never() {
-            wanted.take(event);
-        }
+        while watches.next(wanted).now_or_never().is_some() {}
         wanted.take_here(&known.here.borrow_and_update());
         let Some(table) = wanted.table() else { continue };
-        secrets.follow(table.certificates.values());
-        let waits = !known.services.read().are_complete()
-            || !secrets.are_read() && begun.elapsed() < PATIENCE;
+        secrets.follow(table.certificates.values().chain(&table.listener_certificates));
+        let is_read = secrets.are_read() && wanted.are_listed && wanted.gateways.is_some();
+        let waits = !known.services.read().are_complete() || !is_read && begun.elapsed() < PATIENCE;
         if waits && !door.is_open() {
             continue;
         }
@@ -139,6 +156,9 @@ fn show(at: &watch::Sender<Option<Dual<IpAddr>>>, address: Option<Dual<IpAddr>>)
 #[derive(Default)]
 struct Wanted {
     ingresses: BTreeMap<Name, Ingress>,
+    are_listed: bool,
+    /// The objects of the Gateway API; None before they are known.
+    gateways: Option<Objects>,
     /// The classes whose Ingresses nodes serve; None before they are known.
     classes: Option<BTreeSet<String>>,
     /// Whether this node takes traffic from outside; None before that is known.
@@ -150,11 +170,24 @@ struct Wanted {
 }
 
 impl Wanted {
+    fn is_empty(&self) -> bool {
+        let mut gateways = self.gateways.iter().flat_map(|objects| objects.of(Kind::Gateway));
+        self.ingresses.is_empty() && gateways.next().is_none()
+    }
+
+    fn take_gateways(&mut self, objects: Objects) {
+        if !self.gateways.as_ref().is_some_and(|known| known.ask_the_same(&objects)) {
+            self.table = None;
+        }
+        self.gateways = Some(objects);
+    }
+
     fn take(&mut self, event: Event<Ingress>) {
         self.table = None;
         match event {
             Event::Listed { items, .. } => {
                 self.ingresses = items.into_iter().map(|i| (name_of(&i), i)).collect();
+                self.are_listed = true;
             }
             Event::Applied(ingress) => {
                 self.ingresses.insert(name_of(&ingress), ingress);
@@ -203,7 +236,13 @@ impl Wanted {
         let ours = |ingress: &&Ingress| {
             is_entrance && class_of(ingress).is_some_and(|class| classes.contains(class))
         };
-        let make = || Arc::new(Table::new(self.ingresses.values().filter(ours)));
+        let make = || {
+            let table = Table::new(self.ingresses.values().filter(ours));
+            Arc::new(match &self.gateways {
+                Some(objects) if is_entrance => table.with_gateways(objects),
+                _ => table,
+            })
+        };
         Some(self.table.get_or_insert_with(make).clone())
     }
 }

@@ -1,0 +1,45 @@
+//! Connections whose TLS ends at the backend: only the name in the client's first message is read (SNI).
+
+use crate::forward::dial;
+use crate::listeners::Socket;
+use crate::service::Core;
+use rustls::server::Acceptor;
+use std::io::{Error, ErrorKind, Result};
+use std::net::IpAddr;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, copy_bidirectional};
+use tokio::net::TcpStream;
+
+/// Reads the ClientHello, and gives the server's name in it with all that was read. Rustls bounds its length.
+pub async fn read_hello(stream: &mut TcpStream) -> Result<(String, Vec<u8>)> {
+    let (mut acceptor, mut read, mut parsed) = (Acceptor::default(), Vec::with_capacity(2048), 0);
+    loop {
+        if parsed == read.len() && stream.read_buf(&mut read).await? == 0 {
+            return Err(ErrorKind::UnexpectedEof.into());
+        }
+        parsed += acceptor.read_tls(&mut &read[parsed..])?;
+        if let Some(accepted) = acceptor.accept().map_err(|(error, _)| Error::other(error))? {
+            let name = accepted.client_hello().server_name().map(str::to_ascii_lowercase);
+            return Ok((name.unwrap_or_default(), read));
+        }
+    }
+}
+
+/// A connection to a backend of the TLSRoute for a server's name; None if there is no such route.
+pub async fn backend(
+    core: &Core,
+    socket: Socket,
+    server: &str,
+    client: IpAddr,
+) -> Result<Option<TcpStream>> {
+    let routing = core.routing.read().clone();
+    let Some(target) = routing.passthrough(socket, server) else { return Ok(None) };
+    let (_, running) = routing.choose(target).ok_or(ErrorKind::NotFound)?;
+    dial(&core.pool, running, client).await.map(Some)
+}
+
+/// Passes on what either side says until both are done.
+pub async fn join(mut client: impl AsyncRead + AsyncWrite + Unpin, mut backend: TcpStream) {
+    if let Err(error) = copy_bidirectional(&mut client, &mut backend).await {
+        tracing::debug!(%error, "a connection of a TLSRoute");
+    }
+}
