@@ -33,7 +33,7 @@ pub fn nodes(cluster: &Cluster) -> Vec<String> {
 }
 
 /// Asks with these options of curl.
-fn curl(options: &[&str]) -> Ran {
+pub fn curl(options: &[&str]) -> Ran {
     run("curl", &[&["-sS", "-m", "10"], options].concat())
 }
 

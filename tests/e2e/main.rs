@@ -20,6 +20,7 @@ mod dns;
 mod failures;
 mod families;
 mod firewalls;
+mod gateway;
 mod image_volumes;
 mod ingress;
 mod ingress_load;
@@ -118,6 +119,7 @@ fn trials(cluster: Option<Arc<Cluster>>) -> Vec<Trial> {
         ("csi", csi::TESTS),
         ("image_volumes", image_volumes::TESTS),
         ("ingress", ingress::TESTS),
+        ("gateway", gateway::TESTS),
         ("browser", browser::TESTS),
         ("ingress_load", ingress_load::TESTS),
         ("cleanup", cleanup::TESTS),

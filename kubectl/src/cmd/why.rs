@@ -6,11 +6,12 @@ use crate::describe::{list, text};
 use crate::error::{Error, Result};
 use crate::resource::{self, Info, TargetFlags};
 use crate::why::ingress::Entrance;
-use crate::why::{Evidence, chain, pod};
+use crate::why::{Evidence, chain, gateway, pod};
+use rkube_api::gateway::{GROUP, parent_gateway};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// Tell why a workload, pod, service, ingress, claim or node isn't ready.
+/// Tell why a workload, pod, service, ingress, gateway, route, claim or node isn't ready.
 #[derive(clap::Args, Debug)]
 pub struct WhyArgs {
     #[command(flatten)]
@@ -42,7 +43,7 @@ pub async fn run(ctx: &Context, args: &WhyArgs) -> Result<()> {
             gathered = Some((info.namespace.clone(), gather(ctx, info).await?));
         }
         let Some((_, evidence)) = &mut gathered else { continue };
-        if info.object["kind"] == "Ingress" {
+        if info.object["kind"] == "Ingress" || gateway::concerns(&info.object) {
             evidence.entrance = entrance(ctx, &info.object).await?;
         }
         if i > 0 {
@@ -88,9 +89,9 @@ async fn gather(ctx: &Context, info: &Info) -> Result<Evidence> {
     Ok(evidence)
 }
 
-/// What an Ingress leads to and depends on.
-async fn entrance(ctx: &Context, ingress: &Value) -> Result<Entrance> {
-    let namespace = escape(text(&ingress["metadata"]["namespace"]));
+/// What an Ingress or a route leads to and depends on.
+async fn entrance(ctx: &Context, object: &Value) -> Result<Entrance> {
+    let namespace = escape(text(&object["metadata"]["namespace"]));
     let networking = "/apis/networking.k8s.io/v1";
     let mut services =
         items(ctx, &format!("/api/v1/namespaces/{namespace}/services")).await?.unwrap_or_default();
@@ -104,16 +105,10 @@ async fn entrance(ctx: &Context, ingress: &Value) -> Result<Entrance> {
         None => items(ctx, &format!("{networking}/namespaces/{namespace}/ingresses")).await?,
     };
     let mut secrets = BTreeMap::new();
-    let names = list(&ingress["spec"]["tls"]).iter().map(|tls| text(&tls["secretName"]));
+    let names = list(&object["spec"]["tls"]).iter().map(|tls| text(&tls["secretName"]));
     for name in names.filter(|name| !name.is_empty()) {
         let path = format!("/api/v1/namespaces/{namespace}/secrets/{}", escape(name));
-        let known = match ctx.http().await?.get(&path).await {
-            Ok(secret) => secret,
-            Err(e) if e.is_not_found() => Value::Null,
-            Err(e @ Error::Unreachable(_)) => return Err(e),
-            Err(_) => continue,
-        };
-        secrets.insert(name.to_owned(), known);
+        secrets.extend(named(ctx, &path).await?.map(|secret| (name.to_owned(), secret)));
     }
     Ok(Entrance {
         services,
@@ -121,8 +116,30 @@ async fn entrance(ctx: &Context, ingress: &Value) -> Result<Entrance> {
         classes: items(ctx, &format!("{networking}/ingressclasses")).await?,
         ingresses: ingresses.unwrap_or_default(),
         secrets,
+        gateways: parents(ctx, object).await?,
         now: ctx.now(),
     })
+}
+
+/// The Gateways that a route names.
+async fn parents(ctx: &Context, route: &Value) -> Result<BTreeMap<(String, String), Value>> {
+    let (own, mut gateways) = (text(&route["metadata"]["namespace"]), BTreeMap::new());
+    for key in list(&route["spec"]["parentRefs"]).iter().filter_map(|to| parent_gateway(to, own)) {
+        let (namespace, name) = (escape(&key.0), escape(&key.1));
+        let path = format!("/apis/{GROUP}/v1/namespaces/{namespace}/gateways/{name}");
+        gateways.extend(named(ctx, &path).await?.map(|gateway| (key, gateway)));
+    }
+    Ok(gateways)
+}
+
+/// An object: null if it does not exist, None if it may not be read.
+async fn named(ctx: &Context, path: &str) -> Result<Option<Value>> {
+    match ctx.http().await?.get(path).await {
+        Ok(object) => Ok(Some(object)),
+        Err(e) if e.is_not_found() => Ok(Some(Value::Null)),
+        Err(e @ Error::Unreachable(_)) => Err(e),
+        Err(_) => Ok(None),
+    }
 }
 
 /// The missing objects that pods refer to, if the pods aren't ready.

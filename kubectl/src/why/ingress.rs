@@ -25,6 +25,8 @@ pub struct Entrance {
     pub ingresses: Vec<Value>,
     /// The Secrets that the Ingress names: null for those that do not exist, and none that may not be read.
     pub secrets: BTreeMap<String, Value>,
+    /// The Gateways that a route names, by namespace and name; likewise.
+    pub gateways: BTreeMap<(String, String), Value>,
     /// Now.
     pub now: Timestamp,
 }
@@ -79,7 +81,7 @@ fn backends(ingress: &Ingress, evidence: &Evidence) -> Vec<Finding> {
     ways.into_iter().map(|(to, from)| backend(to, &from, evidence)).collect()
 }
 
-fn backend(backend: &IngressBackend, from: &str, evidence: &Evidence) -> Finding {
+pub(super) fn backend(backend: &IngressBackend, from: &str, evidence: &Evidence) -> Finding {
     let entrance = &evidence.entrance;
     let Some(wanted) = &backend.service else {
         return Finding::new(format!("{from} leads to a resource, which the nodes can't serve"));
@@ -279,6 +281,7 @@ mod tests {
                 "endpoints": [{"addresses": ["10.42.0.2"], "conditions": {"ready": true}},
                     {"addresses": ["10.42.0.3"], "conditions": {"ready": false}}],
             })],
+            gateways: BTreeMap::new(),
             classes: Some(vec![
                 json!({"metadata": {"name": "rkube"}, "spec": {"controller": CONTROLLER}}),
             ]),

@@ -2,6 +2,7 @@
 //! the objects. Every sentence names the numbers behind it.
 
 pub mod claim;
+pub mod gateway;
 pub mod ingress;
 pub mod node;
 pub mod pod;
@@ -34,7 +35,7 @@ pub struct Evidence {
     pub quotas: Vec<Value>,
     /// The network policies of the namespace.
     pub policies: Vec<Value>,
-    /// The way into the cluster, for an Ingress.
+    /// The way into the cluster, for an Ingress or a route.
     pub entrance: ingress::Entrance,
 }
 
@@ -95,6 +96,9 @@ pub fn chain(object: &Value, evidence: &Evidence) -> Finding {
     }
     if object["kind"] == "Ingress" {
         return ingress::explain(object, evidence);
+    }
+    if gateway::concerns(object) {
+        return gateway::explain(object, evidence);
     }
     let mut finding = Finding::new(format!("{}: {}", shown(object), state(object, evidence)));
     let complaints = complaints(object);
@@ -241,20 +245,13 @@ fn complaints(object: &Value) -> Vec<Finding> {
         "Available" | "Progressing" | "Ready" => c["status"] == "False",
         _ => false,
     };
-    list(&object["status"]["conditions"])
-        .iter()
-        .filter(bad)
-        .map(|c| {
-            let refusal = refusal(text(&c["message"]));
-            Finding::new(format!(
-                "condition {}={} ({}): {}{refusal}",
-                text(&c["type"]),
-                text(&c["status"]),
-                text(&c["reason"]),
-                text(&c["message"])
-            ))
-        })
-        .collect()
+    list(&object["status"]["conditions"]).iter().filter(bad).map(complaint).collect()
+}
+
+fn complaint(condition: &Value) -> Finding {
+    let [kind, status, reason, message] =
+        ["type", "status", "reason", "message"].map(|field| text(&condition[field]));
+    Finding::new(format!("condition {kind}={status} ({reason}): {message}{}", refusal(message)))
 }
 
 /// The quotas that have nothing left of something.

@@ -1,0 +1,88 @@
+//! Why a Gateway or a route doesn't lead where it should. Its controller has said most of it in conditions, which
+//! lie deep in the status.
+
+use super::ingress::backend;
+use super::{Evidence, Finding, counted, shown, warnings};
+use crate::describe::{list, number, text};
+use rkube_api::gateway::{GROUP, parent_gateway};
+use rkube_api::meta::{metadata_str, split_api_version};
+use serde_json::{Value, json};
+
+/// Whether it is a Gateway or a route.
+pub fn concerns(object: &Value) -> bool {
+    let kind = text(&object["kind"]);
+    split_api_version(text(&object["apiVersion"])).0 == GROUP
+        && (kind == "Gateway" || kind.ends_with("Route"))
+}
+
+/// What leads where, and what keeps it from doing so.
+pub fn explain(object: &Value, evidence: &Evidence) -> Finding {
+    if object["kind"] == "Gateway" { gateway(object, evidence) } else { route(object, evidence) }
+}
+
+fn gateway(object: &Value, evidence: &Evidence) -> Finding {
+    let status = &object["status"];
+    let addresses: Vec<_> = list(&status["addresses"]).iter().map(|a| text(&a["value"])).collect();
+    let class = text(&object["spec"]["gatewayClassName"]);
+    let state = match (list(&status["listeners"]), &addresses[..]) {
+        ([], []) => format!("no controller has taken it up: is there a gatewayclass/{class}?"),
+        (_, []) => "no address".to_owned(),
+        (_, addresses) => format!("reached at {}", addresses.join(", ")),
+    };
+    let mut below = complaints(status);
+    below.extend(list(&status["listeners"]).iter().map(|listener| {
+        let routes = number(&listener["attachedRoutes"]).try_into().unwrap_or(0);
+        let text = format!("listener {}: {}", text(&listener["name"]), counted(routes, "route"));
+        Finding { text, below: complaints(listener) }
+    }));
+    below.extend(warnings(object, evidence));
+    Finding { text: format!("{}: {state}", shown(object)), below }
+}
+
+fn route(object: &Value, evidence: &Evidence) -> Finding {
+    let (parents, told) = (list(&object["spec"]["parentRefs"]), list(&object["status"]["parents"]));
+    let accepts =
+        |condition: &&Value| condition["type"] == "Accepted" && condition["status"] == "True";
+    let accepted = told.iter().flat_map(|entry| list(&entry["conditions"])).filter(accepts).count();
+    let state = format!("accepted by {accepted} of {}", counted(parents.len(), "parent"));
+    let mut below: Vec<_> = told.iter().flat_map(complaints).collect();
+    below.dedup();
+    below.extend(parents.iter().filter_map(|reference| parent(object, reference, evidence)));
+    below.extend(backends(object, evidence));
+    Finding { text: format!("{}: {state}", shown(object)), below }
+}
+
+fn parent(route: &Value, reference: &Value, evidence: &Evidence) -> Option<Finding> {
+    let key = parent_gateway(reference, metadata_str(route, "namespace"))?;
+    Some(match evidence.entrance.gateways.get(&key)? {
+        Value::Null => Finding::new(format!("gateway/{} does not exist in {}", key.1, key.0)),
+        object => gateway(object, evidence),
+    })
+}
+
+/// The Services of its own namespace; of others its conditions tell.
+fn backends(route: &Value, evidence: &Evidence) -> Vec<Finding> {
+    let mut services = Vec::new();
+    for to in list(&route["spec"]["rules"]).iter().flat_map(|rule| list(&rule["backendRefs"])) {
+        let is_near =
+            to["namespace"].is_null() || to["namespace"] == route["metadata"]["namespace"];
+        let service = json!({"service": {"name": to["name"], "port": {"number": to["port"]}}});
+        if is_near && matches!(text(&to["kind"]), "" | "Service") && !services.contains(&service) {
+            services.push(service);
+        }
+    }
+    let services = services.into_iter().filter_map(|service| serde_json::from_value(service).ok());
+    services.map(|service| backend(&service, "a rule", evidence)).collect()
+}
+
+/// The conditions in a part of a status that report a problem, each message once.
+fn complaints(part: &Value) -> Vec<Finding> {
+    let is_bad = |condition: &&Value| match text(&condition["type"]) {
+        "Accepted" | "ResolvedRefs" | "Programmed" => condition["status"] == "False",
+        "Conflicted" | "PartiallyInvalid" => condition["status"] == "True",
+        _ => false,
+    };
+    let mut bad: Vec<&Value> = list(&part["conditions"]).iter().filter(is_bad).collect();
+    bad.dedup_by_key(|condition| condition["message"].clone());
+    bad.into_iter().map(super::complaint).collect()
+}
