@@ -27,7 +27,7 @@ pub struct Filters {
 }
 
 impl Filters {
-    pub(super) fn of_rule(specs: &[Value]) -> Result<Self, Fault> {
+    pub(super) fn of_rule(specs: &[&Value]) -> Result<Self, Fault> {
         let has = |kind: &str| specs.iter().any(|spec| spec["type"] == kind);
         if has("RequestRedirect") && has("URLRewrite") {
             let fault = Fault::unsupported("RequestRedirect together with URLRewrite");

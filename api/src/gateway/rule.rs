@@ -25,6 +25,8 @@ pub struct Action {
     pub filters: Filters,
     /// Where it may go.
     pub backends: Vec<BackendRef>,
+    /// Who gets a copy.
+    pub mirrors: Vec<Mirror>,
     /// How long the whole answer may take.
     pub timeout: Option<Duration>,
 }
@@ -38,6 +40,32 @@ pub struct BackendRef {
     pub service: Result<(Name, u16), Fault>,
     /// What is changed for this one alone: headers.
     pub filters: Filters,
+}
+
+/// A backend that gets copies of requests.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Mirror {
+    /// A Service with its port; requests don't fail if it is not valid.
+    pub service: Result<(Name, u16), Fault>,
+    numerator: u64,
+    denominator: u64,
+}
+
+impl Mirror {
+    fn read(objects: &Objects, route: &Object, spec: &Value) -> Result<Self, Fault> {
+        only(spec, &["backendRef", "percent", "fraction"])?;
+        let fraction = &spec["fraction"];
+        Ok(Mirror {
+            service: backend(objects, route, &spec["backendRef"])?.service,
+            numerator: fraction["numerator"].as_u64().or(spec["percent"].as_u64()).unwrap_or(100),
+            denominator: fraction["denominator"].as_u64().unwrap_or(100),
+        })
+    }
+
+    /// Whether a random number falls into its share.
+    pub fn takes(&self, random: u64) -> bool {
+        random.checked_rem(self.denominator).is_some_and(|point| point < self.numerator)
+    }
 }
 
 impl Rule {
@@ -58,7 +86,9 @@ impl Rule {
     pub fn references(&self) -> impl Iterator<Item = Result<&(Name, u16), &Fault>> {
         let extension = self.action.as_ref().err().filter(|fault| fault.reason == INVALID_KIND);
         let backends = self.action.iter().flat_map(|action| &action.backends);
-        backends.map(|backend| backend.service.as_ref()).chain(extension.map(Err))
+        let mirrors = self.action.iter().flat_map(|action| &action.mirrors);
+        let services = backends.map(|b| &b.service).chain(mirrors.map(|m| &m.service));
+        services.map(Result::as_ref).chain(extension.map(Err))
     }
 }
 
@@ -82,14 +112,18 @@ fn action(
     matches: &[Match],
 ) -> Result<Action, Fault> {
     only(spec, &["name", "matches", "filters", "backendRefs", "timeouts"])?;
-    let filters = Filters::of_rule(list(&spec["filters"]))?;
+    let (mirrors, filters): (Vec<_>, Vec<_>) =
+        list(&spec["filters"]).iter().partition(|filter| filter["type"] == "RequestMirror");
+    let filters = Filters::of_rule(&filters)?;
     let are_prefixes = matches.iter().all(|m| matches!(m.path, PathMatch::Prefix(_)));
     if filters.replaces_prefix() && !are_prefixes {
         return Err(Fault::unsupported("ReplacePrefixMatch without a match by PathPrefix"));
     }
     let backends = list(&spec["backendRefs"]).iter().map(|spec| backend(objects, route, spec));
     let backends = backends.collect::<Result<_, _>>()?;
-    Ok(Action { filters, backends, timeout: timeout(&spec["timeouts"])? })
+    let mirrors = mirrors.iter().map(|spec| Mirror::read(objects, route, &spec["requestMirror"]));
+    let mirrors = mirrors.collect::<Result<_, _>>()?;
+    Ok(Action { filters, backends, mirrors, timeout: timeout(&spec["timeouts"])? })
 }
 
 fn backend(objects: &Objects, route: &Object, spec: &Value) -> Result<BackendRef, Fault> {

@@ -145,6 +145,17 @@ fn backends_share_requests_by_weight() {
 }
 
 #[test]
+fn a_mirror_gets_its_share() {
+    for (spec, share) in
+        [("", 100), ("percent: 20", 20), ("fraction: {numerator: 1, denominator: 4}", 25)]
+    {
+        let rule = format!("filters: [{{type: RequestMirror, requestMirror: {{{spec}}}}}]");
+        let mirror = action(&rule).mirrors.remove(0);
+        assert_eq!((0..100).filter(|random| mirror.takes(*random)).count(), share);
+    }
+}
+
+#[test]
 fn the_shorter_timeout_counts_and_zero_is_none() {
     let timeout = |spec| action(&format!("timeouts: {{{spec}}}")).timeout;
     assert_eq!(timeout("request: 1m, backendRequest: 2s"), Some(Duration::from_secs(2)));
@@ -156,7 +167,7 @@ fn the_shorter_timeout_counts_and_zero_is_none() {
 fn what_is_not_supported_is_refused_by_its_name() {
     for (spec, what) in [
         ("retry: {attempts: 2}", "the field retry"),
-        ("filters: [{type: RequestMirror}]", "RequestMirror on a rule"),
+        ("filters: [{type: ExternalAuth}]", "ExternalAuth on a rule"),
         ("backendRefs: [{name: a, filters: [{type: URLRewrite}]}]", "URLRewrite on a backend"),
         ("filters: [{type: URLRewrite}, {type: RequestRedirect}]", "together with"),
         ("matches: [{path: {type: RegularExpression, value: 'a)|(b'}}]", "regular expression"),

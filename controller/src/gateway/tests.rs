@@ -165,6 +165,17 @@ fn of_two_rivals_the_older_gateway_wins_and_within_one_neither() {
 }
 
 #[test]
+fn listeners_that_end_tls_for_the_same_hosts_are_told() {
+    let listeners = ["*.a", "b.a", "b"].map(|host| {
+        let tls = "{certificateRefs: [{name: c}]}";
+        format!("{{name: '{host}', hostname: '{host}', port: 1, protocol: HTTPS, tls: {tls}}}")
+    });
+    let status = Cluster::new().gateway("shop/g", &listeners.join(", "));
+    let overlaps = |at: usize| told(&status["listeners"][at]).contains("OverlappingHostnames");
+    assert_eq!([0, 1, 2].map(overlaps), [true, true, false]);
+}
+
+#[test]
 fn a_route_attaches_where_name_kind_namespace_and_hostname_fit() {
     let mut cluster = Cluster::new();
     let listeners = "{name: same, port: 1, protocol: HTTP, hostname: '*.a'},

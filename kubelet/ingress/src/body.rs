@@ -1,8 +1,10 @@
 //! What clients send and applications answer, passed on as it comes.
 
 use crate::pool::Lease;
+use crate::tee::tee;
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
+use http_body_util::{BodyExt, Either, combinators::BoxBody};
 use hyper::body::Incoming;
 use std::error::Error;
 use std::future::Future;
@@ -15,17 +17,27 @@ use tokio::time::{Instant, Sleep};
 /// they take no connection for themselves.
 const SILENCE: Duration = Duration::from_secs(60);
 
+type AnyError = Box<dyn Error + Send + Sync>;
+
 /// What a client sends; nothing if there is no body.
 pub struct Upload {
-    body: Option<Incoming>,
+    /// Boxed only where there is a mirror.
+    body: Option<Either<Incoming, BoxBody<Bytes, AnyError>>>,
     is_timed: bool,
     silence: Option<Pin<Box<Sleep>>>,
 }
 
 impl Upload {
     pub fn new(body: Incoming, is_timed: bool) -> Self {
-        let body = Some(body).filter(|body| !body.is_end_stream());
+        let body = Some(body).filter(|body| !body.is_end_stream()).map(Either::Left);
         Upload { body, is_timed, silence: None }
+    }
+
+    /// A copy, which comes as this one is read.
+    pub fn tee(&mut self) -> Self {
+        let (original, copy) = self.body.take().map(tee).unzip();
+        self.body = original.map(|body| Either::Right(body.boxed()));
+        Upload { body: copy.map(|body| Either::Right(body.boxed())), ..Upload::none() }
     }
 
     pub fn none() -> Self {
@@ -35,7 +47,7 @@ impl Upload {
 
 impl Body for Upload {
     type Data = Bytes;
-    type Error = Box<dyn Error + Send + Sync>;
+    type Error = AnyError;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
@@ -45,7 +57,7 @@ impl Body for Upload {
         let Some(body) = &mut upload.body else { return Poll::Ready(None) };
         if let Poll::Ready(frame) = Pin::new(body).poll_frame(cx) {
             upload.silence = None;
-            return Poll::Ready(frame.map(|frame| frame.map_err(Into::into)));
+            return Poll::Ready(frame);
         }
         if !upload.is_timed {
             return Poll::Pending;
@@ -89,7 +101,7 @@ impl Answer {
 
 impl Body for Answer {
     type Data = Bytes;
-    type Error = Box<dyn Error + Send + Sync>;
+    type Error = AnyError;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,

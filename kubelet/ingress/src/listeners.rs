@@ -24,6 +24,8 @@ pub struct Target {
     pub action: Action,
     /// As the action's; None for those that are not valid.
     pub backends: Vec<Option<usize>>,
+    /// Likewise.
+    pub mirrors: Vec<Option<usize>>,
     /// Whose rule it is.
     pub owner: usize,
     pub is_grpc: bool,

@@ -4,6 +4,7 @@ use crate::body::{Answer, Upload};
 use crate::forward::{Failure, forward};
 use crate::headers::{self, Client};
 use crate::listeners::{Entry, Misdirected, Socket};
+use crate::mirror::Mirrors;
 use crate::pool::Pool;
 use crate::routing::{Found, Routing, Running, Shared};
 use crate::tunnel;
@@ -20,6 +21,7 @@ use std::time::{Duration, Instant};
 /// What the connections of one thread share.
 pub struct Core {
     pub pool: Arc<Pool>,
+    pub mirrors: Mirrors,
     pub routing: Shared,
     /// Each request is logged.
     pub has_log: bool,
@@ -66,7 +68,11 @@ impl Visitor {
         reply
     }
 
-    async fn route(&self, routing: &Routing, request: Request<Incoming>) -> (Option<usize>, Reply) {
+    async fn route(
+        &self,
+        routing: &Arc<Routing>,
+        request: Request<Incoming>,
+    ) -> (Option<usize>, Reply) {
         let refused = |status, why| (None, own(status, why));
         if request.method() == Method::CONNECT {
             return refused(StatusCode::METHOD_NOT_ALLOWED, "this is no proxy to elsewhere");
@@ -85,7 +91,7 @@ impl Visitor {
             Some(Found::Ingress(route)) => {
                 let (running, request) =
                     (&routing.running[route.backend], Request::from_parts(head, body));
-                (Some(route.ingress), self.pass(running, host, request, |_| Ok(())).await)
+                (Some(route.ingress), self.pass(running, host, request, |_, _| Ok(())).await)
             }
             Some(Found::Gateway(Ok(entry))) => {
                 // Boxed, so that requests to Ingresses don't carry its size.
@@ -100,7 +106,7 @@ impl Visitor {
     /// Does what the rule of a route says.
     async fn follow(
         &self,
-        routing: &Routing,
+        routing: &Arc<Routing>,
         entry: &Entry,
         host: HeaderValue,
         head: Parts,
@@ -135,7 +141,7 @@ impl Visitor {
 
     async fn ask_backend(
         &self,
-        routing: &Routing,
+        routing: &Arc<Routing>,
         (wanted, target): &Entry,
         host: HeaderValue,
         request: Request<Incoming>,
@@ -148,8 +154,9 @@ impl Visitor {
             };
             return own(status, "the route has no valid backend for this request");
         };
-        let edit = |head: &mut Parts| {
+        let edit = |head: &mut Parts, body: &mut Upload| {
             target.action.filters.edit_request(head, wanted.prefix())?;
+            self.core.mirrors.send(routing, target, self.address, head, body);
             backend.filters.edit_request(head, wanted.prefix())
         };
         let mut reply = self.pass(running, host, request, edit).await;
@@ -163,17 +170,17 @@ impl Visitor {
         running: &Running,
         host: HeaderValue,
         mut request: Request<Incoming>,
-        edit: impl FnOnce(&mut Parts) -> http::Result<()>,
+        edit: impl FnOnce(&mut Parts, &mut Upload) -> http::Result<()>,
     ) -> Reply {
         // Taken out here, or the connection would wait for it.
         let changes = request.headers().contains_key(UPGRADE);
         let theirs = changes.then(|| hyper::upgrade::on(&mut request));
         let (mut head, body) = request.into_parts();
-        let upload = Upload::new(body, head.version < Version::HTTP_2);
+        let mut upload = Upload::new(body, head.version < Version::HTTP_2);
         let upgrade = headers::upgrade(&head);
         let client = Client { address: &self.shown, is_secure: self.socket.is_secure, host };
         headers::send_on(&mut head, client, upgrade.clone());
-        if edit(&mut head).is_err() {
+        if edit(&mut head, &mut upload).is_err() {
             return own(StatusCode::URI_TOO_LONG, "the path is too long once it is rewritten");
         }
         let request = Request::from_parts(head, upload);

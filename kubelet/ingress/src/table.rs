@@ -109,13 +109,16 @@ impl Table {
         let (owner, is_grpc) = (self.ingresses.len() + self.routes.len(), kind == Kind::GRPCRoute);
         self.routes.push((namespace, format!("{}/{name}", kind.name().to_lowercase())));
         let backend = if is_grpc { Backend::Grpc } else { Backend::Service };
-        let mut place = |(name, port)| self.place(backend(name, Port::Number(port)));
+        let mut place = |service: &Result<(Name, u16), _>| {
+            let (name, port) = service.as_ref().ok()?;
+            Some(self.place(backend(name.clone(), Port::Number(*port))))
+        };
         let mut entries = Vec::new();
         for rule in &route.rules {
             let action = rule.action.clone().unwrap_or_default();
-            let services = action.backends.iter().map(|backend| backend.service.clone().ok());
-            let backends = services.map(|service| service.map(&mut place)).collect();
-            let target = Arc::new(Target { action, backends, owner, is_grpc });
+            let backends = action.backends.iter().map(|backend| place(&backend.service)).collect();
+            let mirrors = action.mirrors.iter().map(|mirror| place(&mirror.service)).collect();
+            let target = Arc::new(Target { action, backends, mirrors, owner, is_grpc });
             entries.extend(rule.matches.iter().map(|wanted| (wanted.clone(), target.clone())));
         }
         entries

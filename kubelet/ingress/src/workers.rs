@@ -1,6 +1,7 @@
 //! The proxy's threads. Each has a runtime and connections to endpoints of its own.
 
 use crate::certificates::for_endpoints;
+use crate::mirror::Mirrors;
 use crate::pool::Pool;
 use crate::routing::Shared;
 use crate::service::Core;
@@ -48,7 +49,8 @@ impl Workers {
         let mut all = Vec::new();
         for _ in 0..cores {
             let pool = Arc::new(Pool::new(tls.clone()));
-            let core = Arc::new(Core { pool: pool.clone(), routing: routing.clone(), has_log });
+            let (mirrors, routing) = (Mirrors::new(pool.clone()), routing.clone());
+            let core = Arc::new(Core { pool: pool.clone(), mirrors, routing, has_log });
             let runtime = Builder::new_current_thread().enable_all().build()?;
             let (connections, ended) = (TaskTracker::new(), end.clone());
             let (handle, open) = (runtime.handle().clone(), connections.clone());

@@ -1,6 +1,6 @@
 //! Gateways and their routes, beside an Ingress.
 
-use super::ground::{Ground, application, get, ingress, named, raw, say};
+use super::ground::{Ground, PATIENCE, application, get, ingress, named, raw, say};
 use super::tls::{certificate, greet};
 use super::{http1, http2};
 use crate::table::Backend;
@@ -160,6 +160,38 @@ async fn filters_change_requests_and_answers() {
         access-control-request-method: PUT\r\n\r\n";
     let answer = say(ground.http, preflight).await;
     assert!(gist(&answer) == "204" && answer.contains("allow-origin: http://o\r"), "{answer}");
+}
+
+#[tokio::test]
+async fn mirrors_get_copies_and_nobody_waits_for_their_answers() {
+    let (tell, mut copies) = tokio::sync::mpsc::channel(2);
+    let mute = application(move |request| {
+        let tell = tell.clone();
+        async move {
+            tell.send(http1::echo(request).await).await.unwrap();
+            std::future::pending::<Response<Full<Bytes>>>().await
+        }
+    });
+    let routes = "
+        - rules:
+          - backendRefs: [{name: echo, port: 80}]
+            filters:
+            - {type: RequestMirror, requestMirror: {backendRef: {name: mute, port: 80}}}
+            - {type: RequestMirror, requestMirror: {backendRef: {name: idle, port: 80}}}
+            - {type: RequestMirror, requestMirror: {backendRef: {name: mute, port: 81}}}";
+    let given = [("echo", application(http1::echo).await), ("mute", mute.await)];
+    let ground = plain(routes, &given).await;
+    let head = "POST / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n";
+    for rest in
+        ["content-length: 2\r\n\r\nhi", "transfer-encoding: chunked\r\n\r\n2\r\nhi\r\n0\r\n\r\n"]
+    {
+        let answer = say(ground.http, &format!("{head}{rest}")).await;
+        assert!(answer.ends_with("] hi"), "{answer}");
+        for _ in 0..2 {
+            let copy = tokio::time::timeout(PATIENCE, copies.recv()).await.unwrap().unwrap();
+            assert_eq!(copy.into_body().collect().await.unwrap().to_bytes(), gist(&answer));
+        }
+    }
 }
 
 #[tokio::test]

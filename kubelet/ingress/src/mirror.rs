@@ -1,0 +1,60 @@
+//! Copies of requests for backends whose answers nobody hears. No client waits for a mirror: a copy that falls
+//! behind is broken off, and beyond a number of them none is made.
+
+use crate::body::Upload;
+use crate::forward::forward;
+use crate::listeners::Target;
+use crate::pool::Pool;
+use crate::routing::Routing;
+use http::{Request, header::UPGRADE, request::Parts};
+use http_body_util::BodyExt;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Semaphore;
+
+/// Copies under way in one thread.
+const MOST: usize = 128;
+/// How long one may take.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// The copies of one thread.
+pub struct Mirrors {
+    pool: Arc<Pool>,
+    room: Arc<Semaphore>,
+}
+
+impl Mirrors {
+    pub fn new(pool: Arc<Pool>) -> Self {
+        Mirrors { pool, room: Arc::new(Semaphore::new(MOST)) }
+    }
+
+    /// Sends a request to those mirrors of a rule whose turn it is.
+    pub fn send(
+        &self,
+        routing: &Arc<Routing>,
+        target: &Target,
+        client: IpAddr,
+        head: &Parts,
+        body: &mut Upload,
+    ) {
+        let mirrors = target.action.mirrors.iter().zip(&target.mirrors);
+        // What follows an upgrade is a dialogue, and no request.
+        let mirrors = mirrors.filter(|_| !head.headers.contains_key(UPGRADE));
+        for backend in
+            mirrors.filter_map(|(mirror, at)| at.filter(|_| mirror.takes(rand::random())))
+        {
+            let Ok(place) = self.room.clone().try_acquire_owned() else { return };
+            let request = Request::from_parts(head.clone(), body.tee());
+            let (pool, routing) = (self.pool.clone(), routing.clone());
+            tokio::spawn(tokio::time::timeout(PATIENCE, async move {
+                let _place = place;
+                match forward(&pool, &routing.running[backend], client, request).await {
+                    // Read to its end, so that the connection can be used again.
+                    Ok(mut answer) => while let Some(Ok(_)) = answer.frame().await {},
+                    Err(failure) => tracing::debug!(?failure, "a mirror"),
+                }
+            }));
+        }
+    }
+}

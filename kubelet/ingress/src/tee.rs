@@ -1,0 +1,92 @@
+//! One body for two readers, of whom the first sets the pace.
+
+use bytes::Bytes;
+use http_body::{Body, Frame, SizeHint};
+use std::error::Error;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use tokio::sync::mpsc;
+
+/// How many frames the second reader may be behind.
+const LAG: usize = 32;
+
+/// None at the end, so that a copy that is cut short never passes for a whole one.
+type Piece = Option<Frame<Bytes>>;
+
+/// What the first reader gets.
+pub struct Original<B> {
+    body: B,
+    copy: Option<mpsc::Sender<Piece>>,
+}
+
+/// What the second one gets.
+pub struct Duplicate(mpsc::Receiver<Piece>);
+
+pub fn tee<B>(body: B) -> (Original<B>, Duplicate) {
+    let (sender, receiver) = mpsc::channel(LAG);
+    (Original { body, copy: Some(sender) }, Duplicate(receiver))
+}
+
+impl<B> Original<B> {
+    fn share(&mut self, piece: Piece) {
+        self.copy.take_if(|copy| copy.try_send(piece).is_err());
+    }
+}
+
+impl<B: Body<Data = Bytes> + Unpin> Body for Original<B> {
+    type Data = Bytes;
+    type Error = B::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx)).transpose()?;
+        if let Some(frame) = &frame {
+            let trailers = || frame.trailers_ref().cloned().map(Frame::trailers);
+            self.share(frame.data_ref().cloned().map(Frame::data).or_else(trailers));
+        }
+        // A reader that knows of the end does not ask again.
+        if frame.as_ref().is_none_or(Frame::is_trailers) || self.body.is_end_stream() {
+            self.share(None);
+        }
+        Poll::Ready(frame.map(Ok))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+impl Body for Duplicate {
+    type Data = Bytes;
+    type Error = Box<dyn Error + Send + Sync>;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+        let piece = ready!(self.0.poll_recv(cx)).ok_or("the copy of a body was cut short")?;
+        Poll::Ready(piece.map(Ok))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use http_body_util::{BodyExt, StreamBody};
+
+    #[tokio::test]
+    async fn a_copy_that_falls_behind_fails_and_holds_up_nobody() {
+        for (length, copied) in [(3, Some(3)), (LAG + 1, None)] {
+            let frames = (0..length).map(|_| Ok::<_, ()>(Frame::data(Bytes::from("x"))));
+            let (original, copy) = tee(StreamBody::new(futures::stream::iter(frames)));
+            assert_eq!(original.collect().await.unwrap().to_bytes().len(), length);
+            assert_eq!(copy.collect().await.ok().map(|all| all.to_bytes().len()), copied);
+        }
+    }
+}
