@@ -109,6 +109,10 @@ impl Http {
         // kube would retry for minutes and could repeat a write that was carried out. A user wants
         // to see the error instead.
         kube_config.default_retry = false;
+        if kube_config.accept_invalid_certs {
+            // Or the machine's authorities are read for nothing, and it may have none.
+            kube_config.root_cert.get_or_insert_default();
+        }
         let client_by = |make: fn(kube::Config) -> Result<kube::Client, kube::Error>| {
             let config = kube_config.clone();
             move |url: &str| {

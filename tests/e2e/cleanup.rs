@@ -83,6 +83,8 @@ impl Machine {
             .args(["--advertise-address=10.9.0.1"])
             .args(self.flags())
             .args(flags)
+            .env_remove("SSL_CERT_FILE")
+            .env_remove("SSL_CERT_DIR")
             .stdin(Stdio::null())
             .stdout(log.try_clone().unwrap())
             .stderr(log)
@@ -177,13 +179,14 @@ fn clean_and_use_again(_: &Cluster) {
     machine.assert_nothing_left();
 }
 
-/// IPv6 behind a firewall, the plugins where Fedora has them, and then a containerd that is not the node's own.
+/// IPv6 behind a firewall, no certificate authorities, the plugins where Fedora has them, and then a
+/// containerd that is not the node's own.
 fn other_machine(_: &Cluster) {
     let mut machine = Machine::start();
     let dir = machine.dir.path().display().to_string();
     let prepare = "ip addr add fd00:9::1/64 dev eth9 nodad; ip6tables -P FORWARD DROP
         mount -t tmpfs own /mnt; mkdir /mnt/upper /mnt/work
-        mount -t overlay -o lowerdir=/etc,upperdir=/mnt/upper,workdir=/mnt/work own /etc; rm -rf /etc/cni
+        mount -t overlay -o lowerdir=/etc,upperdir=/mnt/upper,workdir=/mnt/work own /etc; rm -rf /etc/cni /etc/ssl
         mount -t tmpfs own /usr/libexec; mkdir /usr/libexec/cni
         mount --bind /usr/lib/cni /usr/libexec/cni; mount -t tmpfs own /usr/lib/cni";
     machine.run(&["sh", "-ec", prepare]).ok();
@@ -201,6 +204,8 @@ fn other_machine(_: &Cluster) {
     eventually("pods may pass", 30, || {
         shell("ip6tables-save").contains("-s fd00:10:42::/56").then_some(())
     });
+    let unchecked = "--server=https://127.0.0.1:6443 --insecure-skip-tls-verify get --raw /version";
+    shell(&format!("env -i {} {unchecked}", env!("CARGO_BIN_EXE_rkubectl")));
     machine.cleanup();
     machine.assert_nothing_left();
 

@@ -57,6 +57,8 @@ impl Authority {
     pub async fn claimed_by(server: &str) -> Result<Self> {
         let mut config = config(server)?;
         config.accept_invalid_certs = true;
+        // Or the machine's authorities are read for nothing, and it may have none.
+        config.root_cert = Some(Vec::new());
         let request = http::Request::get("/rkube/v1/ca").body(Vec::new())?;
         let pem = Client::try_from(config)?
             .request_text(request)
