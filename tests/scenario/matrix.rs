@@ -142,6 +142,8 @@ fn plain(text: &str, namespace: &str) -> String {
     for (pattern, instead) in [
         (r"(?m)^ *creationTimestamp: null\n", ""),
         (r"(?m)^( *metadata:) \{\}$", "$1"),
+        // What `top` says once a pod is two minutes old, as on a busy machine.
+        (r"Metrics not available for pod \S+, age: \S+", "metrics not available yet"),
         (r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", "UID"),
         (r"\d{4}-\d\d-\d\dT[\d:.]+Z", "TIME"),
         (r"\d+\.\d+\.\d+\.\d+", "ADDRESS"),
