@@ -60,6 +60,8 @@ impl Keeper<'_> {
         let api = Arc::clone(self.api);
         self.tasks.spawn(async move {
             tokio::select! {
+                // One that ends because the server does has not fallen.
+                biased;
                 () = api.stopping.cancelled() => {}
                 () = api.diagnostics.tasks().supervise(name, || start(Arc::clone(&api))) => {}
             }
