@@ -179,6 +179,8 @@ fn own_addresses(cluster: &Cluster) {
     let places =
         ["10.99.0.200:81", "[fd00:10:99::200]:81", "10.99.0.201:80", "[fd00:10:99::201]:80"];
     places.iter().for_each(|place| until_page(place, HELLO, || page(place)));
+    let told = cluster.rkubectl(&["why", "ingress/web"]).ok();
+    assert!(told.contains("1 of 1 endpoint ready"), "{told}");
     let first = holder(cluster, NS, "fd00:10:99::200", "");
     cluster.rkubectl(&["label", "node", &first, &format!("{EXCLUDED}=")]).ok();
     let next = holder(cluster, NS, "fd00:10:99::200", &first);

@@ -114,7 +114,7 @@ pub(super) fn backend(backend: &IngressBackend, from: &str, evidence: &Evidence)
             has.trim_end()
         ));
     };
-    let (ready, all) = endpoints(name, text(&port["name"]), &entrance.slices);
+    let (ready, all) = endpoints(service, text(&port["name"]), &entrance.slices);
     let mut finding = Finding::new(match all {
         0 => format!("service/{name} port {asked}: it has no endpoints"),
         _ => format!("service/{name} port {asked}: {ready} of {} ready", counted(all, "endpoint")),
@@ -125,11 +125,12 @@ pub(super) fn backend(backend: &IngressBackend, from: &str, evidence: &Evidence)
     finding
 }
 
-/// How many endpoints of a Service's port are ready, and how many there are.
-fn endpoints(service: &str, port: &str, slices: &[Value]) -> (usize, usize) {
+/// How many endpoints of a Service's port are ready, and how many there are; in its first family, as the proxy counts.
+fn endpoints(service: &Value, port: &str, slices: &[Value]) -> (usize, usize) {
     let (mut ready, mut all) = (BTreeSet::new(), BTreeSet::new());
     let of = |slice: &&Value| {
-        slice["metadata"]["labels"]["kubernetes.io/service-name"] == service
+        slice["metadata"]["labels"]["kubernetes.io/service-name"] == service["metadata"]["name"]
+            && slice["addressType"] == service["spec"]["ipFamilies"][0]
             && list(&slice["ports"]).iter().any(|p| text(&p["name"]) == port)
     };
     for endpoint in slices.iter().filter(of).flat_map(|slice| list(&slice["endpoints"])) {

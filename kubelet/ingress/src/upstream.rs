@@ -63,7 +63,7 @@ impl Upstream {
 
 /// Whoever writes an EndpointSlice must not reach what only the node itself may.
 fn is_elsewhere(endpoint: &Endpoint) -> bool {
-    match endpoint.ip {
+    match endpoint.ip.to_canonical() {
         IpAddr::V4(ip) => !(ip.is_loopback() || ip.is_link_local() || ip.is_unspecified()),
         IpAddr::V6(ip) => !(ip.is_loopback() || ip.is_unicast_link_local() || ip.is_unspecified()),
     }
@@ -149,7 +149,8 @@ mod tests {
 
     #[test]
     fn nothing_leads_to_the_node_itself() {
-        let near = [("127.0.0.1", true, true), ("169.254.169.254", true, true)];
+        let near =
+            ["127.0.0.1", "169.254.169.254", "::1", "::ffff:127.0.0.1"].map(|ip| (ip, true, true));
         let port = Port::Number(80);
         assert_eq!(upstream(&spec(json!({})), port.clone(), &near).endpoints, []);
         let named = spec(json!({"type": "ExternalName", "externalName": "localhost"}));
