@@ -6,8 +6,7 @@ set -eu
 out=${1:?usage: build.sh FOLDER}
 here=$(cd "$(dirname "$0")" && pwd)
 packages="linux-image-$(dpkg --print-architecture) containerd runc containernetworking-plugins nftables iptables
-    iproute2 procps quota xfsprogs e2fsprogs nfs-kernel-server nfs-common udev dbus firewalld wireguard-tools
-    network-manager"
+    iproute2 procps quota xfsprogs e2fsprogs nfs-kernel-server nfs-common udev dbus firewalld wireguard-tools"
 
 stamp=$(cat "$0" | sha256sum)
 [ "$(cat "$out/.made-by" 2>/dev/null)" = "$stamp" ] && exit
