@@ -15,7 +15,7 @@ TEST_NEEDED := chromium-headless-shell:chromium-headless-shell certutil:libnss3-
 BENCH_NEEDED := etcd:etcd-server haproxy:haproxy wrk:wrk
 
 .PHONY: up build packages images clients test lint newest e2e soak soak-members soak-nodes soak-shop vm \
-	mutants cargo-mutants fuzz bench clean
+	properties mutants cargo-mutants fuzz bench clean
 
 ## A cluster of three nodes on this machine, until Ctrl-C
 up: packages build images
@@ -51,11 +51,17 @@ $(CLIENTS)/node/ready: tests/clients/node/package.json tests/clients/node/packag
 # Clippy compiles what is tested: a check apart would go through all libraries once more.
 test: export RUSTC_WORKSPACE_WRAPPER = clippy-driver
 test: export CLIPPY_ARGS = -Dwarnings
+# The same cases in every run; `make properties` looks for new ones.
+test: export PROPTEST_RNG_SEED ?= 1
 test e2e: NEEDED += $(TEST_NEEDED)
 test: packages images clients
 	cargo fmt --all --check
 	cargo build --workspace --all-targets
 	cargo test --workspace
+
+## The libraries' tests with CASES random cases for each property, others each time
+properties:
+	PROPTEST_CASES=$(or $(CASES),20000) cargo test --workspace --lib
 
 ## Format and lints alone
 lint:

@@ -63,7 +63,7 @@ impl RequestInfo {
 /// Parses a request line.
 ///
 /// # Errors
-/// 400 for a path that is not canonical.
+/// 400 for a path that is not canonical, 404 for a namespace within a namespace.
 pub fn parse(method: &Method, path: &str, query: &Query) -> Result<RequestInfo, ApiError> {
     let (path, tail) = proxy_tail(path);
     let mut segments = segments(path)?;
@@ -97,6 +97,10 @@ pub fn parse(method: &Method, path: &str, query: &Query) -> Result<RequestInfo, 
         ["watch", rest @ ..] if !rest.is_empty() && reads(method) => (rest, true),
         rest => (rest, false),
     };
+    // No namespace lies in another one, and the rules would not see the outer one.
+    if info.group.is_empty() && matches!(rest, ["namespaces", _, "namespaces", _, ..]) {
+        return Err(ApiError::no_route());
+    }
     fill_resource(&mut info, rest);
     info.verb = if watches { "watch" } else { resource_verb(method, &info, query) };
     if !info.named
@@ -434,6 +438,8 @@ mod tests {
             "/api/v1/namespaces/../pods",
             "/api/v1/namespaces/%2e%2e/pods",
             "/api//v1",
+            "/api/v1/namespaces/a/namespaces/a",
+            "/api/v1/watch/namespaces/a/namespaces/b",
             "/api/v1/namespaces/a%2fb/pods",
             "/api/v1/namespaces/a%00/pods",
             "/api/v1/namespaces/%ff/pods",
