@@ -36,10 +36,9 @@ pub fn beside_server(
         let tasks = server.diagnostics().node_tasks();
         let run = async || {
             let node = Node::new(&node, &data_dir, vec![url.clone()])?;
-            let token = match node.authority()? {
-                Some(joined) if joined == server.ca_pem() => None,
-                // It never joined, or the cluster was restored without its keys.
-                _ => tokio::select! {
+            let token = match node.has_joined(server.ca_pem())? {
+                true => None,
+                false => tokio::select! {
                     token = own_token(&server) => Some(token),
                     () = stop.cancelled() => return Ok(()),
                 },

@@ -4,7 +4,7 @@
 //! What is rkube's is known by that directory and by names that only rkube gives, so nothing of
 //! Docker or of another containerd is touched.
 
-use crate::cli::CleanupArgs;
+use crate::cli::{CleanupArgs, DATA_DIR};
 use crate::{config_file, up};
 use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
@@ -77,7 +77,8 @@ fn works_with(process: &Process, dir: &Path) -> bool {
     let proc = PathBuf::from(format!("/proc/{}", process.pid));
     let environment = std::fs::read(proc.join("environ")).unwrap_or_default();
     let place = std::fs::read_link(proc.join("cwd")).unwrap_or_default();
-    let named = place.join(data_dir(&process.arguments, &String::from_utf8_lossy(&environment)));
+    let named =
+        place.join(data_dir(&process.arguments, &place, &String::from_utf8_lossy(&environment)));
     pid_namespace("self") == pid_namespace(&process.pid.to_string())
         && absolute(&named).is_ok_and(|named| named == dir)
 }
@@ -87,9 +88,13 @@ fn subcommand(arguments: &[String]) -> Option<&str> {
     arguments.iter().skip(1).map(String::as_str).find(|argument| verbs.contains(argument))
 }
 
-/// The data directory of an rkube with this command line and environment.
-fn data_dir(arguments: &[String], environment: &str) -> PathBuf {
-    let expanded = config_file::expand(arguments.iter().map(Into::into).collect());
+/// The data directory of an rkube with this command line, folder and environment.
+fn data_dir(arguments: &[String], folder: &Path, environment: &str) -> PathBuf {
+    let variable = |name: &str| {
+        environment.split('\0').find_map(|line| line.strip_prefix(name)?.strip_prefix('='))
+    };
+    let arguments = arguments.iter().map(Into::into).collect();
+    let expanded = config_file::expand_for(arguments, folder, |name| variable(name).is_some());
     let expanded = expanded.unwrap_or_default();
     let mut all = expanded.iter().map(|argument| argument.to_string_lossy());
     let mut named = None;
@@ -100,10 +105,7 @@ fn data_dir(arguments: &[String], environment: &str) -> PathBuf {
             None => {}
         }
     }
-    let mut variables = environment.split('\0');
-    let variable =
-        variables.find_map(|line| line.strip_prefix("RKUBE_DATA_DIR=")).map(String::from);
-    named.or(variable).unwrap_or_else(|| "/var/lib/rkube".into()).into()
+    named.as_deref().or(variable("RKUBE_DATA_DIR")).unwrap_or(DATA_DIR).into()
 }
 
 /// The path without links, as running processes have it; of one that is gone, as it was named.
@@ -120,7 +122,7 @@ mod tests {
     fn the_data_directory_is_found_in_every_form() {
         let of = |line: &str, environment| {
             let arguments: Vec<String> = line.split(' ').map(String::from).collect();
-            data_dir(&arguments, environment).display().to_string()
+            data_dir(&arguments, &std::env::temp_dir(), environment).display().to_string()
         };
         assert_eq!(of("rkube server", "A=b\0"), "/var/lib/rkube");
         assert_eq!(of("rkube server --data-dir /a --secure-port 1", ""), "/a");
@@ -129,6 +131,10 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "data-dir: /d\n").unwrap();
         assert_eq!(of(&format!("rkube --config {} server", file.path().display()), ""), "/d");
+        let relative =
+            format!("rkube server --config {}", file.path().file_name().unwrap().display());
+        assert_eq!(of(&relative, ""), "/d");
+        assert_eq!(of(&relative, "RKUBE_DATA_DIR=/c\0"), "/c");
     }
 
     #[test]

@@ -1,10 +1,17 @@
 //! What `rkube` understands on its command line. Every setting is also an environment variable
 //! (`RKUBE_…`) and a key of the file that `--config` names (see [`crate::config_file`]).
 
+mod backup;
+mod machine;
+
+pub use backup::{BackupCommand, BackupSchedule};
+pub use machine::{ImageCommand, InstallArgs, Role};
+
 use crate::cluster_network::ClusterNetwork;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use ipnet::IpNet;
 use rkube_api::family::Dual;
+use rkube_apiserver::settings::ELECTION_TIMEOUTS;
 use rkube_kubectl::duration::parse_flag;
 use rkube_node::NodeArgs;
 use std::net::IpAddr;
@@ -53,6 +60,22 @@ pub enum Command {
     Server(Box<ServerArgs>),
     /// One node
     Agent(Box<AgentArgs>),
+    /// Make a server or an agent a service of this machine, and start it
+    Install(InstallArgs),
+    /// Have the service run this version of the program; containers go on
+    Upgrade,
+    /// Stop the service until the next boot; containers go on
+    Stop {
+        /// End its containers too, and remove their mounts, devices, rules and cgroups
+        #[arg(long)]
+        all: bool,
+    },
+    /// End all that the service runs, and remove it
+    Uninstall {
+        /// Remove its configuration and its data too, volumes and cluster state among it
+        #[arg(long)]
+        delete_data: bool,
+    },
     /// Tokens with which nodes and members join
     #[command(subcommand)]
     Token(TokenCommand),
@@ -62,9 +85,15 @@ pub enum Command {
     /// The whole state in a file: save it, look at it, restore it
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
+    /// State and keys in an encrypted file, in a folder or an S3 bucket
+    #[command(subcommand)]
+    Backup(BackupCommand),
+    /// Images on the nodes, without a registry
+    #[command(subcommand)]
+    Image(ImageCommand),
     /// The administrator's kubeconfig for another machine
     Kubeconfig(KubeconfigArgs),
-    /// Nodes of a running `rkube up`: stop, start or kill one and see what the cluster does
+    /// Shut a node out; stop, start or kill one of `rkube up` and see what the cluster does
     #[command(subcommand)]
     Node(NodeCommand),
     /// End all that rkube runs on this machine, containers too, and remove what is left of it; the
@@ -72,6 +101,11 @@ pub enum Command {
     Cleanup(CleanupArgs),
     /// Simulated nodes that run pods instantly, for scale tests
     Hollow(HollowArgs),
+    /// Print what a shell needs to complete rkube's commands
+    Completion { shell: clap_complete::Shell },
+    /// Write the man pages of rkube and rkubectl into a folder
+    #[command(hide = true)]
+    ManPages { dir: PathBuf },
     /// The first process of a node of `rkube up` (internal)
     #[command(hide = true)]
     NodeInit(NodeInitArgs),
@@ -144,6 +178,8 @@ pub struct ServerArgs {
     /// where MetalLB or a cloud does it; the same for all members
     #[arg(long, env = "RKUBE_LOAD_BALANCER", value_enum, default_value = "nodes")]
     pub load_balancer: LoadBalancer,
+    #[command(flatten)]
+    pub backup: BackupSchedule,
     /// Run no node in this process
     #[arg(long, env = "RKUBE_NO_AGENT")]
     pub no_agent: bool,
@@ -173,9 +209,19 @@ pub struct PeerArgs {
     /// The port for the other members
     #[arg(long, env = "RKUBE_PEER_PORT", default_value_t = 2380, value_parser = clap::value_parser!(u16).range(1..))]
     pub peer_port: u16,
+    /// How long a leader may be silent before another is chosen, 500ms to 4s; `rkube member measure` tells what
+    /// is needed. Given to one member, it is kept by all
+    #[arg(long, env = "RKUBE_ELECTION_TIMEOUT", value_name = "DURATION", value_parser = election_timeout)]
+    pub election_timeout: Option<Duration>,
     /// The key with which the store's files are encrypted; one in the data directory by default
     #[arg(long, env = "RKUBE_ENCRYPTION_KEY_FILE", value_name = "FILE")]
     pub encryption_key_file: Option<PathBuf>,
+}
+
+fn election_timeout(text: &str) -> Result<Duration, String> {
+    let (least, most) = ELECTION_TIMEOUTS.into_inner();
+    let timeout = Some(parse_flag(text)?).filter(|timeout| ELECTION_TIMEOUTS.contains(timeout));
+    timeout.ok_or(format!("it lies between {least:?} and {most:?}"))
 }
 
 /// `rkube agent`
@@ -307,6 +353,8 @@ pub struct AdminArgs {
 pub enum MemberCommand {
     /// Show the members and how they are, be there a quorum or not
     List(AdminArgs),
+    /// Measure this member's disk and the ways to the others, and say which --election-timeout they need
+    Measure(AdminArgs),
     /// Remove a member for good; it stops, and its data directory can't be used again
     Remove(MemberRemoveArgs),
     /// Make a stopped member a cluster of its own, when most members are lost for good
@@ -396,6 +444,20 @@ pub struct KubeconfigArgs {
 /// `rkube node`
 #[derive(Debug, Subcommand)]
 pub enum NodeCommand {
+    /// Shut a node out at once, whoever has its key, and delete it
+    Revoke {
+        #[command(flatten)]
+        admin: AdminArgs,
+        /// The node
+        name: String,
+    },
+    #[command(flatten)]
+    OfUp(UpNodeCommand),
+}
+
+/// `rkube node`, for those of `rkube up`
+#[derive(Debug, Subcommand)]
+pub enum UpNodeCommand {
     /// Stop a node in good order
     Stop(NodeTarget),
     /// Start a node that was stopped or killed, or what has died of one

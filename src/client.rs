@@ -2,10 +2,15 @@
 
 use crate::cli::AdminArgs;
 use anyhow::{Context, Result, bail};
+use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Client;
+use kube::api::{Api, Patch, PatchParams};
+use kube::client::Body;
 use kube::config::{Config, KubeConfigOptions, Kubeconfig};
+use rkube_apiserver::settings;
 use rkube_client::Endpoints;
 use rkube_node::token;
+use serde_json::json;
 use std::path::Path;
 
 /// A client that speaks as the administrator of a kubeconfig.
@@ -55,6 +60,31 @@ fn others(kubeconfig: &Kubeconfig) -> Result<Vec<String>> {
     let cluster = kubeconfig.clusters.iter().find(|c| Some(&c.name) == name);
     let entry = serde_json::to_value(cluster.and_then(|c| c.cluster.as_ref()))?;
     Ok(rkube_client::members(&entry))
+}
+
+/// Sets one key of the ConfigMaps that all members go by, and leaves the others.
+pub async fn set(client: &Client, map: &str, key: &str, value: &str) -> kube::Result<()> {
+    let maps = Api::<ConfigMap>::namespaced(client.clone(), settings::NAMESPACE);
+    let empty = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": map}});
+    maps.patch(map, &PatchParams::apply("rkube"), &Patch::Apply(empty)).await?;
+    let entry = Patch::Merge(json!({"data": {key: value}}));
+    maps.patch(map, &PatchParams::default(), &entry).await.map(drop)
+}
+
+/// The body of the answer to a request; of a refusal, what it says.
+pub async fn ask(client: &Client, request: http::Request<Body>) -> Result<Body> {
+    let (head, body) = client.send(request).await?.into_parts();
+    if head.status.is_success() {
+        return Ok(body);
+    }
+    let body = body.collect_bytes().await?;
+    let status: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
+    let text = String::from_utf8_lossy(&body);
+    bail!(
+        "the server answered {}: {}",
+        head.status,
+        status["message"].as_str().unwrap_or(text.trim())
+    )
 }
 
 /// The client of a kubeconfig, if its API server is ready.

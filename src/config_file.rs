@@ -6,6 +6,7 @@
 use anyhow::{Context, Result, bail};
 use serde_yaml::Value;
 use std::ffi::OsString;
+use std::path::Path;
 
 /// The subcommands that take a configuration file.
 const WITH_FILE: [&str; 3] = ["up", "server", "agent"];
@@ -14,12 +15,21 @@ const OF_FAMILIES: [&str; 4] = ["cluster-cidr", "service-cidr", "node-ip", "node
 
 /// The arguments with those of the configuration file put in, if one is named.
 pub fn expand(args: Vec<OsString>) -> Result<Vec<OsString>> {
+    expand_for(args, Path::new(""), |name| std::env::var_os(name).is_some())
+}
+
+/// The same for a process that works in this folder and has these environment variables.
+pub fn expand_for(
+    args: Vec<OsString>,
+    folder: &Path,
+    is_set: impl Fn(&str) -> bool,
+) -> Result<Vec<OsString>> {
     let Some(path) = config_path(&args) else { return Ok(args) };
-    let bytes =
-        std::fs::read(&path).with_context(|| format!("reading the configuration file {path}"))?;
+    let bytes = std::fs::read(folder.join(&path))
+        .with_context(|| format!("reading the configuration file {path}"))?;
     let text = rkube_api::text::decode(bytes).map_err(anyhow::Error::from);
     let from_file = text
-        .and_then(|text| flags(&text, |name| std::env::var_os(name).is_some()))
+        .and_then(|text| flags(&text, is_set))
         .with_context(|| format!("configuration file {path}"))?;
     let subcommand = args.iter().position(|a| WITH_FILE.iter().any(|name| a == name));
     let Some(at) = subcommand.map(|i| i + 1) else {
@@ -44,7 +54,7 @@ fn config_path(args: &[OsString]) -> Option<String> {
 }
 
 /// The flags that a configuration file stands for.
-fn flags(text: &str, is_set: impl Fn(&str) -> bool) -> Result<Vec<String>> {
+pub fn flags(text: &str, is_set: impl Fn(&str) -> bool) -> Result<Vec<String>> {
     let map = match serde_yaml::from_str(text)? {
         Value::Null => return Ok(Vec::new()),
         Value::Mapping(map) => map,

@@ -2,12 +2,17 @@
 
 mod agent;
 mod api_address;
+mod backup;
 mod cleanup;
 mod cli;
 mod client;
 mod cluster_network;
 mod config_file;
+mod election;
+mod help;
 mod hollow;
+mod image;
+mod install;
 mod kubeconfig;
 mod member;
 mod member_join;
@@ -15,6 +20,7 @@ mod node_init;
 mod peers;
 mod recover;
 mod repeats;
+mod revoke;
 mod scheduler_file;
 mod server;
 mod shutdown;
@@ -24,7 +30,7 @@ mod up;
 
 use anyhow::{Context, Result};
 use clap::{CommandFactory, FromArgMatches};
-use cli::{Cli, Command, LogFormat};
+use cli::{Cli, Command, LogFormat, NodeCommand};
 use repeats::Repeats;
 use rkube_process::descriptors;
 use std::process::ExitCode;
@@ -55,17 +61,7 @@ fn try_main() -> Result<()> {
     let repeats = start_logging(&cli.log, cli.log_format)?;
     // The only provider in the whole graph, said once: without it the first handshake panics.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let single = matches!(
-        cli.command,
-        Command::Up(_)
-            | Command::Token(_)
-            | Command::Member(_)
-            | Command::Snapshot(_)
-            | Command::Kubeconfig(_)
-            | Command::Node(_)
-            | Command::Cleanup(_)
-            | Command::Hollow(_)
-    );
+    let single = !matches!(cli.command, Command::Server(_) | Command::Agent(_));
     if !single && let Err(error) = descriptors::raise() {
         tracing::warn!(%error, "the limit of file descriptors stays as it is");
     }
@@ -88,7 +84,16 @@ async fn dispatch(cli: Cli) -> Result<()> {
         Command::Member(command) => member::run(command).await,
         Command::Snapshot(command) => snapshot::run(command).await,
         Command::Kubeconfig(args) => kubeconfig::run(&args),
-        Command::Node(command) => up::node_command(command).await,
+        Command::Node(NodeCommand::OfUp(command)) => up::node_command(command).await,
+        Command::Node(NodeCommand::Revoke { admin, name }) => revoke::run(&admin, &name).await,
+        Command::Install(args) => install::install(&args).await,
+        Command::Upgrade => install::upgrade().await,
+        Command::Stop { all } => install::stop(all).await,
+        Command::Uninstall { delete_data } => install::uninstall(delete_data).await,
+        Command::Backup(command) => backup::run(command).await,
+        Command::Image(command) => image::run(command).await,
+        Command::Completion { shell } => help::completion(shell),
+        Command::ManPages { dir } => help::man_pages(&dir),
         Command::Cleanup(args) => cleanup::run(args).await,
         Command::Hollow(args) => hollow::run(args).await,
         Command::NodeInit(args) => node_init::run(&args),

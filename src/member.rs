@@ -2,17 +2,22 @@
 //! disaster ([`crate::recover`]).
 
 use crate::cli::{AdminArgs, MemberCommand, MemberRemoveArgs};
-use crate::{client, recover};
+use crate::{client, election, recover};
 use anyhow::{Context, Result, bail};
 use kube::Client;
 use rkube_apiserver::member_requests::{self, warning_of_two};
 use serde::Deserialize;
+use std::collections::BTreeMap;
 use std::fmt::Write;
 
 /// Carries out a subcommand.
 pub async fn run(command: MemberCommand) -> Result<()> {
     match command {
         MemberCommand::List(args) => list(&args).await,
+        MemberCommand::Measure(args) => {
+            let peers = peer_addresses(&client::admin(&args).await?).await?;
+            election::measure(&args.data.data_dir, &peers).await
+        }
         MemberCommand::Remove(args) => remove(&args).await,
         MemberCommand::Recover(args) => recover::run(&args).await,
     }
@@ -63,10 +68,19 @@ impl Member {
     }
 }
 
-async fn list(args: &AdminArgs) -> Result<()> {
-    let client = client::admin(args).await?;
+async fn members(client: &Client) -> Result<Members> {
     let request = http::Request::get("/apis/rkube.dev/v1/members").body(Vec::new())?;
-    let members: Members = client.request(request).await.context("asking for the members")?;
+    client.request(request).await.context("asking for the members")
+}
+
+/// Where the members speak to each other, by their names.
+pub async fn peer_addresses(client: &Client) -> Result<BTreeMap<String, String>> {
+    let members = members(client).await?.items.into_iter();
+    Ok(members.map(|member| (member.metadata.name, member.spec.peer_address)).collect())
+}
+
+async fn list(args: &AdminArgs) -> Result<()> {
+    let members = members(&client::admin(args).await?).await?;
     print!("{}", table(&members.items));
     for remark in remarks(&members.items) {
         eprintln!("{remark}");

@@ -115,6 +115,7 @@ mod tests {
 
     fn args(join: Option<&str>, token: Option<&str>) -> PeerArgs {
         PeerArgs {
+            election_timeout: None,
             join: join.map(Into::into),
             token: token.map(Into::into),
             peer_port: 2380,

@@ -61,15 +61,14 @@ fn told(status: rkube_peer::PeerStatus) -> PeerStatus {
 /// What a member shows to others and takes for good.
 pub fn config(config: &ApiServerConfig, identity: Identity) -> Result<PeerConfig> {
     let pair = pki::peer(config, &peer_name(identity), SystemTime::now())?;
-    let (chain, key) = pair.own.der()?;
     let ca = CertificateDer::from_pem_slice(pair.ca.as_bytes())
         .map_err(|e| anyhow::anyhow!("the cluster's CA: {e:?}"))?;
-    let mut tls = PeerTls::new(&ca, chain, key)?;
+    let mut tls = PeerTls::showing(&ca, pair.own)?;
     let former = Former::load(&config.store_dir())?;
     for was in &former {
         let (name, file) = (peer_name(was.identity()), format!("peer-{}", was.cluster_id));
         let pair = pki::peer_in(config, &file, &name, SystemTime::now())?;
-        let (chain, key) = pair.own.der()?;
+        let (chain, key) = pair.own.pair().der()?;
         tls = tls.answering_to(name, chain, key)?;
     }
     let address = MemberRequest::of(config).peer_address;

@@ -5,7 +5,7 @@
 //! ([`local_client`]), and each of their writes carries the leader's term.
 
 use crate::cli::{LoadBalancer, ServerArgs};
-use crate::{api_address, member_join, peers, scheduler_file, shutdown};
+use crate::{api_address, backup, election, member_join, peers, scheduler_file, shutdown};
 use anyhow::{Context, Result, bail, ensure};
 use prometheus_client::registry::Registry;
 use rkube_api::family::{Family, OfFamily};
@@ -33,6 +33,7 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     let scheduler = scheduler_file::read(args.scheduler.scheduler_config.as_deref())?;
     args.network.check()?;
     let config = api_config(&args, advertise_address(&args).await?);
+    let backups = backup::Scheduled::of(&args.backup)?;
     member_join::ensure_member(&args.peers, &config).await?;
     folder::make_private(&config.store_dir())?;
     let server = ApiServer::start(config).await.context("starting the API server")?;
@@ -59,6 +60,14 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     }
     if let Some(keep) = api_address::keep(&args, &server, components.clone()) {
         tasks.spawn(keep);
+    }
+    if let Some(timeout) = args.peers.election_timeout {
+        let publish = election::publish(local_client(&server, "rkube"), timeout);
+        tasks.spawn(components.clone().run_until_cancelled_owned(publish));
+    }
+    if let Some(backups) = backups {
+        let keep = backups.keep(Arc::clone(&server), local_client(&server, "rkube-backup"));
+        tasks.spawn(components.clone().run_until_cancelled_owned(keep));
     }
     let serving = CancellationToken::new();
     let serve = tokio::spawn({
@@ -115,6 +124,7 @@ fn api_config(args: &ServerArgs, advertise_address: IpAddr) -> ApiServerConfig {
     let mut config = ApiServerConfig::new(&args.data.data_dir);
     config.member_name = host::name(&args.node.kubelet.node_name);
     config.peer_port = args.peers.peer_port;
+    config.election_timeout = args.peers.election_timeout;
     config.encryption_key = args.peers.encryption_key_file.clone();
     config.bind_address = args.network.families().listen_address(args.bind_address);
     config.secure_port = args.secure_port;

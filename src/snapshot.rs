@@ -6,6 +6,7 @@ use anyhow::{Context, Result, bail, ensure};
 use http_body_util::BodyExt;
 use kube::client::Body;
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
+use rkube_apiserver::member_file::SharedKeys;
 use rkube_apiserver::snapshot_file::{self, Summary};
 use rkube_apiserver::store_setup::{self, REVISIONS_SKIPPED};
 use rkube_apiserver::{ApiServerConfig, HexId};
@@ -40,19 +41,16 @@ fn shown(summary: &Summary) -> String {
     )
 }
 
+/// A snapshot of a running cluster, as it comes.
+pub async fn download(client: &kube::Client) -> Result<Body> {
+    let request = http::Request::get("/rkube/v1/snapshot").body(Body::empty())?;
+    client::ask(client, request).await.context("asking for a snapshot")
+}
+
 async fn save(args: &SnapshotSaveArgs) -> Result<()> {
     let part = Part::of(&args.file)?;
     let client = client::admin(&args.admin).await?;
-    let request = http::Request::get("/rkube/v1/snapshot").body(Body::empty())?;
-    let response = client.send(request).await.context("asking for a snapshot")?;
-    let (head, body) = response.into_parts();
-    if !head.status.is_success() {
-        let text = body.collect().await?.to_bytes();
-        let said: serde_json::Value = serde_json::from_slice(&text).unwrap_or_default();
-        let why = said["message"].as_str().unwrap_or("").to_owned();
-        bail!("asking for a snapshot: the server answered {}: {why}", head.status);
-    }
-    part.receive(body).await?;
+    part.receive(download(&client).await?).await?;
     let summary = snapshot_file::check(&part.path)?;
     part.finish(&args.file)?;
     print!("{}", shown(&summary));
@@ -116,16 +114,42 @@ fn sync_folder(file: &Path) -> std::io::Result<()> {
     File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
 }
 
+/// Writes a snapshot's state out while it checks it.
+type Extract<'a> = &'a dyn Fn(&mut dyn Write) -> Result<Summary>;
+
 fn restore(args: &SnapshotRestoreArgs) -> Result<()> {
-    let mut config = ApiServerConfig::new(&args.data.data_dir);
+    let extract: Extract<'_> = &|out| Ok(snapshot_file::extract(&args.file, out)?);
+    restore_from(extract, None, &args.data.data_dir, args.encryption_key_file.clone())
+}
+
+/// Makes a cluster of one member in a data directory, with the lost cluster's keys if they were saved.
+pub fn restore_from(
+    extract: Extract<'_>,
+    saved_keys: Option<&SharedKeys>,
+    data_dir: &Path,
+    encryption_key: Option<PathBuf>,
+) -> Result<()> {
+    let mut config = ApiServerConfig::new(data_dir);
     config.member_name = host::name("");
     config.advertise_address = host::address();
-    config.encryption_key = args.encryption_key_file.clone();
-    let summary = snapshot_file::check(&args.file)?;
+    config.encryption_key = encryption_key;
+    let summary = extract(&mut std::io::sink())?;
     ensure_empty(&config)?;
-    let keys = rkube_apiserver::pki::ca_in(&config)?.is_some();
+    let present = rkube_apiserver::pki::ca_in(&config)?;
+    if let (Some(present), Some(saved)) = (&present, saved_keys) {
+        let dir = config.pki_dir();
+        ensure!(
+            *present == saved.ca_certificate,
+            "{} holds the keys of another cluster",
+            dir.display()
+        );
+    }
+    let keys = present.is_some() || saved_keys.is_some();
     let staged = Staged::new(&config)?;
-    let identity = staged.fill(&args.file, &config, keys)?;
+    let identity = staged.fill(extract, &config, keys)?;
+    if let Some(saved) = saved_keys {
+        saved.save(&staged.0.join("pki"))?;
+    }
     staged.put_in_place(&config.store_dir())?;
     print!("{}", shown(&summary));
     println!(
@@ -135,6 +159,9 @@ fn restore(args: &SnapshotRestoreArgs) -> Result<()> {
         summary.revision + REVISIONS_SKIPPED
     );
     match keys {
+        true if present.is_none() => {
+            println!("Its keys are restored too: agents and kubeconfigs stay good.")
+        }
         true => println!("The keys that were there are kept: agents and kubeconfigs stay good."),
         false => println!(
             "A snapshot holds no keys: new ones are made at the first start. Agents must join \
@@ -198,20 +225,20 @@ impl Staged {
 
     fn fill(
         &self,
-        file: &Path,
+        extract: Extract<'_>,
         config: &ApiServerConfig,
         nodes_stay: bool,
     ) -> Result<store_setup::Identity> {
         let state = self.0.join("state");
         let mut out = create_private(&state)?;
-        snapshot_file::extract(file, &mut out)?;
+        extract(&mut out)?;
         drop(out);
         let info = store_setup::member_info(config);
         // Nodes that have to join again find their names free, and not taken by who they were.
         let gone = (!nodes_stay).then(store_setup::heartbeats);
         let key = config.encryption_key.clone();
         let identity = store_setup::restore(&state, &self.0, &info, key, gone.as_slice())
-            .with_context(|| format!("restoring {}", file.display()))?;
+            .context("restoring the snapshot")?;
         std::fs::remove_file(&state)?;
         copy_keys(&config.pki_dir(), &self.0.join("pki"))?;
         Ok(identity)

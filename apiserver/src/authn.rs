@@ -138,6 +138,14 @@ impl Caller {
         Caller::Known { identity: Identity::anonymous(), until: None }
     }
 
+    /// Its name if it is a node.
+    pub fn node(&self) -> Option<&str> {
+        match self {
+            Caller::Known { identity, .. } => identity.node_name(),
+            Caller::Refused(_) => None,
+        }
+    }
+
     /// Who makes a request at a time.
     ///
     /// # Errors

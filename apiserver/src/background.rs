@@ -10,6 +10,8 @@ use tokio_util::task::TaskTracker;
 
 /// Between two looks for what nobody asks for any more.
 const FORGET_EVERY: Duration = Duration::from_secs(60);
+/// Timers don't notice a clock that is set, or a machine that sleeps.
+const CHECK_CLOCK_EVERY: Duration = Duration::from_secs(5);
 
 /// Starts all of it, as parts of `tasks`. `terms` are told and heard of here.
 pub fn spawn(
@@ -26,6 +28,9 @@ pub fn spawn(
         api.contact.follow(|| api.storage.leader_contact(), refuses_clients).await;
     });
     keep.task("served-kinds", async |api| served::follow(&api.served, &api.storage).await);
+    keep.task("settings", async |api| {
+        api.settings.follow(&api.storage, api.config.election_timeout).await;
+    });
     keep.task("admin-kubeconfig", async |api| tell_the_admin(&api).await);
     keep.task("forgetting", async |api| {
         loop {
@@ -69,20 +74,22 @@ impl Keeper<'_> {
     }
 }
 
-/// Keeps the members in the admin's kubeconfig.
+/// Keeps the members and a good certificate in the admin's kubeconfig.
 async fn tell_the_admin(api: &Core) {
-    let mut told: Vec<String> = Vec::new();
+    let mut told = None;
     loop {
         let members = api.storage.members();
         let own = api.storage.identity().member_id;
         let others = members.iter().filter(|m| m.id != own && !m.info.api_url.is_empty());
         let others: Vec<String> = others.map(|m| m.info.api_url.clone()).collect();
-        if others != told {
+        let news = Some((others.clone(), api.pki.admin.pair().certificate));
+        if news != told {
             match api.pki.write_admin_kubeconfig(&api.config, &others) {
-                Ok(()) => told = others,
+                Ok(()) => told = news,
                 Err(error) => tracing::warn!(%error, "writing the admin's kubeconfig failed"),
             }
         }
-        api.storage.members_changed(&members).await;
+        let _ =
+            tokio::time::timeout(CHECK_CLOCK_EVERY, api.storage.members_changed(&members)).await;
     }
 }

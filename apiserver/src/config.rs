@@ -21,6 +21,8 @@ pub struct ApiServerConfig {
     pub member_name: String,
     /// The port at which the other members reach this one.
     pub peer_port: u16,
+    /// How long a leader may be silent; None for what the cluster has stored.
+    pub election_timeout: Option<Duration>,
     /// The file of the key with which the store is encrypted; None for one in the data directory.
     pub encryption_key: Option<PathBuf>,
     /// Where one member at a time serves the API, if there is such an address.
@@ -65,6 +67,7 @@ impl ApiServerConfig {
             advertise_address: IpAddr::from([127, 0, 0, 1]),
             member_name: "rkube".into(),
             peer_port: 2380,
+            election_timeout: None,
             encryption_key: None,
             api_address: None,
             extra_sans: Vec::new(),

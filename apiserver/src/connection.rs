@@ -79,7 +79,10 @@ async fn serve_one(
         }
     };
     let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
-    let caller = tls.caller(shown, UnixTime::now());
+    let mut caller = tls.caller(shown, UnixTime::now());
+    if let Some(Err(refusal)) = caller.node().map(|name| api.settings.check_node(name)) {
+        caller = Caller::Refused(refusal.message);
+    }
     debug!(%peer, ?caller, "connected");
     if matches!(&caller, Caller::Known { identity, .. } if identity.is_authenticated()) {
         visit.is_known();
@@ -96,6 +99,8 @@ async fn serve_one(
     tokio::pin!(connection);
     let result = tokio::select! {
         result = connection.as_mut() => result,
+        // Its watches end with the connection.
+        () = api.settings.revocation(visitor.caller.node()) => Ok(()),
         () = shutdown.cancelled() => {
             connection.as_mut().graceful_shutdown();
             connection.await

@@ -18,6 +18,7 @@ use crate::pki::Pki;
 use crate::rbac;
 use crate::served::Served;
 use crate::service_account::TokenKey;
+use crate::settings::Settings;
 use crate::storage::Storage;
 use crate::usage::Usages;
 use crate::webhook_client::WebhookClient;
@@ -33,6 +34,8 @@ pub struct Core {
     pub config: ApiServerConfig,
     /// The keys and certificates.
     pub pki: Pki,
+    /// What all members go by.
+    pub settings: Settings,
     /// The way to kubelets.
     pub kubelets: Kubelets,
     /// What nodes use.

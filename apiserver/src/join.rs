@@ -192,6 +192,7 @@ async fn join(api: &Arc<Core>, request: Request<RequestBody>) -> Result<Value, A
 
 /// Refuses a node whose name or addresses are somebody else's.
 fn check_claim(api: &Core, grant: &Grant, claim: Claim<'_>) -> Result<(), ApiError> {
+    api.settings.check_node(claim.name)?;
     node_claims::check_services(claim, &api.config)?;
     match grant.node.as_str() {
         // Whoever has one for members may get the cluster's keys and sign for himself.

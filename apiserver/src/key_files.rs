@@ -95,9 +95,9 @@ pub fn write_file(path: &Path, bytes: &[u8], secret: bool) -> Result<(), PkiErro
     if is_written(path, bytes, secret) {
         return Ok(());
     }
+    let beside = path.with_extension("new");
     let attempt = || {
         use std::os::unix::fs::OpenOptionsExt;
-        let beside = path.with_extension("new");
         let mode = if secret { 0o600 } else { 0o644 };
         let _ = std::fs::remove_file(&beside);
         let mut file =
@@ -109,5 +109,9 @@ pub fn write_file(path: &Path, bytes: &[u8], secret: bool) -> Result<(), PkiErro
         let folder = path.parent().filter(|dir| !dir.as_os_str().is_empty());
         std::fs::File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
     };
-    attempt().map_err(|source| PkiError::File { action: "writing", path: path.into(), source })
+    attempt().map_err(|source| {
+        // On a full disk it would keep the room that it got.
+        let _ = std::fs::remove_file(&beside);
+        PkiError::File { action: "writing", path: path.into(), source }
+    })
 }

@@ -25,6 +25,37 @@ pub struct SharedKeys {
 }
 
 impl SharedKeys {
+    /// Those in a member's folder of keys.
+    ///
+    /// # Errors
+    /// If one can't be read.
+    pub fn load(dir: &Path) -> Result<Self, PkiError> {
+        let read = |name: &str| {
+            let path = dir.join(name);
+            std::fs::read_to_string(&path).map_err(|source| PkiError::File {
+                action: "reading",
+                path,
+                source,
+            })
+        };
+        Ok(SharedKeys {
+            ca_certificate: read("ca.crt")?,
+            ca_key: read("ca.key")?,
+            service_account_key: read("sa.key")?,
+        })
+    }
+
+    /// Puts them there; the CA's certificate last, since it says that there is a CA.
+    ///
+    /// # Errors
+    /// If one can't be written.
+    pub fn save(&self, dir: &Path) -> Result<(), PkiError> {
+        key_files::create_dir(dir)?;
+        key_files::write_file(&dir.join("sa.key"), self.service_account_key.as_bytes(), true)?;
+        key_files::write_file(&dir.join("ca.key"), self.ca_key.as_bytes(), true)?;
+        key_files::write_file(&dir.join("ca.crt"), self.ca_certificate.as_bytes(), false)
+    }
+
     /// The CA as a pair.
     pub fn ca(&self) -> Pair {
         Pair { certificate: self.ca_certificate.clone(), key: self.ca_key.clone() }

@@ -112,16 +112,11 @@ fn host(authority: &str) -> Option<String> {
     Some(host.trim_matches(['[', ']']).to_owned())
 }
 
-/// Refuses the addresses of other nodes, and the name of one that lives.
+/// Refuses the addresses of other nodes.
 ///
 /// # Errors
 /// What is whose.
-pub fn check_nodes(
-    claim: Claim<'_>,
-    view: &View,
-    grace: Duration,
-    now: Timestamp,
-) -> Result<(), ApiError> {
+pub fn check_addresses(claim: Claim<'_>, view: &View) -> Result<(), ApiError> {
     let name = claim.name;
     for object in view.range(&Scope::all("nodes"), None).filter(|o| &*o.key.name != name) {
         let node: Value = serde_json::from_slice(&object.json).unwrap_or_default();
@@ -137,6 +132,21 @@ pub fn check_nodes(
             )));
         }
     }
+    Ok(())
+}
+
+/// Refuses the addresses of other nodes, and the name of one that lives.
+///
+/// # Errors
+/// What is whose.
+pub fn check_nodes(
+    claim: Claim<'_>,
+    view: &View,
+    grace: Duration,
+    now: Timestamp,
+) -> Result<(), ApiError> {
+    check_addresses(claim, view)?;
+    let name = claim.name;
     let lease = view.get(&Key::new(LEASES, LEASE_NAMESPACE, name));
     let lease: Option<Value> = lease.and_then(|o| serde_json::from_slice(&o.json).ok());
     let renewed =

@@ -2,7 +2,7 @@
 //!
 //! One CA signs everything: the server's certificate, the admin's, the one this server shows to
 //! kubelets, and those of the nodes that join. It is made at the first start; what it signs is
-//! renewed at a start when it is near its end or no longer fits.
+//! renewed when it is near its end ([`Renewing`]), and at a start if it no longer fits.
 //!
 //! Members share the CA and the key of service account tokens: who founds a cluster makes them, who
 //! joins is given them ([`crate::member_file`]) and never makes its own. Every member issues what
@@ -15,6 +15,7 @@ use crate::config::ApiServerConfig;
 use crate::key_files::{create_dir, crypto};
 use crate::member_file::{MemberFile, SharedKeys};
 use crate::private_key;
+use crate::renewing::{self, Renewing};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
     DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType, SerialNumber,
@@ -24,6 +25,7 @@ use rustls::pki_types::pem::PemObject;
 use sha2::{Digest, Sha256};
 use std::net::IpAddr;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
@@ -32,19 +34,17 @@ pub use crate::key_files::{Pair, PkiError, read_file, write_file};
 const DAY: Duration = Duration::from_secs(24 * 3600);
 const CA_LIFE: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 const LEAF_LIFE: Duration = Duration::from_secs(365 * 24 * 3600);
-/// A leaf with less than this left is renewed at the next start.
-const RENEW_BEFORE: Duration = Duration::from_secs(60 * 24 * 3600);
 
 /// The keys and certificates of a cluster.
 pub struct Pki {
     ca: Pair,
     issuer: Issuer<'static, KeyPair>,
     /// Shown to clients.
-    pub server: Pair,
+    pub server: Arc<Renewing>,
     /// The admin's.
-    pub admin: Pair,
+    pub admin: Arc<Renewing>,
     /// Shown to kubelets.
-    pub kubelet_client: Pair,
+    pub kubelet_client: Arc<Renewing>,
     /// Signs service account tokens.
     pub service_account_key: String,
 }
@@ -56,6 +56,12 @@ struct Subject<'a> {
     sans: Vec<String>,
     server: bool,
     client: bool,
+}
+
+impl<'a> Subject<'a> {
+    fn client(common_name: &'a str, organization: Option<&'a str>) -> Self {
+        Subject { common_name, organization, sans: Vec::new(), server: false, client: true }
+    }
 }
 
 impl Pki {
@@ -73,39 +79,16 @@ impl Pki {
         }
         let ca = load_or_make(&dir, "ca", |_| true, || make_ca("rkube-ca", now))?;
         let issuer = issuer(&ca)?;
-        let sans = server_sans(config);
-        let fits = |pair: &Pair, sans: &[String]| is_good(pair, &ca, sans, now);
-        let server = load_or_make(
-            &dir,
-            "server",
-            |p| fits(p, &sans),
-            || {
-                let subject = Subject {
-                    common_name: "kube-apiserver",
-                    organization: None,
-                    sans: sans.clone(),
-                    server: true,
-                    client: false,
-                };
-                issue(&issuer, &subject, now)
-            },
-        )?;
-        let client = |name: &'static str, common_name: &'static str| {
-            load_or_make(
-                &dir,
-                name,
-                |p| fits(p, &[]),
-                || {
-                    let subject = Subject {
-                        common_name,
-                        organization: Some(crate::authn::MASTERS),
-                        sans: Vec::new(),
-                        server: false,
-                        client: true,
-                    };
-                    issue(&issuer, &subject, now)
-                },
-            )
+        let subject = Subject {
+            common_name: "kube-apiserver",
+            organization: None,
+            sans: server_sans(config),
+            server: true,
+            client: false,
+        };
+        let server = leaf(&dir, "server", &ca, subject, now)?;
+        let client = |name, user| {
+            leaf(&dir, name, &ca, Subject::client(user, Some(crate::authn::MASTERS)), now)
         };
         let admin = client("admin", "kubernetes-admin")?;
         let kubelet_client = client("apiserver-kubelet-client", "kube-apiserver-kubelet-client")?;
@@ -126,10 +109,10 @@ impl Pki {
         others: &[String],
     ) -> Result<(), PkiError> {
         let url = |address| format!("https://{}", authority(address, config.secure_port));
-        let own = url(reachable(config));
+        let (own, admin) = (url(reachable(config)), self.admin.pair());
         let text = match config.api_address {
-            Some(shared) => self.kubeconfig(&url(shared), &[&[own], others].concat(), &self.admin),
-            None => self.kubeconfig(&own, others, &self.admin),
+            Some(shared) => self.kubeconfig(&url(shared), &[&[own], others].concat(), &admin),
+            None => self.kubeconfig(&own, others, &admin),
         };
         write_file(&config.data_dir.join("admin.kubeconfig"), text.as_bytes(), true)
     }
@@ -196,14 +179,7 @@ impl Pki {
         group: Option<&str>,
         not_before: SystemTime,
     ) -> Result<Pair, PkiError> {
-        let subject = Subject {
-            common_name: user,
-            organization: group,
-            sans: Vec::new(),
-            server: false,
-            client: true,
-        };
-        issue(&self.issuer, &subject, not_before)
+        issue(&self.issuer, &Subject::client(user, group), not_before)
     }
 
     /// Signs a joining node's key: `system:node:<name>` in `system:nodes`, for client and server
@@ -244,11 +220,11 @@ pub struct PeerPair {
     /// The CA's certificate, PEM.
     pub ca: String,
     /// The member's own, good for client and server use.
-    pub own: Pair,
+    pub own: Arc<Renewing>,
 }
 
 /// The certificate of a member for others, under the name that says which member of which cluster
-/// it is; made or renewed if need be. Nothing but the CA must be there: an offline command may ask
+/// it is; made or renewed if need be. Nothing but the shared keys must be there: an offline command may ask
 /// too.
 ///
 /// # Errors
@@ -268,26 +244,15 @@ pub fn peer_in(
     now: SystemTime,
 ) -> Result<PeerPair, PkiError> {
     let dir = config.pki_dir();
-    let must = |name: &str| {
-        let path = dir.join(name);
-        let none = std::io::Error::from(std::io::ErrorKind::NotFound);
-        let text = read_file(&path)?;
-        text.ok_or(PkiError::File { action: "reading", path, source: none })
+    let ca = SharedKeys::load(&dir)?.ca();
+    let subject = Subject {
+        common_name: "rkube-member",
+        organization: None,
+        sans: vec![name.to_owned()],
+        server: true,
+        client: true,
     };
-    let ca = Pair { certificate: must("ca.crt")?, key: must("ca.key")? };
-    let issuer = issuer(&ca)?;
-    let sans = vec![name.to_owned()];
-    let make = || {
-        let subject = Subject {
-            common_name: "rkube-member",
-            organization: None,
-            sans: sans.clone(),
-            server: true,
-            client: true,
-        };
-        issue(&issuer, &subject, now)
-    };
-    let own = load_or_make(&dir, file, |pair| is_good(pair, &ca, &sans, now), make)?;
+    let own = leaf(&dir, file, &ca, subject, now)?;
     Ok(PeerPair { ca: ca.certificate, own })
 }
 
@@ -312,7 +277,6 @@ pub fn ca_in(config: &ApiServerConfig) -> Result<Option<String>, PkiError> {
 }
 
 /// Puts the keys that a joined member was given where they belong; after that they are there alone.
-/// The certificate comes last of the CA, as [`load_or_make`] goes by it.
 fn take_shared_keys(dir: &Path, store_dir: &Path, member: MemberFile) -> Result<(), PkiError> {
     let bad = |why: String| Err(PkiError::Crypto { what: "taking the cluster's CA".into(), why });
     let Some(keys) = &member.keys else {
@@ -330,9 +294,7 @@ fn take_shared_keys(dir: &Path, store_dir: &Path, member: MemberFile) -> Result<
     if read_file(&certificate)?.is_some_and(|there| there != keys.ca_certificate) {
         return bad(format!("{} is that of another cluster", certificate.display()));
     }
-    write_file(&dir.join("sa.key"), keys.service_account_key.as_bytes(), true)?;
-    write_file(&dir.join("ca.key"), keys.ca_key.as_bytes(), true)?;
-    write_file(&certificate, keys.ca_certificate.as_bytes(), false)?;
+    keys.save(dir)?;
     MemberFile { keys: None, ..member }.save(store_dir)
 }
 
@@ -403,10 +365,10 @@ pub(crate) fn make_ca(name: &str, now: SystemTime) -> Result<Pair, PkiError> {
 }
 
 /// A client certificate by a CA other than the cluster's.
-pub(crate) fn issue_client_by(ca: &Pair, user: &str, now: SystemTime) -> Result<Pair, PkiError> {
-    let (organization, sans) = (None, Vec::new());
-    let subject = Subject { common_name: user, organization, sans, server: false, client: true };
-    issue(&issuer(ca)?, &subject, now)
+pub(crate) fn client_by(ca: &Pair, user: &'static str) -> Result<Arc<Renewing>, PkiError> {
+    let issuer = issuer(ca)?;
+    let make = move |now| issue(&issuer, &Subject::client(user, None), now);
+    Renewing::new(make(SystemTime::now())?, make)
 }
 
 fn issuer(ca: &Pair) -> Result<Issuer<'static, KeyPair>, PkiError> {
@@ -470,19 +432,32 @@ fn is_good(pair: &Pair, ca: &Pair, sans: &[String], now: SystemTime) -> bool {
     let Ok((chain, _)) = pair.der() else { return false };
     let Ok((ca_chain, _)) = ca.der() else { return false };
     let (Some(leaf), Some(ca)) = (chain.first(), ca_chain.first()) else { return false };
+    let is_fresh = renewing::fresh(leaf).is_some_and(|fresh| fresh.contains(&now));
     let Ok((_, leaf)) = X509Certificate::from_der(leaf) else { return false };
     let Ok((_, ca)) = X509Certificate::from_der(ca) else { return false };
-    let until = seconds_since_epoch(now) + RENEW_BEFORE.as_secs() as i64;
     let mut have = names_of(&leaf);
     have.sort();
     leaf.issuer() == ca.subject()
         && leaf.verify_signature(Some(ca.public_key())).is_ok()
-        && leaf.validity().not_after.timestamp() > until
+        && is_fresh
         && have == sans
+        // A crash may have come between the two files.
+        && KeyPair::from_pem(&pair.key)
+            .is_ok_and(|key| key.public_key_raw() == leaf.public_key().subject_public_key.as_ref())
 }
 
-fn seconds_since_epoch(time: SystemTime) -> i64 {
-    time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs() as i64
+/// The certificate in the files of this name, or a new one if that does not fit.
+fn leaf(
+    dir: &Path,
+    name: &str,
+    ca: &Pair,
+    subject: Subject<'static>,
+    now: SystemTime,
+) -> Result<Arc<Renewing>, PkiError> {
+    let (issuer, sans) = (issuer(ca)?, subject.sans.clone());
+    let make = move |now| issue(&issuer, &subject, now);
+    let first = load_or_make(dir, name, |pair| is_good(pair, ca, &sans, now), || make(now))?;
+    Renewing::new(first, make)
 }
 
 fn load_or_make(
@@ -527,18 +502,35 @@ mod tests {
     fn kept_over_restarts_and_renewed_when_due() {
         let dir = tempfile::tempdir().unwrap();
         let now = SystemTime::now();
-        let first = Pki::open(&config(dir.path()), now).unwrap();
-        let again = Pki::open(&config(dir.path()), now).unwrap();
-        assert_eq!(first.ca_pem(), again.ca_pem());
-        assert_eq!(first.server.certificate, again.server.certificate);
-        let later = Pki::open(&config(dir.path()), now + 320 * DAY).unwrap();
-        assert_eq!(first.ca_pem(), later.ca_pem());
-        assert_ne!(first.server.certificate, later.server.certificate);
-        let mut other = config(dir.path());
-        other.extra_sans.push("example.org".into());
-        let renamed = Pki::open(&other, now).unwrap();
-        assert_ne!(later.server.certificate, renamed.server.certificate);
-        assert_eq!(later.admin.certificate, renamed.admin.certificate);
+        let mut config = config(dir.path());
+        let file = |name: &str| dir.path().join("server/pki").join(name);
+        let start = |config: &ApiServerConfig, now| {
+            Pki::open(config, now).unwrap();
+            ["ca.crt", "server.crt", "admin.crt"].map(|name| std::fs::read(file(name)).unwrap())
+        };
+        let mut last = start(&config, now);
+        let mut renewed = |config: &ApiServerConfig, now| {
+            let before = std::mem::replace(&mut last, start(config, now));
+            [0, 1, 2].map(|i| before[i] != last[i])
+        };
+        assert_eq!(renewed(&config, now), [false; 3]);
+        assert_eq!(renewed(&config, now + 320 * DAY), [false, true, true]);
+        assert_eq!(renewed(&config, now), [false, true, true], "the clock was set back");
+        config.extra_sans.push("example.org".into());
+        assert_eq!(renewed(&config, now), [false, true, false]);
+        std::fs::copy(file("server.key"), file("admin.key")).unwrap();
+        assert_eq!(renewed(&config, now), [false, false, true]);
+    }
+
+    #[test]
+    fn renewed_without_a_start() {
+        let (dir, now) = (tempfile::tempdir().unwrap(), SystemTime::now());
+        let pki = Pki::open(&config(dir.path()), now).unwrap();
+        let at = |days: u32| pki.admin.pair_at(now + days * DAY);
+        assert_eq!(at(0).certificate, at(300).certificate);
+        for days in [310, 1000, 0] {
+            assert!(is_good(&at(days), &pki.ca, &[], now + days * DAY), "after {days} days");
+        }
     }
 
     /// A directory of a founder, and one of a member that was just given its keys.
@@ -608,7 +600,7 @@ mod tests {
         let certificate = |id, now| {
             let pair = peer(&config, &name(id), now).unwrap();
             assert_eq!(pair.ca, pki.ca_pem());
-            pair.own.der().unwrap().0.remove(0)
+            pair.own.pair_at(now).der().unwrap().0.remove(0)
         };
         let first = certificate(1, now);
         assert_eq!(first, certificate(1, now));

@@ -8,6 +8,7 @@ use crate::core::Core;
 use crate::health::{self, CATCH_UP, Check, DISK};
 use crate::metrics::KindLabels;
 use crate::negotiate::{self, PLAIN};
+use crate::node_renewal;
 use crate::query::Query;
 use crate::request_info::RequestInfo;
 use crate::{aggregation, gzip, join, member_requests, response, rest, service_account, snapshot};
@@ -29,6 +30,9 @@ pub async fn route(
     }
     if info.path == join::PATH {
         return Box::pin(join::join_node(api, request)).await;
+    }
+    if info.path == node_renewal::PATH && request.method() == Method::POST {
+        return Box::pin(node_renewal::answer(api, request)).await;
     }
     if info.path == member_requests::PATH {
         return Box::pin(member_requests::add_member(api, request)).await;

@@ -22,6 +22,7 @@ use crate::peers::PeerStatuses;
 use crate::pki::Pki;
 use crate::served::Served;
 use crate::service_account::TokenKey;
+use crate::settings::Settings;
 use crate::start_error::StartError;
 use crate::storage::Storage;
 use crate::usage::Usages;
@@ -81,6 +82,7 @@ impl ApiServer {
         let core = Arc::new(Core {
             tokens: TokenKey::new(&pki.service_account_key, &config.cluster_domain)?,
             rbac: rbac::Authorizer::default(),
+            settings: Settings::of(&storage.view()),
             storage,
             usages: Usages::new(kubelets.clone()),
             kubelets,

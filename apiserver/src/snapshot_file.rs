@@ -81,7 +81,8 @@ pub struct Summary {
     pub created: String,
 }
 
-fn hex(bytes: &[u8]) -> String {
+/// Bytes in lower-case hexadecimal.
+pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|b| format!("{b:02x}")).collect()
 }
 
@@ -146,8 +147,20 @@ pub fn check(path: &Path) -> Result<Summary, SnapshotError> {
 /// The same, and what `out` says.
 pub fn extract(path: &Path, out: &mut dyn Write) -> Result<Summary, SnapshotError> {
     let io = |source| SnapshotError::File { action: "reading", path: path.into(), source };
+    read(path, BufReader::new(std::fs::File::open(path).map_err(io)?), out)
+}
+
+/// The same of one that comes from elsewhere; `path` names it in errors.
+///
+/// # Errors
+/// The same.
+pub fn read(
+    path: &Path,
+    mut file: impl BufRead,
+    out: &mut dyn Write,
+) -> Result<Summary, SnapshotError> {
+    let io = |source| SnapshotError::File { action: "reading", path: path.into(), source };
     let damaged = |why: String| SnapshotError::Damaged { path: path.into(), why };
-    let mut file = BufReader::new(std::fs::File::open(path).map_err(io)?);
     let summary = read_head(path, &mut file)?;
     let mut out = Hashed::new(out);
     std::io::copy(&mut file, &mut out).map_err(io)?;

@@ -55,13 +55,11 @@ impl ServerTls {
                 .allow_unauthenticated()
                 .build()
                 .map_err(|e| tls_error("building the verifier of client certificates", e))?;
-        let (chain, key) = pki.server.der()?;
         let mut config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|e| tls_error("choosing TLS versions", e))?
             .with_client_cert_verifier(Arc::new(Possession(Arc::clone(&clients))))
-            .with_single_cert(chain, key)
-            .map_err(|e| tls_error("taking the server's certificate", e))?;
+            .with_cert_resolver(pki.server.clone());
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(ServerTls { config: Arc::new(config), clients })
     }
@@ -147,13 +145,11 @@ impl ClientCertVerifier for Possession {
 /// If a certificate or key is unusable.
 pub fn kubelet_client_config(pki: &Pki) -> Result<Arc<ClientConfig>, PkiError> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let (chain, key) = pki.kubelet_client.der()?;
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|e| tls_error("choosing TLS versions", e))?
         .with_root_certificates(roots(pki)?)
-        .with_client_auth_cert(chain, key)
-        .map_err(|e| tls_error("taking the kubelet client certificate", e))?;
+        .with_client_cert_resolver(pki.kubelet_client.clone());
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(Arc::new(config))
 }
@@ -169,10 +165,13 @@ mod tests {
     /// When the PKIs of these tests are made.
     const MADE: u64 = 2_000_000_000;
 
+    fn made() -> SystemTime {
+        SystemTime::UNIX_EPOCH + Duration::from_secs(MADE)
+    }
+
     fn pki() -> (tempfile::TempDir, Pki) {
         let dir = tempfile::tempdir().unwrap();
-        let made = SystemTime::UNIX_EPOCH + Duration::from_secs(MADE);
-        let pki = Pki::open(&ApiServerConfig::new(dir.path()), made).unwrap();
+        let pki = Pki::open(&ApiServerConfig::new(dir.path()), made()).unwrap();
         (dir, pki)
     }
 
@@ -195,7 +194,7 @@ mod tests {
         let end = MADE + 365 * DAY;
         let identity = Identity::new("kubernetes-admin", [crate::authn::MASTERS.to_owned()]);
         let known = Caller::Known { identity, until: Some(at(end)) };
-        let (mut chain, _) = pki.admin.der().unwrap();
+        let (mut chain, _) = pki.admin.pair_at(made()).der().unwrap();
         for now in [MADE, end] {
             assert_eq!(tls.caller(&chain, at(now)), known);
         }
@@ -210,10 +209,10 @@ mod tests {
         let ((_dir, pki), (_other_dir, other)) = (pki(), pki());
         let tls = ServerTls::new(&pki).unwrap();
         let cases = [
-            (&pki.admin, MADE + 365 * DAY + 1, "expired"),
-            (&pki.admin, MADE - DAY, "not valid yet"),
-            (&pki.server, MADE, "extended key usage"),
-            (&other.admin, MADE, "BadSignature"),
+            (&pki.admin.pair_at(made()), MADE + 365 * DAY + 1, "expired"),
+            (&pki.admin.pair_at(made()), MADE - DAY, "not valid yet"),
+            (&pki.server.pair_at(made()), MADE, "extended key usage"),
+            (&other.admin.pair_at(made()), MADE, "BadSignature"),
         ];
         for (pair, now, why) in cases {
             let said = refusal(&tls, pair, now);
@@ -221,8 +220,7 @@ mod tests {
             assert!(said.contains("the certificate of \"kube"), "{said}");
         }
         let long = "x".repeat(10_000);
-        let made = SystemTime::UNIX_EPOCH + Duration::from_secs(MADE);
-        let said = refusal(&tls, &other.issue_client(&long, None, made).unwrap(), MADE);
+        let said = refusal(&tls, &other.issue_client(&long, None, made()).unwrap(), MADE);
         assert!(said.contains("BadSignature") && said.len() <= LONGEST_REASON, "{said}");
     }
 }

@@ -64,7 +64,7 @@ pub struct Endpoints {
 }
 
 struct Shared {
-    make: Make,
+    make: Mutex<Make>,
     state: Mutex<State>,
 }
 
@@ -94,6 +94,12 @@ impl Endpoints {
         Self::over(urls, move |url| member_client(&config, url))
     }
 
+    /// Makes further requests with another identity; those under way end as they began.
+    pub fn reconnect(&self, config: kube::Config) {
+        *self.shared.make.lock() = Box::new(move |url| member_client(&config, url));
+        self.shared.state.lock().list.iter_mut().for_each(|endpoint| endpoint.client = None);
+    }
+
     /// The same by clients of another make; each but the first is made when it is first needed.
     ///
     /// # Errors
@@ -119,7 +125,7 @@ impl Endpoints {
     }
 
     fn with(state: State, make: Make) -> Self {
-        Endpoints { shared: Arc::new(Shared { make, state: Mutex::new(state) }) }
+        Endpoints { shared: Arc::new(Shared { make: Mutex::new(make), state: Mutex::new(state) }) }
     }
 
     /// Learns which members there are, in place of what was learned before. The one in use stays in
@@ -199,7 +205,7 @@ impl Endpoints {
             endpoint.ok_or_else(|| kube::Error::Service("no API server is named".into()))?;
         let client = match &endpoint.client {
             Some(client) => client.clone(),
-            None => endpoint.client.insert((self.shared.make)(&endpoint.url)?).clone(),
+            None => endpoint.client.insert(self.shared.make.lock()(&endpoint.url)?).clone(),
         };
         Ok((endpoint.url.clone(), client))
     }

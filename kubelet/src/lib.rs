@@ -12,6 +12,7 @@ mod csi;
 mod eviction;
 mod files;
 mod gc;
+pub mod image_archives;
 mod images;
 pub mod leftovers;
 pub mod local;

@@ -2,7 +2,7 @@
 //! a socket in the data directory.
 
 use super::names::control_socket;
-use crate::cli::NodeCommand;
+use crate::cli::UpNodeCommand;
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
@@ -36,11 +36,11 @@ struct Answer {
 }
 
 /// `rkube node …`
-pub async fn command(command: NodeCommand) -> Result<()> {
+pub async fn command(command: UpNodeCommand) -> Result<()> {
     let (verb, target) = match command {
-        NodeCommand::Stop(target) => (Verb::Stop, target),
-        NodeCommand::Start(target) => (Verb::Start, target),
-        NodeCommand::Kill(target) => (Verb::Kill, target),
+        UpNodeCommand::Stop(target) => (Verb::Stop, target),
+        UpNodeCommand::Start(target) => (Verb::Start, target),
+        UpNodeCommand::Kill(target) => (Verb::Kill, target),
     };
     let socket = control_socket(&target.data.data_dir);
     let stream = UnixStream::connect(&socket).await.with_context(|| {

@@ -29,8 +29,10 @@ mod kubectl;
 #[path = "../common/kubectls.rs"]
 mod kubectls;
 mod lost_nodes;
+mod machine;
 mod node;
 mod node_more;
+mod operations;
 mod pod_fields;
 mod pod_network;
 mod policies;
@@ -123,6 +125,7 @@ fn trials(cluster: Option<Arc<Cluster>>) -> Vec<Trial> {
         ("browser", browser::TESTS),
         ("ingress_load", ingress_load::TESTS),
         ("cleanup", cleanup::TESTS),
+        ("operations", operations::TESTS),
         ("lost_nodes", lost_nodes::TESTS),
         ("shop", shop::TESTS),
         ("failures", failures::TESTS),
@@ -131,11 +134,13 @@ fn trials(cluster: Option<Arc<Cluster>>) -> Vec<Trial> {
     tests
         .map(|(group, (name, test))| {
             let cluster = cluster.clone();
+            let has_own_command = name.contains("(make ");
             let name = format!("{group}::{name}");
             Trial::test(name.clone(), move || {
                 let cluster = cluster.ok_or_else(|| Failed::from("no cluster"))?;
                 Ok(noted(&name, || test(&cluster))?)
             })
+            .with_ignored_flag(has_own_command)
         })
         .collect()
 }

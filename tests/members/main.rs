@@ -21,6 +21,7 @@ mod quorum;
 mod recovery;
 #[path = "../common/run.rs"]
 mod run;
+mod slow_places;
 
 use libtest_mimic::{Arguments, Trial};
 use std::process::ExitCode;
@@ -46,10 +47,11 @@ fn main() -> ExitCode {
 }
 
 fn trials() -> Vec<Trial> {
-    let groups: [(&str, &[Test]); 8] = [
+    let groups: [(&str, &[Test]); 9] = [
         ("membership", membership::TESTS),
         ("address", address::TESTS),
         ("quorum", quorum::TESTS),
+        ("slow places", slow_places::TESTS),
         ("failover", failover::TESTS),
         ("flood", flood::TESTS),
         ("controllers", controllers::TESTS),

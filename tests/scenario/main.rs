@@ -5,6 +5,7 @@
 //! placeholder such as `<age>` (the list is in `pattern.rs`). `UPDATE_SCENARIOS=1` writes what came
 //! out into the scripts; `SCENARIO_KUBECTL=/path/to/kubectl` runs them with that kubectl.
 
+mod backup;
 mod bad_input;
 mod clients;
 mod curl;
@@ -26,6 +27,7 @@ fn main() -> ExitCode {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenario");
     let mut trials: Vec<Trial> = scripts(&folder).into_iter().map(trial).collect();
     let groups = [
+        ("backup", backup::TESTS),
         ("bad_input", bad_input::TESTS),
         ("clients", clients::TESTS),
         ("secrets", secrets::TESTS),
@@ -40,6 +42,11 @@ fn main() -> ExitCode {
         }));
     }
     trials.push(Trial::test("matrix", || matrix::check().map_err(Failed::from)));
+    let in_a_bucket = Trial::test("backup::in_a_bucket (make test-s3)", || {
+        backup::in_a_bucket();
+        Ok(())
+    });
+    trials.push(in_a_bucket.with_ignored_flag(true));
     libtest_mimic::run(&arguments, trials).exit_code()
 }
 

@@ -25,6 +25,7 @@ const API_SERVER: [&[&str]; 6] = [
         "join",
         "member_requests",
         "members",
+        "node_renewal",
         "proxy",
         "resource_metrics",
         "resource_proxy/mod",

@@ -1,11 +1,11 @@
 //! What members show each other and whom they believe: certificates of the cluster's CA only.
 
-use rustls::client::Resumption;
+use rustls::client::{ResolvesClientCert, Resumption};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{
     ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier,
 };
-use rustls::sign::CertifiedKey;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use std::sync::Arc;
 
@@ -39,6 +39,19 @@ impl PeerTls {
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
     ) -> Result<Self, TlsError> {
+        let own = CertifiedKey::from_der(chain, key, &rustls::crypto::ring::default_provider())
+            .map_err(bad("taking the member's certificate"))?;
+        Self::showing(ca, Arc::new(SingleCertAndKey::from(own)))
+    }
+
+    /// The same with whichever certificate `own` has at each handshake.
+    ///
+    /// # Errors
+    /// If the CA is unusable.
+    pub fn showing(
+        ca: &CertificateDer<'_>,
+        own: Arc<impl ResolvesServerCert + ResolvesClientCert + 'static>,
+    ) -> Result<Self, TlsError> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let mut roots = RootCertStore::empty();
         roots.add(ca.clone().into_owned()).map_err(bad("trusting the cluster's CA"))?;
@@ -51,14 +64,12 @@ impl PeerTls {
             .with_safe_default_protocol_versions()
             .map_err(bad("choosing TLS versions"))?
             .with_client_cert_verifier(clients)
-            .with_single_cert(chain.clone(), key.clone_key())
-            .map_err(bad("taking the member's certificate"))?;
+            .with_cert_resolver(own.clone());
         let mut client = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(bad("choosing TLS versions"))?
             .with_root_certificates(roots)
-            .with_client_auth_cert(chain, key)
-            .map_err(bad("taking the member's certificate"))?;
+            .with_client_cert_resolver(own);
         // Connections are few and live long, and each one is to be judged by its certificate.
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;

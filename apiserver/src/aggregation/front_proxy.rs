@@ -4,13 +4,14 @@
 //! makes a certificate of its own with it. Extension servers read from a ConfigMap whom to believe.
 
 use crate::pki::{self, Pair};
+use crate::renewing::Renewing;
 use crate::storage::Storage;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use parking_lot::Mutex;
 use rkube_store::Key;
 use serde_json::Value;
-use std::time::SystemTime;
+use std::sync::Arc;
 
 /// Where the CA's Secret lies.
 pub const NAMESPACE: &str = "kube-system";
@@ -23,22 +24,22 @@ pub const CLIENT: &str = "front-proxy-client";
 #[derive(Default)]
 pub struct FrontProxy {
     /// The uid of the Secret that it was made with, and the certificate.
-    made: Mutex<Option<(String, Pair)>>,
+    made: Mutex<Option<(String, Arc<Renewing>)>>,
 }
 
 impl FrontProxy {
     /// The certificate; None as long as there is no CA.
     pub fn client(&self, storage: &Storage) -> Option<Pair> {
         let object = storage.view().get(&Key::new("secrets", NAMESPACE, SECRET))?;
-        if let Some((uid, pair)) = &*self.made.lock()
+        if let Some((uid, own)) = &*self.made.lock()
             && **uid == *object.header.uid
         {
-            return Some(pair.clone());
+            return Some(own.pair());
         }
         let ca = read(&serde_json::from_slice(&object.json).ok()?)?;
-        let pair = pki::issue_client_by(&ca, CLIENT, SystemTime::now()).ok()?;
-        *self.made.lock() = Some((object.header.uid.to_string(), pair.clone()));
-        Some(pair)
+        let own = pki::client_by(&ca, CLIENT).ok()?;
+        *self.made.lock() = Some((object.header.uid.to_string(), Arc::clone(&own)));
+        Some(own.pair())
     }
 }
 

@@ -32,10 +32,11 @@ use crate::wal::{LogWrite, Room};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
+use std::time::Duration;
 use std::time::Instant;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 use tokio::sync::oneshot;
-use tokio::time::MissedTickBehavior;
+use tokio::time::{Interval, MissedTickBehavior};
 
 /// Most inputs taken from the channel at once.
 const INPUTS: usize = 1024;
@@ -74,6 +75,14 @@ pub(crate) struct Closing {
     ticks: u32,
 }
 
+fn ticking(period: Duration) -> Interval {
+    let mut clock = tokio::time::interval(period);
+    // After a pause of the process there must be one tick, not a burst: that would look as if
+    // the other members had been silent for long.
+    clock.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    clock
+}
+
 impl Driver {
     /// Publishes the recovered state.
     pub(crate) fn publish_recovered(&mut self) {
@@ -86,16 +95,19 @@ impl Driver {
     pub(crate) async fn run(mut self) {
         let _guard = PanicGuard(self.shared.clone());
         let mut inputs = Vec::with_capacity(INPUTS);
-        let mut clock = tokio::time::interval(TICK);
-        // After a pause of the process there must be one tick, not a burst: that would look as if
-        // the other members had been silent for long.
-        clock.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut clock = ticking(TICK);
         loop {
             // A single member needs ticks only to check whether a full disk has room again.
             let ticks = !self.replica.core().is_single_member() || self.replica.is_disk_full();
             tokio::select! {
                 _ = self.inputs.recv_many(&mut inputs, INPUTS) => {}
-                _ = clock.tick(), if ticks => self.tick(),
+                _ = clock.tick(), if ticks => {
+                    self.tick();
+                    self.replica.tick_length = *self.shared.tick.lock();
+                    if clock.period() != self.replica.tick_length {
+                        clock = ticking(self.replica.tick_length);
+                    }
+                }
             }
             if let Err(error) = self.process(&mut inputs) {
                 return self.stop(error);
@@ -350,7 +362,7 @@ impl Driver {
             log_bytes: self.log_bytes.since_snapshot,
             snapshot_index: self.log_bytes.snapshot_index,
             state_hash: state.hash,
-            leader_contact: TICK * self.replica.contact_ticks().try_into().unwrap_or(u32::MAX),
+            leader_contact: self.replica.leader_silence(),
             disk_full: self.replica.is_disk_full(),
         };
         let refuses_clients = self.replica.refuses_clients();

@@ -68,8 +68,8 @@ pub use event::{Event, EventKind, WatchType, json_line};
 pub use files::Bootstrap;
 pub use frame::FRAME_VERSION;
 pub use member::{
-    Identity, Leadership, MAX_LEADER_SILENCE, Member, MemberChange, MemberInfo, Role, TICK,
-    Transport,
+    ELECTION_TIMEOUTS, Identity, Leadership, MAX_LEADER_SILENCE, Member, MemberChange, MemberInfo,
+    Role, TICK, Transport,
 };
 pub use metrics::Metrics;
 pub use object::{ENCODINGS, EncodeError, Header, Key, NewObject, Object, Scope};

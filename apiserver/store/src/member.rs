@@ -1,6 +1,7 @@
 //! The members of a cluster, as the log knows them, and what they are to each other.
 
 use bytes::Bytes;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 /// The ids of a member and its cluster. Both are random and never reused: a member whose disk is
@@ -109,6 +110,10 @@ pub trait Transport: Send {
 /// A tick of the members' clock: a leader sends heartbeats every second tick, and is replaced after
 /// ten to twenty ticks without one.
 pub const TICK: Duration = Duration::from_millis(50);
+
+/// What ten ticks may be stretched to; the shortest is the usual one.
+pub const ELECTION_TIMEOUTS: RangeInclusive<Duration> =
+    TICK.saturating_mul(10)..=Duration::from_secs(4);
 
 /// How long a member may serve watches without hearing from a leader.
 pub const MAX_LEADER_SILENCE: Duration = Duration::from_secs(10);

@@ -31,6 +31,7 @@ use reads::Reads;
 use room::DiskState;
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// How long a caller waits for a leader, and for a response at all.
 pub(crate) const LEADERLESS_TICKS: u64 = 60;
@@ -67,6 +68,8 @@ pub(crate) struct Replica<T> {
     core: Core,
     config: ReplicaConfig,
     now: u64,
+    /// Only for telling how long ago something was.
+    pub(crate) tick_length: Duration,
     requests: u64,
     /// By request id and order.
     pending_writes: BTreeMap<(u128, u64), PendingWrite<T>>,
@@ -158,6 +161,7 @@ impl<T> Replica<T> {
             core,
             config,
             now: 0,
+            tick_length: TICK,
             requests: 0,
             pending_writes: BTreeMap::new(),
             queue: Queue::default(),
@@ -492,9 +496,14 @@ impl<T> Replica<T> {
         self.core.leader() != 0 && self.contact_ticks() <= LEADERLESS_TICKS
     }
 
+    /// How long ago a leader was heard of.
+    pub(crate) fn leader_silence(&self) -> Duration {
+        self.tick_length * self.contact_ticks().try_into().unwrap_or(u32::MAX)
+    }
+
     fn no_quorum(&self) -> StoreError {
         let own = self.config.identity.member_id;
-        let seconds = self.contact_ticks() * TICK.as_millis() as u64 / 1000;
+        let seconds = self.leader_silence().as_secs();
         let voters = self.core.conf_state().voters.len();
         let silent = |id| self.last_heard.get(&id).is_none_or(|at| self.now - at > SILENT_TICKS);
         let away =

@@ -10,6 +10,7 @@ use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
 /// Written by the driver thread, read by all.
@@ -27,6 +28,8 @@ pub(crate) struct Shared {
     pub(crate) members: watch::Sender<Vec<Member>>,
     /// Clients should use another member, see [`crate::Store::refuses_clients`].
     pub(crate) refuses_clients: watch::Sender<bool>,
+    /// How long a tick is to be.
+    pub(crate) tick: Mutex<Duration>,
     /// The ids of removed members.
     pub(crate) removed: RwLock<BTreeSet<u64>>,
     /// How far each member has replicated the log; empty unless this one leads.
@@ -47,6 +50,7 @@ impl Shared {
             leadership: watch::Sender::default(),
             members: watch::Sender::default(),
             refuses_clients: watch::Sender::default(),
+            tick: Mutex::new(crate::member::TICK),
             removed: RwLock::default(),
             progress: Mutex::default(),
             failure: OnceLock::new(),

@@ -223,6 +223,12 @@ impl Store {
         self.handle.shared.refuses_clients.subscribe()
     }
 
+    /// Slows this member's clock, so that a leader may be silent for so long ([`crate::ELECTION_TIMEOUTS`]).
+    /// Nothing but liveness rests on the members' agreeing.
+    pub fn set_election_timeout(&self, timeout: Duration) {
+        *self.handle.shared.tick.lock() = timeout / crate::core::ELECTION_TICKS as u32;
+    }
+
     /// Drains this member before it is removed: it refuses new writes for some seconds and hands
     /// over the leadership. Returns once pending writes are done.
     pub async fn drain(&self) {

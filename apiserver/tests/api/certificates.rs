@@ -173,9 +173,9 @@ async fn others_get_401_everywhere() {
     let cases = [
         ("expired", issue(pki.ca_pair(), now - Duration::from_secs(3600), client_use())),
         ("not valid yet", pki.issue_client("late", Some("system:masters"), now + DAY).unwrap()),
-        ("for servers", pki.server.clone()),
+        ("for servers", pki.server.pair()),
         ("of an unknown authority", issue(&own, now + DAY, client_use())),
-        ("of an authority of the same name", namesake.server.pki().admin.clone()),
+        ("of an authority of the same name", namesake.server.pki().admin.pair()),
         ("its own authority", own),
     ];
     for (what, pair) in cases {
@@ -205,7 +205,7 @@ async fn a_certificate_without_its_key_is_worth_nothing() {
     for version in [&TLS12, &TLS13] {
         client(&h, version, Shows::new(&thief, &thief)).get("/version").await.expect(200);
         let (log, _guard) = Log::start();
-        let stolen = Shows::new(&h.server.pki().admin, &thief);
+        let stolen = Shows::new(&h.server.pki().admin.pair(), &thief);
         let attempt = insist(&h, config(&h, version, stolen), &log);
         let answer = tokio::time::timeout(Duration::from_secs(20), attempt).await.expect("an end");
         let told = answer.expect_err("no answer to a thief").to_string();

@@ -65,7 +65,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// A bare connection as the administrator.
 async fn raw(h: &Harness, protocol: &[u8]) -> TlsStream<TcpStream> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let (chain, key) = h.server.pki().admin.der().unwrap();
+    let (chain, key) = h.server.pki().admin.pair().der().unwrap();
     let mut config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()

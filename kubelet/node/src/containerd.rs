@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use rkube_cri::Runtime;
-use rkube_kubelet::processes;
+use rkube_kubelet::{image_archives, processes};
 use rkube_net::cni;
 use rkube_process::descriptors;
 use std::path::{Path, PathBuf};
@@ -214,22 +214,9 @@ impl Containerd {
         if runtime.image_status(pause::IMAGE).await.is_ok_and(|image| image.is_some()) {
             return Ok(());
         }
-        let archive = self.dir.join("pause.tar");
-        std::fs::write(&archive, pause::oci_archive())
-            .with_context(|| format!("writing {}", archive.display()))?;
-        let output = Command::new("ctr")
-            .arg("--address")
-            .arg(self.socket())
-            .args(["--namespace", "k8s.io", "images", "import"])
-            .arg(&archive)
-            .kill_on_drop(true)
-            .output()
+        image_archives::import(&self.socket(), pause::oci_archive().as_slice())
             .await
-            .context("running ctr (it comes with containerd)")?;
-        if !output.status.success() {
-            bail!("importing the pause image: {}", String::from_utf8_lossy(&output.stderr).trim());
-        }
-        Ok(std::fs::remove_file(&archive)?)
+            .context("importing the pause image")
     }
 
     /// Writes its files; says whether the main one was another before.

@@ -1,14 +1,16 @@
 //! How a node becomes one: with a token it gets its certificate. Its key never leaves it, it sends a
 //! signing request.
 
+use crate::certificate::Certificate;
 use crate::files::{Membership, NodeFiles};
 use crate::token::{Token, fetch_ca, post, refused};
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use kube::config::{AuthInfo, Config};
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use std::net::IpAddr;
+use std::time::SystemTime;
 
 /// Joins the cluster and keeps what it answers, unless this node has joined already. A token of
 /// another cluster than it joined means that one, if it is there: the old one may have been restored
@@ -22,9 +24,23 @@ pub async fn ensure_member(
 ) -> Result<Membership> {
     let joined = files.membership()?;
     if let Some(membership) = joined {
+        let certificate = Certificate::parse(&membership.certificate)?;
         let Some(token) = token.and_then(|token| token.parse::<Token>().ok()) else {
+            ensure!(
+                certificate.node == node_name,
+                "this node has joined as {:?}: to join as {node_name:?} it needs --token",
+                certificate.node
+            );
             return Ok(membership);
         };
+        if certificate.node != node_name {
+            return join(files, servers, &token, node_name, addresses).await;
+        }
+        if certificate.is_expired(SystemTime::now()) {
+            // The token may be as old as the certificate, which can still be renewed.
+            let again = join(files, servers, &token, node_name, addresses).await;
+            return Ok(again.unwrap_or(membership));
+        }
         if membership.is_of(&token.ca_hash) || !is_served(servers, &token).await {
             return Ok(membership);
         }
@@ -59,7 +75,8 @@ pub async fn join(
     node_name: &str,
     addresses: &[IpAddr],
 ) -> Result<Membership> {
-    let (key, csr) = signing_request(node_name, addresses)?;
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+    let csr = signing_request(&key)?;
     let mut answer = Err(anyhow::anyhow!("no API server is named"));
     for server in servers {
         let ask = async {
@@ -73,20 +90,13 @@ pub async fn join(
         }
     }
     let membership = answer?;
-    files.save(&key, &membership)?;
+    files.save(&key.serialize_pem(), &membership)?;
     Ok(membership)
 }
 
-fn signing_request(node_name: &str, addresses: &[IpAddr]) -> Result<(String, String)> {
-    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-    let mut names = vec![node_name.to_string()];
-    names.extend(addresses.iter().map(ToString::to_string));
-    let mut params = rcgen::CertificateParams::new(names)?;
-    params.distinguished_name = rcgen::DistinguishedName::new();
-    params.distinguished_name.push(rcgen::DnType::OrganizationName, "system:nodes");
-    params.distinguished_name.push(rcgen::DnType::CommonName, format!("system:node:{node_name}"));
-    let csr = params.serialize_request(&key)?.pem()?;
-    Ok((key.serialize_pem(), csr))
+/// Proves to have a key; what the certificate says is up to the server.
+pub fn signing_request(key: &KeyPair) -> Result<String> {
+    Ok(rcgen::CertificateParams::default().serialize_request(key)?.pem()?)
 }
 
 async fn request(

@@ -2,6 +2,7 @@
 //! its machine, and runs the kubelet.
 
 mod addresses;
+mod certificate;
 mod clear;
 mod clock;
 mod containerd;
@@ -16,6 +17,7 @@ mod other_cluster;
 mod pause;
 mod pod_network;
 mod policies;
+mod renewal;
 mod servers;
 mod services;
 mod serving;

@@ -1,11 +1,13 @@
 //! A node from its start: it joins, has a containerd, sets up the pod network, runs the kubelet.
 
+use crate::certificate::Certificate;
 use crate::clear::clear_node;
 use crate::containerd::Containerd;
 use crate::files::{Membership, NodeFiles};
 use crate::ingress::IngressArgs;
 use crate::network::{self, NodeNetwork, PodNetworkArgs};
 use crate::other_cluster::OtherCluster;
+use crate::renewal::Renewal;
 use crate::{clock, join, pod_network, policies, servers, services};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
@@ -13,12 +15,13 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use rkube_api::family::{Dual, Family};
 use rkube_client::Endpoints;
-use rkube_kubelet::KubeletConfig;
+use rkube_kubelet::{KubeletConfig, image_archives};
 use rkube_net::{cni, devices};
 use rkube_process::{Tasks, folder, host};
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::SystemTime;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -68,21 +71,31 @@ impl Node {
         let dir = data_dir.join("agent");
         folder::make_private(&dir)?;
         let dir = dir.canonicalize()?;
-        let name = host::name(&args.kubelet.node_name);
+        let files = NodeFiles::new(&dir);
+        let name = match files.membership()? {
+            // Its pods and volumes go by that name, whatever the machine is called by now.
+            Some(joined) if args.kubelet.node_name.is_empty() => {
+                Certificate::parse(&joined.certificate)?.node
+            }
+            _ => host::name(&args.kubelet.node_name),
+        };
         let ips = match args.kubelet.node_ip {
             Some(ips) => ips,
             None => address_towards(first)?.into(),
         };
-        let files = NodeFiles::new(&dir);
         Ok(Node { args: args.clone(), servers, name, ips, dir, files })
     }
 
-    /// The certificate authority of the cluster that it has joined; None if it never did.
+    /// Whether it has joined the cluster of this certificate authority, under its name and not too long ago.
     ///
     /// # Errors
     /// If its file can't be read.
-    pub fn authority(&self) -> Result<Option<String>> {
-        Ok(self.files.membership()?.map(|joined| joined.ca))
+    pub fn has_joined(&self, ca: &str) -> Result<bool> {
+        let Some(joined) = self.files.membership()? else { return Ok(false) };
+        let certificate = Certificate::parse(&joined.certificate)?;
+        Ok(joined.ca == ca
+            && certificate.node == self.name
+            && !certificate.is_expired(SystemTime::now()))
     }
 
     /// Joins with the token unless it has, and runs until `stop`. Containers go on without it.
@@ -96,6 +109,7 @@ impl Node {
             // In this order: a containerd outlives us, and none must be left by a node that may not join.
             let joined = self.join(token).await?;
             let endpoint = self.start_containerd().await?;
+            image_archives::import_folder(&endpoint, &self.dir.join("images")).await;
             let servers = servers::connect(&self.servers, &self.files, &joined.membership)?;
             self.work(endpoint, &joined, servers, token, tasks, stop).await
         };
@@ -214,9 +228,16 @@ impl Node {
             let other = OtherCluster::new(membership, token);
             match servers::follow(&servers, &self.files, other).await {}
         };
+        let keep_certificate = || async {
+            let addresses = joined.ips.iter().collect();
+            let Err(error) =
+                Renewal { servers: &servers, files: &self.files, addresses }.keep().await;
+            tracing::error!("{error:#}");
+        };
         let others = async {
             tokio::join!(
                 tasks.supervise("api-servers", follow_servers),
+                tasks.supervise("certificate", keep_certificate),
                 tasks.supervise("clock", || async {
                     match clock::watch(&servers, &self.name).await {}
                 }),

@@ -8,6 +8,7 @@ use crate::{join, token};
 use anyhow::{Context, Result};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::Api;
+use rkube_api::uri;
 use rkube_client::Endpoints;
 use rkube_runtime::list_watch::{Event, ListWatch};
 use std::collections::BTreeMap;
@@ -94,12 +95,8 @@ fn urls(slice: &EndpointSlice) -> Vec<String> {
     else {
         return Vec::new();
     };
-    let host = |address: &String| match slice.address_type.as_str() {
-        "IPv6" => format!("[{address}]"),
-        _ => address.clone(),
-    };
     let addresses = slice.endpoints.iter().flatten().flat_map(|e| &e.addresses);
-    addresses.map(|address| format!("https://{}:{port}", host(address))).collect()
+    addresses.map(|address| format!("https://{}", uri::authority(address, port))).collect()
 }
 
 #[cfg(test)]

@@ -1,11 +1,12 @@
-//! The kubelet's server: logs, exec, attach, port-forward, metrics, stats and folders for claims, over
-//! HTTPS.
+//! The kubelet's server: logs, exec, attach, port-forward, metrics, stats, images and folders for claims,
+//! over HTTPS.
 //!
 //! Who has a certificate of the cluster's CA for the organization `system:masters` may ask everything: the
 //! API server does, on behalf of users it has authorized. What is used here others may read too, if
 //! they have a role for it.
 
 mod access;
+mod images;
 mod logs;
 mod metrics;
 mod stream;
@@ -170,6 +171,8 @@ async fn handle(request: Request<Incoming>, shared: Shared) -> Response<Body> {
             stream::dial(&shared, namespace, pod, port, request).await
         }
         ["volumes", name] => volumes::serve(&shared, name, request).await,
+        ["images"] if is_get => images::list(&shared).await,
+        ["images"] if request.method() == Method::POST => images::load(&shared, request).await,
         ["pods"] if is_get => metrics::pods(&shared),
         ["metrics"] if is_get => metrics::metrics(&shared).await,
         ["metrics", "resource"] if is_get => metrics::resource(&shared).await,

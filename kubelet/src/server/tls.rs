@@ -2,11 +2,13 @@
 
 use crate::KubeletError;
 use crate::config::KubeletConfig;
+use parking_lot::Mutex;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::WebPkiClientVerifier;
+use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
+use rustls::sign::CertifiedKey;
 use rustls::{RootCertStore, ServerConfig, ServerConnection};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio_rustls::TlsAcceptor;
 use x509_parser::prelude::{AttributeTypeAndValue, FromDer, X509Certificate};
@@ -20,10 +22,8 @@ pub fn acceptor(config: &KubeletConfig) -> Result<Option<TlsAcceptor>, KubeletEr
     else {
         return Ok(None);
     };
-    let failed =
-        |what: &Path, error: String| KubeletError::Tls(format!("{}: {error}", what.display()));
-    let chain = certificates(cert).map_err(|error| failed(cert, error))?;
-    let key = PrivateKeyDer::from_pem_file(key).map_err(|error| failed(key, error.to_string()))?;
+    let own = FromFiles { certificate: cert.clone(), key: key.clone(), last: Mutex::default() };
+    own.current()?;
     let mut roots = RootCertStore::empty();
     for certificate in certificates(ca).map_err(|error| failed(ca, error))? {
         roots.add(certificate).map_err(|error| failed(ca, error.to_string()))?;
@@ -38,11 +38,43 @@ pub fn acceptor(config: &KubeletConfig) -> Result<Option<TlsAcceptor>, KubeletEr
         .with_safe_default_protocol_versions()
         .map_err(|error| KubeletError::Tls(error.to_string()))?
         .with_client_cert_verifier(verifier)
-        .with_single_cert(chain, key)
-        .map_err(|error| failed(cert, error.to_string()))?;
+        .with_cert_resolver(Arc::new(own));
     // Upgraded streams need HTTP/1.1; nothing here gains from HTTP/2.
     server.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(Some(TlsAcceptor::from(Arc::new(server))))
+}
+
+fn failed(what: &Path, error: String) -> KubeletError {
+    KubeletError::Tls(format!("{}: {error}", what.display()))
+}
+
+/// Shows what the files hold at each handshake, so that a renewal needs no restart.
+#[derive(Debug)]
+struct FromFiles {
+    certificate: PathBuf,
+    key: PathBuf,
+    last: Mutex<Option<Arc<CertifiedKey>>>,
+}
+
+impl FromFiles {
+    fn current(&self) -> Result<Arc<CertifiedKey>, KubeletError> {
+        let chain = certificates(&self.certificate).map_err(|e| failed(&self.certificate, e))?;
+        if let Some(last) = self.last.lock().as_ref().filter(|last| last.cert == chain) {
+            return Ok(Arc::clone(last));
+        }
+        let key = PrivateKeyDer::from_pem_file(&self.key)
+            .map_err(|e| failed(&self.key, e.to_string()))?;
+        let pair = CertifiedKey::from_der(chain, key, &rustls::crypto::ring::default_provider())
+            .map_err(|e| failed(&self.certificate, e.to_string()))?;
+        Ok(Arc::clone(self.last.lock().insert(Arc::new(pair))))
+    }
+}
+
+impl ResolvesServerCert for FromFiles {
+    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let current = self.current().inspect_err(|error| tracing::warn!("{error}"));
+        current.ok().or_else(|| self.last.lock().clone())
+    }
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {

@@ -83,7 +83,7 @@ impl Harness {
     }
 
     pub fn admin(&self) -> Client {
-        self.client(Some(self.server.pki().admin.clone()))
+        self.client(Some(self.server.pki().admin.pair()))
     }
 
     pub fn anonymous(&self) -> Client {

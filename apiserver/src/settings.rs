@@ -1,0 +1,101 @@
+//! What all members go by and an administrator changes while they run: two ConfigMaps of kube-system.
+
+use crate::storage::Storage;
+use rkube_api::{ApiError, Reason};
+use rkube_store::{Key, Scope, View};
+use serde::Deserialize;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::sync::watch;
+
+pub use rkube_store::ELECTION_TIMEOUTS;
+
+/// Where they lie.
+pub const NAMESPACE: &str = "kube-system";
+/// The one whose keys are the names of nodes that are shut out.
+pub const REVOKED_NODES: &str = "revoked-nodes";
+/// The one with the members' own settings.
+pub const CONTROL_PLANE: &str = "control-plane";
+/// A key in that one.
+pub const ELECTION_TIMEOUT: &str = "election-timeout-milliseconds";
+
+/// The settings as this member knows them.
+pub struct Settings {
+    revoked: watch::Sender<BTreeSet<String>>,
+}
+
+impl Settings {
+    pub(crate) fn of(view: &View) -> Self {
+        Settings { revoked: watch::Sender::new(revoked(view)) }
+    }
+
+    /// Refuses a node that is shut out.
+    pub(crate) fn check_node(&self, name: &str) -> Result<(), ApiError> {
+        if !self.revoked.borrow().contains(name) {
+            return Ok(());
+        }
+        let why = format!(
+            "the node {name:?} is shut out (ConfigMap {NAMESPACE}/{REVOKED_NODES}); a new machine needs another name"
+        );
+        Err(ApiError::new(Reason::Forbidden, why))
+    }
+
+    /// Returns once this node is shut out; never for who is no node.
+    pub(crate) async fn revocation(&self, node: Option<&str>) {
+        let Some(node) = node else { return std::future::pending().await };
+        // The sender lives as long as `self`.
+        let _ = self.revoked.subscribe().wait_for(|all| all.contains(node)).await;
+    }
+
+    /// Follows the store. An election timeout that this member was `told` holds until the stored one changes:
+    /// with that one there may never be a leader to store another.
+    pub(crate) async fn follow(&self, storage: &Storage, told: Option<Duration>) {
+        let mut timeout = election_timeout(&storage.view());
+        storage.store().set_election_timeout(told.unwrap_or(timeout));
+        loop {
+            let view = storage.view();
+            let names = revoked(&view);
+            if *self.revoked.borrow() != names {
+                self.revoked.send_replace(names);
+            }
+            let stored = election_timeout(&view);
+            if std::mem::replace(&mut timeout, stored) != stored {
+                tracing::info!(?timeout, "the cluster's election timeout has changed");
+                storage.store().set_election_timeout(timeout);
+            }
+            let changes = storage.watch(Scope::namespace("configmaps", NAMESPACE), view.revision());
+            drop(view);
+            // A watch that fails has missed something, which is as good a reason to look again.
+            if let Ok(mut changes) = changes {
+                let _ = changes.next_batch().await;
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+fn data(view: &View, name: &str) -> BTreeMap<String, String> {
+    #[derive(Deserialize)]
+    struct ConfigMap {
+        data: BTreeMap<String, String>,
+    }
+    let object = view.get(&Key::new("configmaps", NAMESPACE, name));
+    let map = object.and_then(|object| serde_json::from_slice::<ConfigMap>(&object.json).ok());
+    map.map(|map| map.data).unwrap_or_default()
+}
+
+fn revoked(view: &View) -> BTreeSet<String> {
+    data(view, REVOKED_NODES).into_keys().collect()
+}
+
+fn election_timeout(view: &View) -> Duration {
+    let usual = *ELECTION_TIMEOUTS.start();
+    let Some(text) = data(view, CONTROL_PLANE).remove(ELECTION_TIMEOUT) else { return usual };
+    let timeout = text.parse().ok().map(Duration::from_millis);
+    timeout.filter(|timeout| ELECTION_TIMEOUTS.contains(timeout)).unwrap_or_else(|| {
+        tracing::warn!(
+            "{ELECTION_TIMEOUT} {text:?} is not within {ELECTION_TIMEOUTS:?} and does not count"
+        );
+        usual
+    })
+}

@@ -1,0 +1,93 @@
+//! A node renews its certificate while it runs, be it expired: it proves to have the key that its Node names.
+
+use crate::certificate::Certificate;
+use crate::files::{Membership, NodeFiles};
+use crate::join;
+use anyhow::{Context, Result};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use k8s_openapi::api::core::v1::Node;
+use kube::api::{Api, Patch, PatchParams};
+use kube::config::AuthInfo;
+use rand::seq::SliceRandom;
+use rcgen::KeyPair;
+use rkube_client::Endpoints;
+use serde_json::{Value, json};
+use std::convert::Infallible;
+use std::net::IpAddr;
+use std::time::{Duration, SystemTime};
+
+/// The annotation in which a node names its public key.
+const KEY: &str = "rkube.dev/public-key";
+/// Timers don't notice a clock that is set, or a machine that sleeps.
+const CHECK_CLOCK_EVERY: Duration = Duration::from_secs(5);
+/// The pause of a node whose clock is so wrong that even a new certificate is due.
+const WRONG_CLOCK: Duration = Duration::from_secs(3600);
+
+/// What renewing needs of a node.
+pub struct Renewal<'a> {
+    pub servers: &'a Endpoints,
+    pub files: &'a NodeFiles,
+    pub addresses: Vec<IpAddr>,
+}
+
+impl Renewal<'_> {
+    /// Keeps the certificate good; ends only if the node's files are unreadable.
+    pub async fn keep(&self) -> Result<Infallible> {
+        let mut membership = self.files.membership()?.context("this node has not joined")?;
+        let mut certificate = Certificate::parse(&membership.certificate)?;
+        let mut is_named = false;
+        loop {
+            let is_due = certificate.is_due(SystemTime::now());
+            // Before a renewal too: the Node may have been made anew.
+            if is_due || !is_named {
+                is_named = self.name_key(&certificate).await;
+            }
+            if is_due {
+                match self.renew(&membership).await {
+                    Ok(renewed) => {
+                        tracing::info!("this node's certificate is renewed");
+                        certificate = Certificate::parse(&renewed.certificate)?;
+                        membership = renewed;
+                        if certificate.is_due(SystemTime::now()) {
+                            tokio::time::sleep(WRONG_CLOCK).await;
+                        }
+                    }
+                    Err(error) => tracing::warn!(
+                        "renewing this node's certificate: {}",
+                        rkube_client::chain(&*error)
+                    ),
+                }
+            }
+            tokio::time::sleep(CHECK_CLOCK_EVERY).await;
+        }
+    }
+
+    /// Whether the Node names the key now; there may be none yet.
+    async fn name_key(&self, certificate: &Certificate) -> bool {
+        let patch = json!({"metadata": {"annotations": {KEY: STANDARD.encode(&certificate.key)}}});
+        let nodes = Api::<Node>::all(self.servers.client());
+        nodes.patch(&certificate.node, &PatchParams::default(), &Patch::Merge(patch)).await.is_ok()
+    }
+
+    async fn renew(&self, last: &Membership) -> Result<Membership> {
+        let key = self.files.read_key()?;
+        let csr = join::signing_request(&KeyPair::from_pem(&key)?)?;
+        let body =
+            json!({"certificate": last.certificate, "csr": csr, "addresses": self.addresses});
+        let request = http::Request::post("/rkube/v1/renew").body(serde_json::to_vec(&body)?)?;
+        // Who shows an expired certificate is refused everything.
+        let mut stranger = join::node_config(self.files, last)?;
+        stranger.auth_info = AuthInfo::default();
+        let mut urls = self.servers.urls();
+        // Not always the same one: during an upgrade it may not know how.
+        urls.shuffle(&mut rand::rng());
+        let answer: Value = Endpoints::new(stranger, &urls)?.client().request(request).await?;
+        let certificate =
+            answer["certificate"].as_str().context("the answer has no certificate")?;
+        let renewed = Membership { certificate: certificate.into(), ..last.clone() };
+        self.files.save(&key, &renewed)?;
+        self.servers.reconnect(join::node_config(self.files, &renewed)?);
+        Ok(renewed)
+    }
+}

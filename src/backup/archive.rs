@@ -1,0 +1,151 @@
+//! The file of a backup.
+//!
+//! ```text
+//! "rkube-backup 1\n"  salt (16 bytes)  nonce (12)  sealed content  tag (16)
+//! ```
+//!
+//! The content is the cluster's keys as a line of JSON, then the gzip of a snapshot. ChaCha20-Poly1305 seals it in
+//! one piece, with all before it as associated data, under a key from 600,000 rounds of PBKDF2-HMAC-SHA256.
+
+use anyhow::{Context, Result, anyhow, ensure};
+use flate2::Compression;
+use flate2::read::{GzDecoder, GzEncoder};
+use parking_lot::Mutex;
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use ring::pbkdf2;
+use rkube_apiserver::member_file::SharedKeys;
+use rkube_apiserver::snapshot_file::{self, Summary};
+use std::io::{BufReader, Read, Write};
+use std::num::NonZeroU32;
+use std::path::Path;
+
+const MAGIC: &[u8] = b"rkube-backup ";
+const FORMAT: &[u8] = b"1\n";
+const ROUNDS: NonZeroU32 = NonZeroU32::new(600_000).unwrap();
+const SHORTEST_PASSPHRASE: usize = 12;
+const HEAD: usize = MAGIC.len() + FORMAT.len() + size_of::<Salt>() + NONCE_LEN;
+
+type Salt = [u8; 16];
+
+/// What backups are encrypted with.
+pub struct Passphrase {
+    text: String,
+    /// For all that is sealed with this value, so that the slow key is derived once.
+    salt: Salt,
+    derived: Mutex<Option<(Salt, [u8; 32])>>,
+}
+
+impl Passphrase {
+    /// The first line of a file, however it was saved.
+    pub fn read(file: &Path) -> Result<Self> {
+        let read = || Self::new(&rkube_api::text::decode(std::fs::read(file)?)?);
+        read().with_context(|| format!("the passphrase in {}", file.display()))
+    }
+
+    fn new(text: &str) -> Result<Self> {
+        let text = text.lines().next().unwrap_or_default().trim().to_owned();
+        ensure!(
+            text.chars().count() >= SHORTEST_PASSPHRASE,
+            "it needs {SHORTEST_PASSPHRASE} characters at least"
+        );
+        Ok(Passphrase { text, salt: rand::random(), derived: Mutex::default() })
+    }
+
+    fn key(&self, salt: Salt) -> Result<LessSafeKey> {
+        let mut derived = self.derived.lock();
+        derived.take_if(|(of, _)| *of != salt);
+        let (_, key) = derived.get_or_insert_with(|| {
+            let mut key = [0; 32];
+            pbkdf2::derive(
+                pbkdf2::PBKDF2_HMAC_SHA256,
+                ROUNDS,
+                &salt,
+                self.text.as_bytes(),
+                &mut key,
+            );
+            (salt, key)
+        });
+        UnboundKey::new(&CHACHA20_POLY1305, key)
+            .map(LessSafeKey::new)
+            .map_err(|_| anyhow!("unusable key"))
+    }
+}
+
+/// The file for these keys and this snapshot.
+pub fn seal(keys: &SharedKeys, snapshot: impl Read, passphrase: &Passphrase) -> Result<Vec<u8>> {
+    let nonce: [u8; NONCE_LEN] = rand::random();
+    let mut file =
+        [MAGIC, FORMAT, &passphrase.salt, &nonce, &serde_json::to_vec(keys)?, b"\n"].concat();
+    GzEncoder::new(snapshot, Compression::default())
+        .read_to_end(&mut file)
+        .context("receiving the snapshot")?;
+    let (head, content) = file.split_at_mut(HEAD);
+    let tag = passphrase
+        .key(passphrase.salt)?
+        .seal_in_place_separate_tag(Nonce::assume_unique_for_key(nonce), Aad::from(head), content)
+        .map_err(|_| anyhow!("the snapshot is too large"))?;
+    file.extend(tag.as_ref());
+    Ok(file)
+}
+
+/// A decrypted backup.
+pub struct Opened {
+    pub keys: SharedKeys,
+    gzipped_snapshot: Vec<u8>,
+}
+
+impl Opened {
+    pub fn new(mut file: Vec<u8>, passphrase: &Passphrase) -> Result<Self> {
+        ensure!(
+            !file.starts_with(b"rkube-snapshot"),
+            "it is a snapshot, for `rkube snapshot restore`"
+        );
+        ensure!(file.starts_with(MAGIC), "it is no backup");
+        let (head, content) = file.split_at_mut_checked(HEAD).context("it is cut off")?;
+        let rest = head[MAGIC.len()..].strip_prefix(FORMAT).context("a newer rkube wrote it")?;
+        let (salt, nonce) = rest.split_at(size_of::<Salt>());
+        let content = passphrase
+            .key(salt.try_into()?)?
+            .open_in_place(
+                Nonce::assume_unique_for_key(nonce.try_into()?),
+                Aad::from(&head),
+                content,
+            )
+            .map_err(|_| anyhow!("the passphrase is wrong, or the file is damaged"))?;
+        let line = content.iter().position(|byte| *byte == b'\n').context("it holds no keys")?;
+        let (keys, length) = (serde_json::from_slice(&content[..line])?, content.len());
+        file.truncate(HEAD + length);
+        file.drain(..=HEAD + line);
+        Ok(Opened { keys, gzipped_snapshot: file })
+    }
+
+    /// Checks the snapshot while its state goes to `out`.
+    pub fn extract(&self, out: &mut dyn Write) -> Result<Summary> {
+        let snapshot = BufReader::new(GzDecoder::new(self.gzipped_snapshot.as_slice()));
+        Ok(snapshot_file::read(Path::new("the backup's snapshot"), snapshot, out)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_shows_and_no_damage_passes() {
+        let key = || "a private key".to_owned();
+        let keys = SharedKeys { ca_certificate: key(), ca_key: key(), service_account_key: key() };
+        let passphrase = Passphrase::new("twelve letters\r\nmore").unwrap();
+        assert_eq!(passphrase.text, "twelve letters");
+        let file = seal(&keys, &b"state"[..], &passphrase).unwrap();
+        assert!(!String::from_utf8_lossy(&file).contains("private"));
+        assert!(Opened::new(file.clone(), &passphrase).unwrap().keys == keys);
+        // Each other salt would cost a derivation.
+        let salt = MAGIC.len() + FORMAT.len()..HEAD - NONCE_LEN;
+        for at in 0..file.len() {
+            assert!(Opened::new(file[..at].to_vec(), &passphrase).is_err(), "cut at {at}");
+            let mut damaged = file.clone();
+            damaged[at] ^= 1;
+            assert!(salt.contains(&at) || Opened::new(damaged, &passphrase).is_err(), "byte {at}");
+        }
+    }
+}

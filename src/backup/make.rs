@@ -1,0 +1,55 @@
+//! One backup, from the cluster to its place, and what it is called there.
+
+use super::archive::{self, Opened, Passphrase};
+use super::place::Place;
+use crate::snapshot;
+use anyhow::{Context, Result};
+use futures::TryStreamExt;
+use http_body_util::BodyExt;
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::Offset;
+use rkube_apiserver::member_file::SharedKeys;
+use std::sync::Arc;
+use tokio::task::spawn_blocking;
+use tokio_util::io::{StreamReader, SyncIoBridge};
+
+const TIME: &str = "%Y%m%dT%H%M%SZ";
+
+/// Names sort by time.
+pub fn name(made: Timestamp, maker: &str) -> String {
+    format!("rkube-{}-{maker}.backup", made.strftime(TIME))
+}
+
+/// When it was made and by whom; None for other files.
+pub fn parse_name(name: &str) -> Option<(Timestamp, &str)> {
+    let (time, maker) = name.strip_prefix("rkube-")?.strip_suffix(".backup")?.split_once('-')?;
+    Some((Offset::UTC.to_timestamp(DateTime::strptime(TIME, time).ok()?).ok()?, maker))
+}
+
+/// Writes a backup, reads it back and checks it to its last byte. One that fails this is removed.
+pub async fn backup(
+    client: &kube::Client,
+    keys: SharedKeys,
+    passphrase: Arc<Passphrase>,
+    place: &Place,
+    name: &str,
+) -> Result<()> {
+    let body = snapshot::download(client).await?.into_data_stream().map_err(std::io::Error::other);
+    let (snapshot, sealing) = (SyncIoBridge::new(StreamReader::new(body)), Arc::clone(&passphrase));
+    place
+        .put(name, spawn_blocking(move || archive::seal(&keys, snapshot, &sealing)).await??)
+        .await?;
+    let check = async {
+        let sealed = place.get(name).await?;
+        spawn_blocking(move || Opened::new(sealed, &passphrase)?.extract(&mut std::io::sink()))
+            .await?
+    };
+    let checked = check.await.with_context(|| format!("checking {place}/{name}"));
+    if checked.is_err()
+        && let Err(error) = place.delete(name).await
+    {
+        tracing::warn!("{error:#}");
+    }
+    checked.map(drop)
+}

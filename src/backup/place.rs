@@ -1,0 +1,89 @@
+//! Where backups are kept.
+
+use super::s3::Bucket;
+use anyhow::{Context, Result, ensure};
+use http::Method;
+use rkube_apiserver::pki::write_file;
+use std::fmt;
+use std::path::PathBuf;
+use tokio::task::spawn_blocking;
+
+/// A folder, of this machine or in a bucket.
+pub enum Place {
+    Folder(PathBuf),
+    Bucket(Box<Bucket>),
+}
+
+impl Place {
+    pub fn parse(text: &str) -> Result<Self> {
+        ensure!(!text.is_empty(), "the place of backups is empty");
+        if !text.contains("://") {
+            return Ok(Place::Folder(PathBuf::from(text).components().collect()));
+        }
+        let bucket = Bucket::new(text, |name| std::env::var(name).ok());
+        Ok(Place::Bucket(Box::new(bucket.with_context(|| text.to_owned())?)))
+    }
+
+    /// The file appears whole or not at all.
+    pub async fn put(&self, name: &str, content: Vec<u8>) -> Result<()> {
+        let done = match self {
+            Place::Folder(dir) => {
+                let (dir, path) = (dir.clone(), dir.join(name));
+                spawn_blocking(move || {
+                    std::fs::create_dir_all(dir)?;
+                    Ok(write_file(&path, &content, true)?)
+                })
+                .await?
+            }
+            Place::Bucket(bucket) => bucket.object(Method::PUT, name, content).await.map(drop),
+        };
+        done.with_context(|| format!("writing {self}/{name}"))
+    }
+
+    pub async fn get(&self, name: &str) -> Result<Vec<u8>> {
+        let content = match self {
+            Place::Folder(dir) => tokio::fs::read(dir.join(name)).await.map_err(Into::into),
+            Place::Bucket(bucket) => bucket.object(Method::GET, name, Vec::new()).await,
+        };
+        content.with_context(|| format!("reading {self}/{name}"))
+    }
+
+    pub async fn delete(&self, name: &str) -> Result<()> {
+        let done = match self {
+            Place::Folder(dir) => tokio::fs::remove_file(dir.join(name)).await.map_err(Into::into),
+            Place::Bucket(bucket) => {
+                bucket.object(Method::DELETE, name, Vec::new()).await.map(drop)
+            }
+        };
+        done.with_context(|| format!("removing {self}/{name}"))
+    }
+
+    /// The names of its files, sorted.
+    pub async fn list(&self) -> Result<Vec<String>> {
+        let names = match self {
+            Place::Folder(dir) => {
+                let dir = dir.clone();
+                spawn_blocking(move || match std::fs::read_dir(dir) {
+                    Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
+                    entries => entries?
+                        .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
+                        .collect(),
+                })
+                .await?
+            }
+            Place::Bucket(bucket) => bucket.list().await,
+        };
+        let mut names = names.with_context(|| format!("listing {self}"))?;
+        names.sort();
+        Ok(names)
+    }
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Place::Folder(dir) => dir.display().fmt(f),
+            Place::Bucket(bucket) => bucket.url.fmt(f),
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! The four calls of S3 that backups need, with signatures of version 4. A client from crates.io would bring
+//! thirty crates for them.
+
+use anyhow::{Context, Result, ensure};
+use http::{Method, Request, Uri};
+use jiff::Timestamp;
+use ring::hmac;
+use rkube_api::uri::escape;
+use rkube_apiserver::snapshot_file::hex;
+use sha2::{Digest, Sha256};
+use std::time::Duration;
+
+/// For one call, with all that it sends and receives.
+const DEADLINE: Duration = Duration::from_secs(1800);
+
+/// A folder in a bucket, addressed by path.
+pub struct Bucket {
+    /// As it was named.
+    pub url: String,
+    origin: Uri,
+    host: String,
+    name: String,
+    /// Empty, or with a slash at its end.
+    folder: String,
+    region: String,
+    key_id: String,
+    secret: String,
+    session: Option<String>,
+}
+
+impl Bucket {
+    /// That of `https://HOST/BUCKET/FOLDER`, with the credentials of an environment.
+    pub fn new(url: &str, variable: impl Fn(&str) -> Option<String>) -> Result<Self> {
+        let form = "a bucket is named as https://HOST/BUCKET/FOLDER, in letters, digits and -._";
+        let url = url.trim_end_matches('/');
+        let (scheme, rest) = url.split_once("://").context(form)?;
+        let (host, path) = rest.split_once('/').context(form)?;
+        let is_plain = path.split('/').all(|part| !part.is_empty() && escape(part) == part);
+        ensure!(matches!(scheme, "https" | "http") && is_plain, form);
+        let (name, folder) = path
+            .split_once('/')
+            .map_or((path, String::new()), |(name, folder)| (name, format!("{folder}/")));
+        let needed = |name: &str| variable(name).with_context(|| format!("{name} is not set"));
+        Ok(Bucket {
+            url: url.into(),
+            origin: format!("{scheme}://{host}").parse().context(form)?,
+            host: host.into(),
+            name: name.into(),
+            folder,
+            region: variable("AWS_REGION").unwrap_or_else(|| "us-east-1".into()),
+            key_id: needed("AWS_ACCESS_KEY_ID")?,
+            secret: needed("AWS_SECRET_ACCESS_KEY")?,
+            session: variable("AWS_SESSION_TOKEN"),
+        })
+    }
+
+    /// Puts, gets or deletes a file of the folder.
+    pub async fn object(&self, method: Method, name: &str, body: Vec<u8>) -> Result<Vec<u8>> {
+        self.call(method, &format!("/{}/{}{}", self.name, self.folder, escape(name)), body).await
+    }
+
+    /// The names of the folder's files.
+    pub async fn list(&self) -> Result<Vec<String>> {
+        let (mut names, mut go_on) = (Vec::new(), String::new());
+        loop {
+            let target = format!(
+                "/{}?{go_on}delimiter=%2F&list-type=2&prefix={}",
+                self.name,
+                escape(&self.folder)
+            );
+            let page = String::from_utf8(self.call(Method::GET, &target, Vec::new()).await?)?;
+            names.extend(
+                elements(&page, "Key")
+                    .filter_map(|key| key.strip_prefix(&self.folder))
+                    .map(String::from),
+            );
+            let token = elements(&page, "NextContinuationToken").find(|token| !token.is_empty());
+            let Some(token) = token else { return Ok(names) };
+            go_on = format!("continuation-token={}&", escape(token));
+        }
+    }
+
+    async fn call(&self, method: Method, target: &str, body: Vec<u8>) -> Result<Vec<u8>> {
+        let request = self.signed(method, target, body, Timestamp::now())?;
+        let mut config = kube::Config::new(self.origin.clone());
+        config.disable_compression = true;
+        // Or the machine's authorities are read for nothing, and it may have none.
+        config.root_cert = (self.origin.scheme_str() == Some("http")).then(Vec::new);
+        let exchange = async {
+            let answer = kube::Client::try_from(config)?.send(request.map(Into::into)).await?;
+            anyhow::Ok((answer.status(), answer.into_body().collect_bytes().await?))
+        };
+        let (status, body) = tokio::time::timeout(DEADLINE, exchange).await??;
+        ensure!(
+            status.is_success(),
+            "the store answered {status}: {}",
+            elements(&String::from_utf8_lossy(&body), "Message").next().unwrap_or_default()
+        );
+        Ok(body.into())
+    }
+
+    /// `target` is canonical already: escaped, and its query sorted.
+    fn signed(
+        &self,
+        method: Method,
+        target: &str,
+        body: Vec<u8>,
+        now: Timestamp,
+    ) -> Result<Request<Vec<u8>>> {
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        let (time, payload) =
+            (now.strftime("%Y%m%dT%H%M%SZ").to_string(), hex(&Sha256::digest(&body)));
+        let mut headers =
+            vec![("host", &self.host), ("x-amz-content-sha256", &payload), ("x-amz-date", &time)];
+        headers.extend(self.session.as_ref().map(|token| ("x-amz-security-token", token)));
+        let lines: String =
+            headers.iter().map(|(name, value)| format!("{name}:{value}\n")).collect();
+        let names = headers.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(";");
+        let canonical = format!("{method}\n{path}\n{query}\n{lines}\n{names}\n{payload}");
+        let scope = format!("{}/{}/s3/aws4_request", now.strftime("%Y%m%d"), self.region);
+        let text =
+            format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{}", hex(&Sha256::digest(canonical)));
+        let sign = |key: Vec<u8>, part: &str| {
+            hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), part.as_bytes()).as_ref().to_vec()
+        };
+        let key = scope.split('/').fold(format!("AWS4{}", self.secret).into_bytes(), sign);
+        let authorization = format!(
+            "AWS4-HMAC-SHA256 Credential={}/{scope}, SignedHeaders={names}, Signature={}",
+            self.key_id,
+            hex(&sign(key, &text))
+        );
+        let request =
+            Request::builder().method(method).uri(target).header("authorization", authorization);
+        Ok(headers
+            .into_iter()
+            .fold(request, |request, (name, value)| request.header(name, value))
+            .body(body)?)
+    }
+}
+
+/// The texts of the elements of a name that have no attributes and no children.
+fn elements<'a>(xml: &'a str, name: &'a str) -> impl Iterator<Item = &'a str> {
+    xml.split('<').filter_map(move |piece| piece.strip_prefix(name)?.strip_prefix('>'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn bucket(url: &str) -> Result<Bucket> {
+        Bucket::new(url, |name| Some(name.to_lowercase()))
+    }
+
+    #[test]
+    fn signs_as_botocore_does() {
+        let now = "2026-01-02T03:04:05Z".parse().unwrap();
+        let bucket = bucket("https://s3.example:9000/b/f/").unwrap();
+        let request = bucket.signed(Method::PUT, "/b/f/x?a=%2F&b=", b"body".into(), now).unwrap();
+        let said = request.headers()["authorization"].to_str().unwrap();
+        assert!(
+            said.ends_with(
+                "Signature=dc08b5f839cb1141b9493aed1bdd457c6812f3a3ee73c2186555ce0d730c6ca3"
+            ),
+            "{said}"
+        );
+    }
+
+    #[test]
+    fn other_urls_are_told_the_form() {
+        for url in
+            ["s3://b/f", "https://s3.example", "https://s3.example/b/a b", "https://s3.example//f"]
+        {
+            assert!(bucket(url).err().unwrap().to_string().contains("HOST/BUCKET"), "{url}");
+        }
+    }
+}

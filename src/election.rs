@@ -1,0 +1,90 @@
+//! The election timeout: what a place needs, and how one member tells it to all.
+
+use crate::client;
+use anyhow::{Context, Result};
+use rkube_apiserver::settings::{CONTROL_PLANE, ELECTION_TIMEOUT, ELECTION_TIMEOUTS};
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::path::Path;
+use std::time::{Duration, Instant};
+use tokio::net::TcpStream;
+
+const SYNCS: usize = 200;
+const CONNECTS: usize = 10;
+const RETRY: Duration = Duration::from_secs(1);
+
+/// Stores it for all members, once there is a leader.
+pub async fn publish(client: kube::Client, timeout: Duration) {
+    let value = timeout.as_millis().to_string();
+    while let Err(error) = client::set(&client, CONTROL_PLANE, ELECTION_TIMEOUT, &value).await {
+        tracing::info!(%error, "the election timeout is not stored yet");
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
+/// `rkube member measure`
+pub async fn measure(data_dir: &Path, peers: &BTreeMap<String, String>) -> Result<()> {
+    let sync =
+        slowest_sync(data_dir).with_context(|| format!("writing in {}", data_dir.display()))?;
+    println!("slowest of {SYNCS} syncs: {sync:.1?}");
+    let mut farthest = Duration::ZERO;
+    for (name, address) in peers {
+        match slowest_round_trip(address).await {
+            Ok(took) => {
+                println!("slowest of {CONNECTS} round trips to {name}: {took:.1?}");
+                farthest = farthest.max(took);
+            }
+            Err(error) => println!("{name} at {address} is left out: {error}"),
+        }
+    }
+    println!("{}", advice(sync, farthest));
+    Ok(())
+}
+
+fn slowest_sync(dir: &Path) -> std::io::Result<Duration> {
+    let mut file = tempfile::tempfile_in(dir)?;
+    (0..SYNCS).try_fold(Duration::ZERO, |slowest, _| {
+        let began = Instant::now();
+        file.write_all(&[1; 4096])?;
+        file.sync_data()?;
+        Ok(slowest.max(began.elapsed()))
+    })
+}
+
+async fn slowest_round_trip(address: &str) -> Result<Duration> {
+    let mut slowest = Duration::ZERO;
+    for _ in 0..CONNECTS {
+        let began = Instant::now();
+        tokio::time::timeout(*ELECTION_TIMEOUTS.end(), TcpStream::connect(address)).await??;
+        slowest = slowest.max(began.elapsed());
+    }
+    Ok(slowest)
+}
+
+/// A vote takes a round trip and a sync at either end; elections seldom collide if five fit into the timeout.
+fn advice(sync: Duration, round_trip: Duration) -> String {
+    let needed = (2 * sync + round_trip) * 5;
+    let (least, most) = ELECTION_TIMEOUTS.into_inner();
+    if needed <= least {
+        format!("the usual --election-timeout of {least:?} is enough")
+    } else if needed <= most {
+        format!("take --election-timeout {}ms", needed.as_millis().next_multiple_of(100))
+    } else {
+        format!(
+            "take --election-timeout {most:?}, the longest, and better a faster disk or nearer members"
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slow_places_are_told_more() {
+        let of = |sync, trip| advice(Duration::from_millis(sync), Duration::from_millis(trip));
+        assert_eq!(of(5, 1), "the usual --election-timeout of 500ms is enough");
+        assert_eq!(of(120, 31), "take --election-timeout 1400ms");
+        assert!(of(900, 1).starts_with("take --election-timeout 4s, the longest"));
+    }
+}

@@ -1,0 +1,24 @@
+//! What a package installs beside the programs, made from their command lines.
+
+use crate::cli::Cli;
+use anyhow::{Context, Result};
+use clap::CommandFactory;
+use clap_complete::Shell;
+use std::io::Write;
+use std::path::Path;
+
+/// Prints a shell's completion script.
+pub fn completion(shell: Shell) -> Result<()> {
+    // The generator panics when a write fails.
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut Cli::command(), "rkube", &mut script);
+    Ok(std::io::stdout().write_all(&script)?)
+}
+
+/// Writes a page for each command of both programs.
+pub fn man_pages(dir: &Path) -> Result<()> {
+    [Cli::command(), rkube_kubectl::cli::command()]
+        .into_iter()
+        .try_for_each(|command| clap_mangen::generate_to(command, dir))
+        .with_context(|| format!("writing into {}", dir.display()))
+}

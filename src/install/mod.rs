@@ -1,0 +1,228 @@
+//! rkube as a service of its machine: `rkube install`, `upgrade`, `stop` and `uninstall`.
+//!
+//! The unit says which role is installed, so it is written on machines without systemd too.
+
+mod config;
+mod programs;
+mod systemd;
+
+use crate::cli::{CleanupArgs, Command, DataDir, InstallArgs, Role, ServerArgs};
+use crate::{cleanup, client, member, token};
+use anyhow::{Context, Result, bail, ensure};
+use config::Config;
+use rkube_apiserver::pki::write_file;
+use rkube_node::NodeArgs;
+use rkube_process::folder;
+use serde_json::json;
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use systemd::{UNIT_FILE, systemctl};
+use tokio::net::TcpStream;
+
+const FOLDER: &str = "/etc/rkube";
+const CONFIG_FILE: &str = "/etc/rkube/config.yaml";
+const PATIENCE: Duration = Duration::from_secs(180);
+const POLL: Duration = Duration::from_millis(250);
+
+/// The service, as its configuration describes it.
+struct Service {
+    role: Role,
+    config: Config,
+    data: DataDir,
+    node: NodeArgs,
+    server: Option<Box<ServerArgs>>,
+}
+
+/// `rkube install`; once more, it changes what is given and keeps the rest.
+pub async fn install(args: &InstallArgs) -> Result<()> {
+    let installed = systemd::role();
+    if let Some(other) = installed.filter(|role| *role != args.role) {
+        bail!("`rkube {}` is installed here; `rkube uninstall` removes it", other.name());
+    }
+    let service = Service::new(args.role, &args.flags)?;
+    if service.has_node() {
+        programs::check_others(&service.node)?;
+    }
+    let file = Path::new(CONFIG_FILE);
+    if !args.flags.is_empty() || !file.exists() {
+        folder::make_private(Path::new(FOLDER))?;
+        if let Ok(before) = std::fs::read(file) {
+            write_file(&file.with_extension("yaml.old"), &before, true)?;
+        }
+        write_file(file, service.config.text()?.as_bytes(), true)?;
+    }
+    service.start(true).await?;
+    match &service.server {
+        Some(server)
+            if installed.is_none() && server.peers.join.is_none() && systemd::is_there() =>
+        {
+            invite(&service.kubeconfig(), server.secure_port).await
+        }
+        _ => Ok(()),
+    }
+}
+
+/// `rkube upgrade`. A configuration that this version does not understand changes nothing.
+pub async fn upgrade() -> Result<()> {
+    Service::installed()?.start(false).await
+}
+
+/// `rkube stop`
+pub async fn stop(all: bool) -> Result<()> {
+    // Before the configuration is read: a bad one may be the reason.
+    installed_role()?;
+    systemctl(&["stop", "rkube"])?;
+    if all {
+        return Service::installed()?.clean(false).await;
+    }
+    ensure!(systemd::is_there(), "this machine has no systemd: stop rkube where it was started");
+    println!("stopped; containers go on (--all ends them). To go on: systemctl start rkube");
+    Ok(())
+}
+
+/// `rkube uninstall`
+pub async fn uninstall(delete_data: bool) -> Result<()> {
+    let service = Service::installed()?;
+    systemctl(&["disable", "--now", "rkube"])?;
+    service.clean(delete_data).await?;
+    for file in
+        [UNIT_FILE.into()].into_iter().chain(programs::copies()).filter(|file| file.exists())
+    {
+        std::fs::remove_file(&file).with_context(|| format!("removing {}", file.display()))?;
+        println!("removed {}", file.display());
+    }
+    systemctl(&["daemon-reload"])?;
+    if delete_data {
+        // Only what we wrote: the passphrase of the backups may lie there too.
+        for file in [CONFIG_FILE.into(), format!("{CONFIG_FILE}.old")] {
+            if std::fs::remove_file(&file).is_ok() {
+                println!("removed {file}");
+            }
+        }
+        let _ = std::fs::remove_dir(FOLDER);
+    }
+    Ok(())
+}
+
+fn installed_role() -> Result<Role> {
+    systemd::role()
+        .context("rkube is not installed here; `rkube cleanup` ends one that was started by hand")
+}
+
+impl Service {
+    fn installed() -> Result<Self> {
+        Self::new(installed_role()?, &[])
+    }
+
+    fn new(role: Role, typed: &[String]) -> Result<Self> {
+        ensure!(nix::unistd::geteuid().is_root(), "the service is root's: run this as root");
+        let config = match std::fs::read(CONFIG_FILE) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Config::new(role, "", typed),
+            file => {
+                let read = || Config::new(role, &rkube_api::text::decode(file?)?, typed);
+                read().with_context(|| format!("with the settings of {CONFIG_FILE}"))
+            }
+        };
+        let config = config.inspect_err(|error| {
+            if let Some(help) =
+                error.downcast_ref::<clap::Error>().filter(|error| !error.use_stderr())
+            {
+                help.exit();
+            }
+        })?;
+        let (data, node, server) = match config.cli()?.command {
+            Command::Server(args) => (args.data.clone(), args.node.clone(), Some(args)),
+            Command::Agent(args) => (args.data, args.node, None),
+            _ => bail!("a service is a server or an agent"),
+        };
+        Ok(Service { role, config, data, node, server })
+    }
+
+    fn has_node(&self) -> bool {
+        self.server.as_ref().is_none_or(|server| !server.no_agent)
+    }
+
+    fn kubeconfig(&self) -> PathBuf {
+        self.data.data_dir.join("admin.kubeconfig")
+    }
+
+    /// Starts this program as the service, in place of one that runs, and waits until it works.
+    async fn start(&self, at_boot: bool) -> Result<()> {
+        let role = self.role.name();
+        let command =
+            format!("{} {role} --config {CONFIG_FILE}", programs::put_in_place()?.display());
+        let unit = Path::new(UNIT_FILE);
+        unit.parent().map(std::fs::create_dir_all).transpose()?;
+        write_file(unit, systemd::unit(&command).as_bytes(), false)?;
+        if !systemd::is_there() {
+            println!(
+                "This machine has no systemd. Have its init system keep this running, and stop it by a SIGTERM to \
+                 that process alone:\n\n  {command}"
+            );
+            return Ok(());
+        }
+        systemctl(if at_boot { &["enable", "rkube"] } else { &["daemon-reload"] })?;
+        // Not `restart`, which would keep the count of earlier failures.
+        systemctl(&["stop", "rkube"])?;
+        systemctl(&["start", "rkube"])?;
+        let began = Instant::now();
+        loop {
+            tokio::time::sleep(POLL).await;
+            let ready = self.check_ready().await;
+            systemd::check_alive()?;
+            let Err(why) = ready else { break };
+            ensure!(
+                began.elapsed() < PATIENCE,
+                "the service is not ready: {why:#}\n{}",
+                systemd::last_words()?
+            );
+        }
+        println!(
+            "rkube {role} {} runs. Settings: {CONFIG_FILE}. Log: journalctl -u rkube",
+            env!("CARGO_PKG_VERSION")
+        );
+        Ok(())
+    }
+
+    async fn check_ready(&self) -> Result<()> {
+        if self.server.is_some() {
+            client::ready(&self.kubeconfig()).await?;
+        }
+        if self.has_node() {
+            // It listens once it has joined and has a container runtime.
+            let kubelet = &self.node.kubelet;
+            TcpStream::connect((kubelet.kubelet_address, kubelet.kubelet_port))
+                .await
+                .context("the node")?;
+        }
+        Ok(())
+    }
+
+    async fn clean(self, delete_data: bool) -> Result<()> {
+        cleanup::run(CleanupArgs {
+            data: self.data,
+            cgroup_root: self.node.kubelet.cgroup_root,
+            delete_data,
+        })
+        .await
+    }
+}
+
+/// Prints what to type on the next machines.
+async fn invite(kubeconfig: &Path, port: u16) -> Result<()> {
+    let client = client::from_kubeconfig(kubeconfig).await?;
+    let (_, peer) =
+        member::peer_addresses(&client).await?.pop_first().context("there is no member")?;
+    let url = format!("https://{}", SocketAddr::new(peer.parse::<SocketAddr>()?.ip(), port));
+    for (what, command, role) in [
+        ("a node", "agent --server", "node"),
+        ("a member of the control plane (three survive the loss of one)", "server --join", "any"),
+    ] {
+        let token =
+            token::create(&client, &json!({"role": role, "description": "rkube install"})).await?;
+        println!("\nTo add {what}, within a day:\n  rkube install {command} {url} --token {token}");
+    }
+    Ok(())
+}

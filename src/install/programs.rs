@@ -1,0 +1,63 @@
+//! The programs that a service needs: our own in a place that stays, and those of other packages.
+
+use anyhow::{Context, Result, ensure};
+use rkube_net::cni;
+use rkube_node::NodeArgs;
+use std::path::{Path, PathBuf};
+
+/// Where they are put unless a package has brought them.
+const FOLDER: &str = "/usr/local/bin";
+const OF_PACKAGE: &str = "/usr/bin/rkube";
+/// Where systemd lets a service look.
+const PATH: [&str; 6] = ["/usr/local/sbin", FOLDER, "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
+
+/// The copies that [`put_in_place`] makes.
+pub fn copies() -> [PathBuf; 2] {
+    ["rkube", "rkubectl"].map(|name| Path::new(FOLDER).join(name))
+}
+
+/// The path of this program for the unit; rkubectl goes with it if it lies beside.
+pub fn put_in_place() -> Result<PathBuf> {
+    let own = std::env::current_exe()?;
+    let [rkube, rkubectl] = copies();
+    if own == Path::new(OF_PACKAGE) || own == rkube {
+        return Ok(own);
+    }
+    for (from, to) in [(own.with_file_name("rkubectl"), &rkubectl), (own, &rkube)] {
+        if from.exists() {
+            replace(&from, to).with_context(|| format!("writing {}", to.display()))?;
+        }
+    }
+    Ok(rkube)
+}
+
+/// By a rename: a program that runs can't be written.
+fn replace(from: &Path, to: &Path) -> Result<()> {
+    std::fs::create_dir_all(FOLDER)?;
+    let beside = tempfile::NamedTempFile::new_in(FOLDER)?;
+    std::fs::copy(from, beside.path())?;
+    beside.as_file().sync_all()?;
+    beside.persist(to)?;
+    Ok(())
+}
+
+/// Names all packages that a node lacks at once.
+pub fn check_others(node: &NodeArgs) -> Result<()> {
+    let has = |program: &str| PATH.iter().any(|dir| Path::new(dir).join(program).exists());
+    let has_runtime = node.container_runtime_endpoint.is_some();
+    let needed = [
+        (has_runtime || has("containerd") && has("ctr"), "containerd"),
+        (has_runtime || has("runc"), "runc"),
+        (cni::plugin_dir().is_some(), "containernetworking-plugins"),
+        (has("nft"), "nftables"),
+        (has("ip"), "iproute2"),
+    ];
+    let missing =
+        Vec::from_iter(needed.iter().filter(|(has, _)| !has).map(|(_, package)| *package));
+    ensure!(
+        missing.is_empty(),
+        "a node needs what these packages of Debian's bring: {}",
+        missing.join(" ")
+    );
+    Ok(())
+}

@@ -1,0 +1,195 @@
+//! What an operator does, and what he need not. All that takes systemd is tried by `make test-vms`.
+
+use crate::Test;
+use crate::cluster::{Cluster, demo_images};
+use crate::machine::Machine;
+use crate::run::eventually;
+
+pub const TESTS: &[Test] = &[
+    ("years_pass_and_nothing_is_restarted", years),
+    ("a_node_moves_and_is_shut_out", moved_and_shut_out),
+    ("installed_without_systemd_and_without_a_registry", installed),
+    ("upgraded_one_at_a_time (make test-upgrade)", upgraded),
+];
+
+const SERVER: &str = "rkube server --no-agent --advertise-address=10.9.0.1";
+const AGENT: &str = "rkube agent --server=https://10.9.0.1:6443";
+
+#[track_caller]
+fn until(machine: &Machine, script: &str) {
+    eventually(script, 60, || (machine.shell(script).code == 0).then_some(()));
+}
+
+fn years(_: &Cluster) {
+    let machine = Machine::start();
+    // The file `clock` says by how much all that is started so is ahead.
+    let faked = |script: &str| {
+        format!(
+            "export FAKETIME_TIMESTAMP_FILE=$PWD/clock FAKETIME_NO_CACHE=1 DONT_FAKE_MONOTONIC=1 NO_FAKE_STAT=1 \
+         LD_PRELOAD=$(ls /usr/lib/*/faketime/libfaketimeMT.so.1); {script}"
+        )
+    };
+    let start =
+        |command: &str| machine.shell(&faked(&format!("setsid -f {command} >>log 2>&1"))).ok();
+    let set_clock = |ahead: &str| machine.shell(&format!("echo {ahead} >next; mv next clock")).ok();
+    set_clock("+0");
+    start(&format!("{SERVER} --node-name=first"));
+    until(&machine, "rkube token create >token");
+    start(&format!("{AGENT} --node-name=n --token=$(cat token)"));
+    let second = format!(
+        "{SERVER} --node-name=second --data-dir=second --secure-port=7443 --peer-port=2381"
+    );
+    start(&format!("{second} --join=https://10.9.0.1:6443 --token=$(cat token)"));
+    machine.apply_pod();
+    let container = machine.container_after("");
+    until(&machine, "rkubectl get node n -o yaml | grep rkube.dev/public-key");
+    machine.shell("cp $KUBECONFIG copy; cp data/agent/pki/node.crt first.crt").ok();
+
+    set_clock("+250d");
+    until(&machine, "! cmp first.crt data/agent/pki/node.crt");
+    // All certificates end at once, as for machines that were asleep.
+    set_clock("+730d");
+    until(&machine, &faked("rkubectl get --raw /api/v1/nodes/n/proxy/healthz"));
+    let refused = machine.shell(&faked("rkubectl --kubeconfig copy get nodes")).fails();
+    assert!(refused.contains("logged in"), "{refused}");
+    // Members ask each other over new connections.
+    let members = machine.shell(&faked("rkube member list")).ok();
+    assert!(members.contains("second") && !members.contains("Unreachable"), "{members}");
+    let pods = machine.shell(&faked("rkubectl get pod p -o yaml")).ok();
+    assert!(pods.contains(&container), "{pods}");
+    machine.shell(&faked("rkubectl run later --image=rkube.local/pause:1")).ok();
+    until(&machine, &faked("rkubectl get pod later | grep Running"));
+    machine.cleanup();
+}
+
+fn moved_and_shut_out(_: &Cluster) {
+    let machine = Machine::start();
+    machine.shell(&format!("setsid -f {SERVER} >>log 2>&1")).ok();
+    until(&machine, "rkube token create --role node >token");
+    for (host, address) in [("before", "10.9.0.2"), ("after", "10.9.0.3")] {
+        until(&machine, "! pkill -f '^rkube agent'");
+        let agent =
+            format!("hostname {host}; exec {AGENT} --node-ip={address} --token=$(cat token)");
+        machine.shell(&format!("ip addr add {address}/24 dev eth9; setsid -f unshare --uts sh -c '{agent}' >>log 2>&1")).ok();
+        until(&machine, &format!("rkubectl get node before -o wide | grep ' Ready .*{address}'"));
+        until(&machine, "rkubectl get --raw /api/v1/nodes/before/proxy/healthz");
+    }
+    assert_eq!(machine.shell("rkubectl get nodes -o name").ok(), "node/before\n");
+    machine.apply_pod();
+    machine.container_after("");
+
+    let as_node = "curl -sN --cacert data/agent/pki/ca.crt --cert data/agent/pki/node.crt \
+        --key data/agent/pki/node.key https://10.9.0.1:6443/api/v1/services";
+    machine.shell(&format!("setsid -f sh -c '{as_node}?watch=1; touch ended' >watched 2>&1")).ok();
+    until(&machine, "grep ADDED watched");
+    machine.shell("test ! -e ended; rkube node revoke before").ok();
+    until(&machine, "test -e ended");
+    assert!(machine.shell(as_node).ok().contains("Unauthorized"));
+    assert_eq!(machine.shell("rkubectl get nodes,pods -o name").ok(), "");
+    let again = machine
+        .shell(&format!("{AGENT} --data-dir=other --node-name=before --token=$(cat token)"))
+        .fails();
+    assert!(again.contains("is shut out"), "{again}");
+    machine.shell("rkubectl -n kube-system delete configmap revoked-nodes").ok();
+    until(&machine, &format!("{as_node} | grep ServiceList"));
+    machine.cleanup();
+}
+
+fn installed(_: &Cluster) {
+    let machine = Machine::start();
+    let shell = |script: &str| machine.shell(script).ok();
+    shell("mount -t tmpfs own /run; mount -t tmpfs own /usr/local/bin; mount -t tmpfs own /mnt; mkdir /mnt/upper /mnt/work
+        mount -t overlay -o lowerdir=/etc,upperdir=/mnt/upper,workdir=/mnt/work own /etc
+        rm -rf /etc/rkube /etc/systemd/system/rkube.service; mkdir -p /etc/systemd/system");
+    shell(&format!(
+        "for name in folder file piped engine; do skopeo copy -q oci:{}/web_1 docker-archive:$name.tar:$name:1; done
+        mkdir -p data/agent/images; gzip -1 <folder.tar >data/agent/images/a.tar.gz; echo rubbish >data/agent/images/b",
+        demo_images().display()
+    ));
+    let inventory = || shell("find /etc /usr/local/bin | sort");
+    let before = inventory();
+    assert!(
+        machine.shell("rkube install server --secure-prot 1").fails().contains("--secure-port")
+    );
+    assert_eq!(inventory(), before);
+    let said = shell(
+        "rkube install server --data-dir data --cgroup-root $RKUBE_CGROUP_ROOT --node-name m --node-ip 10.9.0.1 \
+         --advertise-address 10.9.0.1",
+    );
+    shell(&format!("setsid -f env -i -C / PATH=$PATH {} >>log 2>&1", said.lines().last().unwrap()));
+    machine.apply_pod();
+    machine.container_after("");
+
+    assert_eq!(
+        shell("rkube image load file.tar - <piped.tar"),
+        "m: loaded file.tar\nm: loaded -\n"
+    );
+    shell(
+        r#"printf '#!/bin/sh\n[ "$*" = "save -- engine:1" ] && cat engine.tar' >docker; chmod +x docker
+        PATH=$PWD:$PATH rkube image push engine:1"#,
+    );
+    let refused = machine.shell("head -c 9000000 /dev/urandom | rkube image load -").fails();
+    assert!(refused.starts_with("m: the server answered 400"), "{refused}");
+    for name in ["folder", "file", "piped", "engine"] {
+        until(&machine, &format!("rkube image list | grep '^docker.io/library/{name}:1 .* m$'"));
+    }
+    shell(
+        "rkubectl run web --image=file:1 --image-pull-policy=Never; rkubectl wait --for=condition=Ready pod/web",
+    );
+
+    assert!(machine.shell("rkube install agent").fails().contains("`rkube server` is installed"));
+    shell("rkube stop --all; test -d data/server");
+    machine.assert_nothing_left();
+    shell("rkube uninstall --delete-data; test ! -e data");
+    assert_eq!(inventory(), before);
+}
+
+fn upgraded(_: &Cluster) {
+    let earlier = std::env::var("RKUBE_EARLIER").expect("the program of an earlier version");
+    let machine = Machine::start();
+    let member = |n: u16, more: &str| {
+        format!("{SERVER} --secure-port={} --peer-port={} {more}", 6443 + n, 2380 + n)
+    };
+    let joins = "--join=https://10.9.0.1:6443 --token=$(cat token)";
+    let parts = [
+        ("m0", member(0, "")),
+        ("m1", member(1, &format!("--data-dir=m1 {joins}"))),
+        ("m2", member(2, &format!("--data-dir=m2 {joins}"))),
+        ("n", format!("{AGENT} --token=$(cat token)")),
+    ];
+    let start = |program: &str, name: &str, command: &str| {
+        let command = command.replacen("rkube", program, 1);
+        machine.shell(&format!("setsid -f {command} --node-name={name} >>log 2>&1")).ok();
+    };
+    let at = |n: usize| format!("rkubectl --server=https://10.9.0.1:{}", 6443 + n % 3);
+    for (n, (name, command)) in parts.iter().enumerate() {
+        start(&earlier, name, command);
+        until(&machine, &format!("{} get namespaces && rkube token create >token", at(n)));
+    }
+    machine.apply_pod();
+    let container = machine.container_after("");
+    for (name, command) in &parts {
+        until(&machine, &format!("! pkill -f '^{earlier} .*node-name={name}$'"));
+        start("rkube", name, command);
+        // Each takes writes and reads those of the others, whatever their versions.
+        for n in 0..3 {
+            until(
+                &machine,
+                &format!("{} annotate --overwrite namespace default {name}-{n}=yes", at(n)),
+            );
+            until(
+                &machine,
+                &format!("{} get namespace default -o yaml | grep {name}-{n}", at(n + 1)),
+            );
+        }
+        until(
+            &machine,
+            &format!(
+                "rkubectl get pod after-{name} || rkubectl run after-{name} --image=rkube.local/pause:1"
+            ),
+        );
+        until(&machine, &format!("rkubectl get pod after-{name} | grep Running"));
+        assert_eq!(machine.container_after(""), container, "after {name}");
+    }
+    machine.cleanup();
+}

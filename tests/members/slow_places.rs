@@ -1,0 +1,33 @@
+//! A longer election timeout.
+
+use crate::Test;
+use crate::cluster::{Cluster, PATIENCE};
+use crate::run::eventually;
+use std::time::{Duration, Instant};
+
+pub const TESTS: &[Test] = &[("one member's election timeout is kept by all", kept_by_all)];
+
+fn kept_by_all() {
+    let cluster = Cluster::machines(3);
+    let refused = cluster.server_ends(0, &["--election-timeout", "1ms"]).fails();
+    assert!(refused.contains("between 500ms and 4s"), "{refused}");
+    cluster.spawn(0, &["--election-timeout", "4s"]);
+    cluster.await_ready(0);
+    cluster.join_all(1..3);
+    let measured = cluster.rkube(1, &["member", "measure"]).ok();
+    assert!(
+        measured.contains("round trips to m3") && measured.contains("--election-timeout"),
+        "{measured}"
+    );
+
+    let leader = cluster.await_voters(3);
+    let began = Instant::now();
+    cluster.signal(leader, "STOP");
+    eventually("another one leads", 3 * PATIENCE, || {
+        (cluster.rkubectl((leader + 1) % 3, &["get", "namespace", "default"]).code == 0)
+            .then_some(())
+    });
+    // The usual timeout takes a second at most; with this one the links are the first to notice.
+    assert!(began.elapsed() > Duration::from_millis(1400), "{:?}", began.elapsed());
+    cluster.signal(leader, "CONT");
+}

@@ -1,0 +1,128 @@
+//! Backups on a schedule and by hand, and a cluster from one.
+
+use crate::ports::free_port;
+use crate::server::{self, Server, within};
+use std::path::Path;
+use std::process::{Command, Output};
+use std::time::{Duration, Instant};
+
+pub const TESTS: &[(&str, fn())] = &[("in_a_folder", in_a_folder)];
+
+const CREDENTIALS: [(&str, &str); 2] =
+    [("AWS_ACCESS_KEY_ID", "key-id"), ("AWS_SECRET_ACCESS_KEY", "secret-key")];
+const PATIENCE: Duration = Duration::from_secs(120);
+
+fn in_a_folder() {
+    let dir = tempfile::tempdir().unwrap();
+    lose_and_restore(dir.path(), "backups/daily");
+}
+
+/// With rclone as the store, which checks signatures.
+pub fn in_a_bucket() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::create_dir_all(dir.path().join("store/bucket")).unwrap();
+    let address = format!("127.0.0.1:{}", free_port());
+    let mut store = Command::new("setpriv")
+        .args(
+            "--pdeathsig KILL rclone serve s3 store --auth-key key-id,secret-key --addr".split(' '),
+        )
+        .arg(&address)
+        .current_dir(&dir)
+        .spawn()
+        .unwrap();
+    until("rclone 1.65 or newer listens", || std::net::TcpStream::connect(&address).is_ok());
+    let place = format!("http://{address}/bucket/daily");
+    lose_and_restore(dir.path(), &place);
+    let mut list = backup(dir.path(), &format!("list {place}"));
+    assert!(refusal(list.env("AWS_SECRET_ACCESS_KEY", "wrong")).contains("403"));
+    store.kill().unwrap();
+    store.wait().unwrap();
+}
+
+fn until(what: &str, mut condition: impl FnMut() -> bool) {
+    let began = Instant::now();
+    while !condition() {
+        assert!(began.elapsed() < PATIENCE, "never: {what}");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
+fn backup(dir: &Path, args: &str) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_rkube"));
+    command.arg("backup").args(args.split(' ')).current_dir(dir).envs(CREDENTIALS);
+    command
+}
+
+#[track_caller]
+fn printed(output: Output) -> String {
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap().trim().to_owned()
+}
+
+fn refusal(command: &mut Command) -> String {
+    let output = within(PATIENCE, command);
+    assert!(!output.status.success(), "{command:?}");
+    String::from_utf8(output.stderr).unwrap()
+}
+
+fn lose_and_restore(dir: &Path, place: &str) {
+    for (file, text) in [
+        ("pass", "twelve letters\n"),
+        ("notepad", "\u{feff}twelve letters\r\n"),
+        ("wrong", "twelve others"),
+    ] {
+        std::fs::write(dir.join(file), text).unwrap();
+    }
+    let lost = Server::start_with(|data, port| {
+        let mut command = server::command(data, port);
+        command.args(["--backup-to", place, "--backup-passphrase-file=pass", "--backup-keep=2"]);
+        command.arg("--backup-schedule=@every 1s").current_dir(dir).envs(CREDENTIALS);
+        command
+    });
+    printed(lost.rkubectl(&["create", "secret", "generic", "kept", "--from-literal=a=b"]));
+    let token = printed(lost.rkubectl(&["create", "token", "default"]));
+    std::fs::copy(lost.kubeconfig(), dir.join("kubeconfig")).unwrap();
+    let run = |args: String| printed(within(PATIENCE, &mut backup(dir, &args)));
+    let manual =
+        run(format!("create {place} --passphrase-file=pass --data-dir={}", lost.data().display()));
+    let made = || lost.log().matches("backed up to").count();
+    let so_far = made();
+    until("four more are made", || made() >= so_far + 4);
+    until("two of them stay", || run(format!("list {place}")).lines().count() == 3);
+    assert!(
+        printed(lost.rkubectl(&["get", "--raw", "/metrics"]))
+            .contains("\nrkube_backup_timestamp_seconds 1")
+    );
+    drop(lost);
+
+    let list = run(format!("list {place}"));
+    assert_eq!(list.lines().next(), Some(&*manual));
+    let restored = Server::start_with(|data, port| {
+        let restore =
+            format!("restore {} --data-dir={}", list.lines().last().unwrap(), data.display());
+        let said = refusal(backup(dir, &restore).arg("--passphrase-file=wrong"));
+        assert!(said.contains("the passphrase is wrong"), "{said}");
+        run(format!("{restore} --passphrase-file=notepad"));
+        server::command(data, port)
+    });
+    let (old, server) = (dir.join("kubeconfig").display().to_string(), restored.address());
+    printed(restored.rkubectl(&[
+        "--kubeconfig",
+        &old,
+        "--server",
+        &server,
+        "get",
+        "secret",
+        "kept",
+    ]));
+    let as_pod = [
+        "--kubeconfig=/dev/null",
+        "--insecure-skip-tls-verify",
+        "--server",
+        &server,
+        "--token",
+        &token,
+    ];
+    let who = printed(restored.rkubectl(&[&as_pod[..], &["auth", "whoami"]].concat()));
+    assert!(who.contains("system:serviceaccount:default:default"), "{who}");
+}
