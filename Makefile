@@ -8,14 +8,14 @@ UP_FLAGS ?=
 NEEDED := gcc:gcc /usr/include/stdio.h:libc6-dev containerd:containerd ctr:containerd runc:runc \
 	/usr/lib/cni/ptp:containernetworking-plugins iptables:iptables nft:nftables ip:iproute2 \
 	docker-registry:docker-registry skopeo:skopeo umoci:umoci curl:curl pgrep:procps
-# The browser of the tests, the tool that tells it whom to trust, and WireGuard whatever the kernel.
+# The browser of the tests, the tool that tells it whom to trust, WireGuard whatever the kernel, and a clock to move.
 TEST_NEEDED := chromium-headless-shell:chromium-headless-shell certutil:libnss3-tools \
-	wg:wireguard-tools wireguard-go:wireguard-go
+	wg:wireguard-tools wireguard-go:wireguard-go faketime:faketime
 # What the figures are put beside.
 BENCH_NEEDED := etcd:etcd-server haproxy:haproxy wrk:wrk
 
 .PHONY: up build packages images clients test lint newest e2e soak soak-members soak-nodes soak-shop vm \
-	properties mutants cargo-mutants fuzz bench clean
+	package vms test-vms vms-image test-s3 test-upgrade properties mutants cargo-mutants fuzz bench clean
 
 ## A cluster of three nodes on this machine, until Ctrl-C
 up: packages build images
@@ -24,6 +24,11 @@ up: packages build images
 ## rkube and rkubectl in target/release
 build:
 	cargo build --release --bins
+
+## Static programs as .deb, .rpm and .tar.gz, in target/package
+package:
+	@manifests/packages.sh gcc:gcc /usr/include/stdio.h:libc6-dev jq:jq rpmbuild:rpm
+	packaging/build.sh target/package
 
 packages:
 	@manifests/packages.sh $(NEEDED)
@@ -110,6 +115,32 @@ vm: packages images
 	tests/vm/build.sh target/vm
 	cargo test --config "target.'cfg(all())'.runner = '$(CURDIR)/tests/vm/run.sh'" \
 		-p rkube-net -p rkube-kubelet --lib --test kubelet --test machines -- --ignored
+
+## Three emulated machines with systemd and the package, until Ctrl-C
+vms: vms-image
+	tests/vms/run.sh play
+
+## The manual's commands on them, and machines that fail
+test-vms: vms-image
+	tests/vms/run.sh test
+
+vms-image: images package
+	@manifests/packages.sh mmdebstrap:mmdebstrap qemu-system-$(shell uname -m):qemu-system-x86 ssh:openssh-client
+	tests/vms/build.sh target/vms/image
+
+## Three members and a node of the commit FROM, replaced by today's one at a time
+FROM ?= ec86cc0
+test-upgrade: packages images target/earlier/$(FROM)/rkube
+	RKUBE_EARLIER=$(CURDIR)/target/earlier/$(FROM)/rkube cargo test --test e2e -- --ignored upgrade
+
+target/earlier/%/rkube:
+	mkdir -p $(@D)/tree && git archive $* | tar --extract -C $(@D)/tree
+	cd $(@D)/tree && CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false cargo build --locked --bin rkube
+	mv $(@D)/tree/target/debug/rkube $@ && rm -r $(@D)/tree
+
+## Backups in a bucket of `rclone serve s3`, which rclone has from 1.65 on (Debian 12's is older)
+test-s3:
+	cargo test --test scenario -- --ignored backup
 
 ## Historical bugs put back one at a time: does the simulator find them? See tests/mutants
 mutants:

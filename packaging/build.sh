@@ -1,0 +1,87 @@
+#!/bin/sh
+# Builds static programs and packs them into the folder that is named: .deb, .rpm, .tar.gz and SHA256SUMS.
+set -eu
+umask 022
+mkdir -p "${1:?usage: build.sh FOLDER}"
+out=$(realpath "$1")
+cd "$(dirname "$0")/.."
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+root=$work/root
+share=$root/usr/share
+summary='Kubernetes-compatible orchestrator in one binary'
+
+# Only the last step is static, so that the libraries are those of `make build`.
+mkdir -p target
+cc -O2 -fPIE -c packaging/nss.c -o target/nss.o
+for program in rkube rkubectl; do
+    cargo rustc --locked --release --bin $program -- -C target-feature=+crt-static -C link-arg=target/nss.o
+    install -D -s target/release/$program "$root/usr/bin/$program"
+    for script in bash:bash-completion/completions/$program zsh:zsh/vendor-completions/_$program \
+        fish:fish/vendor_completions.d/$program.fish; do
+        "$root/usr/bin/$program" completion "${script%:*}" >"$work/script"
+        install -D -m 644 "$work/script" "$share/${script#*:}"
+    done
+done
+version=$("$root/usr/bin/rkube" --version | cut -d' ' -f2)
+mkdir -p "$share/man/man1"
+"$root/usr/bin/rkube" man-pages "$share/man/man1"
+install -D -m 644 -t "$share/doc/rkube" LICENSE docs/*.md
+packaging/licenses.sh >"$share/doc/rkube/LICENSES-OF-OTHERS"
+gzip -9n "$share"/man/man1/* "$share/doc/rkube/LICENSES-OF-OTHERS"
+rm -f "$out"/rkube[-_]*
+
+name=rkube-$version-linux-$(uname -m)
+tar --create --gzip --file "$out/$name.tar.gz" --owner=0 --group=0 -C "$root" --transform "s/^usr/$name/" usr
+
+# A service goes with the program that it runs; its data stays.
+uninstall='if grep -qs "^ExecStart=/usr/bin/rkube " /etc/systemd/system/rkube.service; then /usr/bin/rkube uninstall; fi'
+
+cat >"$work/rkube.spec" <<END
+Name: rkube
+Version: $version
+Release: 1
+Summary: $summary
+License: Apache-2.0
+Requires: containerd runc containernetworking-plugins nftables iproute
+Recommends: iptables e2fsprogs
+AutoReqProv: no
+%define _build_id_links none
+%define __os_install_post %{nil}
+%description
+$summary.
+%install
+cp -a $root/usr %{buildroot}
+mv %{buildroot}/usr/share/zsh/vendor-completions %{buildroot}/usr/share/zsh/site-functions
+%preun
+if [ "\$1" = 0 ]; then $uninstall; fi
+%files
+/usr/bin/*
+/usr/share/doc/rkube
+/usr/share/man/man1/*
+/usr/share/bash-completion/completions/*
+/usr/share/fish/vendor_completions.d/*
+/usr/share/zsh/site-functions/*
+END
+rpmbuild --quiet -bb --define "_topdir $work/rpm" --define "_dbpath $work/rpm/db" "$work/rkube.spec"
+mv "$work"/rpm/RPMS/*/*.rpm "$out"
+
+mkdir "$root/DEBIAN"
+cat >"$root/DEBIAN/control" <<END
+Package: rkube
+Version: $version
+Architecture: $(dpkg --print-architecture)
+Maintainer: The rkube project
+Installed-Size: $(du -sk "$root/usr" | cut -f1)
+Depends: containerd | containerd.io, runc | containerd.io, containernetworking-plugins, nftables, iproute2
+Recommends: iptables, e2fsprogs, ca-certificates
+Section: admin
+Priority: optional
+Description: $summary
+END
+printf '#!/bin/sh\nif [ "$1" = remove ]; then %s; fi\n' "$uninstall" >"$root/DEBIAN/prerm"
+chmod 755 "$root/DEBIAN/prerm"
+dpkg-deb --build --root-owner-group -Zgzip "$root" "$out" >/dev/null
+
+cd "$out"
+sha256sum rkube[-_]* | tee SHA256SUMS

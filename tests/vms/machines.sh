@@ -1,0 +1,45 @@
+# Three emulated machines a, b and c at a switch, in the caller's network namespace. For run.sh, which sets
+# $image and $work.
+
+address() { echo "192.168.77.1$(tr abc 123 <<<"$1")"; }
+
+# on MACHINE COMMAND
+on() { ssh -F "$work/ssh" "$@"; }
+
+# within SECONDS COMMAND...: tries until it succeeds.
+within() {
+    local end=$((SECONDS + $1))
+    shift
+    until "$@" >"$work/tried" 2>&1; do
+        ((SECONDS < end)) || { cat "$work/tried"; echo "never: $*"; return 1; } >&2
+        sleep 2
+    done
+}
+
+wire() {
+    ip link add switch up type bridge
+    ip address add 192.168.77.1/24 dev switch
+    printf '%s\n' 'User root' "IdentityFile $image/key" 'StrictHostKeyChecking no' 'UserKnownHostsFile /dev/null' \
+        'LogLevel ERROR' 'ConnectTimeout 60' 'BatchMode yes' >"$work/ssh"
+    for machine in a b c; do
+        ip tuntap add "cable-$machine" mode tap
+        ip link set "cable-$machine" master switch up
+        printf 'Host %s\nHostName %s\n' $machine "$(address $machine)" >>"$work/ssh"
+        cp --sparse=always "$image/disk" "$work/$machine.disk"
+    done
+}
+
+power_on() {
+    local ip
+    ip=$(address "$1")
+    qemu-system-"$(uname -m)" -accel "${VM_ACCEL:-tcg}" -m 1536 -display none -nodefaults -daemonize \
+        -pidfile "$work/$1.pid" -serial "file:$work/$1.console" -kernel "$image/kernel" -initrd "$image/initrd" \
+        -append "root=/dev/vda rw console=ttyS0 quiet mitigations=off net.ifnames=0 systemd.hostname=$1 ip=$ip::192.168.77.1:255.255.255.0::eth0:off" \
+        -drive "file=$work/$1.disk,format=raw,if=virtio,cache=unsafe" -device virtio-rng-pci \
+        -nic "tap,ifname=cable-$1,script=no,downscript=no,model=virtio-net-pci,mac=52:54:00:00:00:${ip##*.}"
+}
+
+power_off() { kill -KILL "$(cat "$work/$1.pid")"; }
+
+# cable MACHINE up|down
+cable() { ip link set "cable-$1" "$2"; }

@@ -1,0 +1,43 @@
+# What `run.sh test` does with the cluster once it stands.
+
+say "a container that takes too much is OOMKilled, by cgroup v2"
+on a rkubectl apply -f - <<'END'
+apiVersion: v1
+kind: Pod
+metadata: {name: greedy}
+spec:
+  restartPolicy: Never
+  containers:
+    - {name: c, image: "web:1", command: [sh, -c, "sleep 5; exec tail /dev/zero"], resources: {limits: {memory: 32Mi}}}
+END
+within 180 on a 'rkubectl get pod greedy | grep OOMKilled'
+
+say "a setting that the service can't start with is told at once"
+on c '! rkube install server --bind-address 192.0.2.1 2>said && grep 192.0.2.1:6443 said'
+on c 'rkube install server --bind-address 0.0.0.0'
+
+before=$(containers)
+follow upgrade
+within 180 has_no_trouble
+[ -n "$before" ]
+[ "$(containers)" = "$before" ]
+
+say "a is cut off, then b loses its power: the others take writes, and none is lost"
+cable a down
+within 120 on b 'rkubectl annotate --overwrite namespace default without-a=written'
+cable a up
+within 180 has_no_trouble
+power_off b
+within 120 on a 'rkubectl annotate --overwrite namespace default without-b=written'
+power_on b
+within 600 on b '[ $(rkubectl --server https://b:6443 get namespace default -o yaml | grep -c written) = 2 ]'
+within 300 has_no_trouble
+
+follow backup
+within 300 has_no_trouble
+
+follow uninstall
+for machine in a b c; do
+    say "$machine is as it was"
+    inventory $machine | diff "$work/$machine.before" -
+done
