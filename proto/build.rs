@@ -2,9 +2,10 @@
 
 use std::error::Error;
 
-const FILES: [&str; 8] = [
+const FILES: [&str; 9] = [
     "proto/cri.proto",
     "proto/csi.proto",
+    "proto/devices.proto",
     "proto/events.proto",
     "proto/peer.proto",
     "proto/plugins.proto",

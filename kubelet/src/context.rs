@@ -4,9 +4,11 @@ use crate::allocations::Allocations;
 use crate::cgroup::Cgroups;
 use crate::config::KubeletConfig;
 use crate::csi::Csi;
+use crate::devices::Devices;
 use crate::eviction::signal::Pressure;
 use crate::images::Images;
 use crate::local::Volumes;
+use crate::node::machine::boot_id;
 use crate::objects::Objects;
 use crate::owners::Owners;
 use crate::pod::env::Place;
@@ -81,6 +83,8 @@ pub struct Context {
     pub volumes: Arc<Volumes>,
     /// Storage drivers and their volumes.
     pub csi: Arc<Csi>,
+    /// Device plugins and their devices.
+    pub devices: Arc<Devices>,
     /// What the node is short of, with what a person should know.
     pub pressures: watch::Sender<BTreeMap<Pressure, String>>,
     /// What the node's network does for pods.
@@ -121,6 +125,7 @@ impl Context {
             },
             volumes: Arc::new(Volumes::new(&config)),
             csi: Arc::new(csi),
+            devices: Arc::new(Devices::new(&config, &boot_id())),
             pressures: watch::Sender::default(),
             starts: Arc::new(Semaphore::new(STARTS)),
             allocations: Allocations::default(),

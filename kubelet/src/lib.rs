@@ -4,11 +4,13 @@
 //! runtime; it ends with its shutdown token and leaves all containers running.
 
 mod allocations;
+mod calls;
 mod cgroup;
 pub mod config;
 pub mod context;
 mod credentials;
 mod csi;
+mod devices;
 mod eviction;
 mod files;
 mod gc;
@@ -20,6 +22,7 @@ pub mod node;
 mod notices;
 mod objects;
 mod owners;
+mod plugins;
 pub mod pod;
 mod pods;
 pub mod processes;
@@ -126,6 +129,11 @@ async fn run_node(
     let (order, orders) = mpsc::channel(CHANGES);
     let watched = (context.clone(), known.clone());
     let _drivers = context.csi.start(&tasks);
+    let found = context.clone();
+    let _plugins = tasks.spawn("plugins", move || plugins::follow(found.clone()));
+    let (offered, root) = (context.devices.clone(), context.config.kubelet_root_dir.clone());
+    let _devices = tasks
+        .spawn("device-plugins", move || devices::socket::serve(offered.clone(), root.clone()));
     let _eviction = tasks.spawn("eviction", move || {
         eviction::run(watched.0.clone(), watched.1.clone(), order.clone())
     });

@@ -35,6 +35,12 @@ pub mod csi {
     tonic::include_proto!("csi.v1");
 }
 
+/// Device plugins, `v1beta1`.
+pub mod devices {
+    #![allow(clippy::all, clippy::pedantic)]
+    tonic::include_proto!("v1beta1");
+}
+
 /// How plugins of a node make themselves known to its agent.
 pub mod plugins {
     #![allow(clippy::all, clippy::pedantic)]

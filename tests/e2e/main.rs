@@ -16,6 +16,7 @@ mod csi;
 mod custom;
 #[path = "../common/definitions.rs"]
 mod definitions;
+mod devices;
 mod dns;
 mod failures;
 mod families;
@@ -117,6 +118,7 @@ fn trials(cluster: Option<Arc<Cluster>>) -> Vec<Trial> {
         ("pool", pool::TESTS),
         ("claims", claims::TESTS),
         ("csi", csi::TESTS),
+        ("devices", devices::TESTS),
         ("image_volumes", image_volumes::TESTS),
         ("ingress", ingress::TESTS),
         ("gateway", gateway::TESTS),

@@ -26,6 +26,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     ("rkube-peer", &["rkube-store", "rkube-process", "rkube-proto"]),
     ("rkube-cri", &["rkube-proto"]),
     ("rkube-csi-driver", &["rkube-api", "rkube-proto"]),
+    ("rkube-device-driver", &["rkube-proto"]),
     ("rkube-runtime", &["rkube-api", "rkube-process"]),
     ("rkube-apiserver", &["rkube-api", "rkube-process", "rkube-store", "rkube-streaming"]),
     ("rkube-controller", &["rkube-api", "rkube-runtime"]),

@@ -160,6 +160,7 @@ fn features(status: wire::StatusResponse, handler: &str) -> Features {
     let mut handlers = status.runtime_handlers.into_iter();
     let of_handler = handlers.find(|known| known.name == handler).and_then(|h| h.features);
     Features {
+        cdi: config["enableCDI"] == true,
         selinux: config["enableSelinux"] == true,
         recursive_read_only: of_handler.unwrap_or_default().recursive_read_only_mounts,
         strict_groups: status.features.unwrap_or_default().supplemental_groups_policy,
@@ -531,12 +532,16 @@ mod tests {
             features: Some(wire::RuntimeHandlerFeatures { recursive_read_only_mounts }),
         };
         let status = wire::StatusResponse {
-            info: BTreeMap::from([("config".into(), r#"{"enableSelinux": true}"#.into())]),
+            info: BTreeMap::from([(
+                "config".into(),
+                r#"{"enableSelinux": true, "enableCDI": true}"#.into(),
+            )]),
             runtime_handlers: vec![handler("", true), handler("vm", false)],
             features: Some(wire::RuntimeFeatures { supplemental_groups_policy: true }),
             ..wire::StatusResponse::default()
         };
-        let all = Features { selinux: true, recursive_read_only: true, strict_groups: true };
+        let all =
+            Features { selinux: true, recursive_read_only: true, strict_groups: true, cdi: true };
         assert_eq!(features(status.clone(), ""), all);
         assert_eq!(features(status, "vm"), Features { recursive_read_only: false, ..all });
         // containerd 1.6 tells nothing.

@@ -33,6 +33,8 @@ pub struct Features {
     pub recursive_read_only: bool,
     /// Leave out the groups that the image gives a user.
     pub strict_groups: bool,
+    /// Give containers devices by their names in the Container Device Interface.
+    pub cdi: bool,
 }
 
 /// An image's files: a mount as the runtime would make it.

@@ -1,5 +1,6 @@
 //! A driver on this node, behind its socket.
 
+use crate::calls::{CallError, answer};
 use rkube_cri::channel;
 use rkube_proto::csi::node_client::NodeClient;
 use rkube_proto::csi::node_service_capability::{Type, rpc::Type as Offer};
@@ -10,13 +11,7 @@ use rkube_proto::csi::{
     NodeUnstageVolumeRequest,
 };
 use std::path::{Path, PathBuf};
-use std::time::Duration;
-use thiserror::Error;
 use tonic::transport::Channel;
-use tonic::{Code, Response, Status};
-
-/// How long a driver may take over one call, as upstream.
-const LIMIT: Duration = Duration::from_secs(120);
 
 /// What a driver can do that not every one can.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -47,41 +42,6 @@ impl Abilities {
             mount_group: has(Offer::VolumeMountGroup),
         }
     }
-}
-
-/// A call that did not succeed, in the words that upstream's users know.
-#[derive(Debug, Clone, Error, PartialEq, Eq)]
-#[error("{call}: rpc error: code = {code:?} desc = {message}")]
-pub struct CallError {
-    pub call: &'static str,
-    pub code: Code,
-    pub message: String,
-}
-
-impl CallError {
-    fn new(call: &'static str, status: &Status) -> Self {
-        Self { call, code: status.code(), message: status.message().to_owned() }
-    }
-
-    /// Whether the driver has not answered: nothing is known of what became of the call.
-    pub fn is_unanswered(&self) -> bool {
-        matches!(self.code, Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled)
-    }
-
-    /// Whether the same call can never succeed.
-    pub fn is_for_good(&self) -> bool {
-        matches!(self.code, Code::InvalidArgument | Code::OutOfRange | Code::NotFound)
-    }
-}
-
-/// Waits for a plugin's answer.
-pub async fn answer<T>(
-    call: &'static str,
-    asked: impl Future<Output = Result<Response<T>, Status>>,
-) -> Result<T, CallError> {
-    let late = |_| Err(Status::deadline_exceeded(format!("no answer in {LIMIT:?}")));
-    let answered = tokio::time::timeout(LIMIT, asked).await.unwrap_or_else(late);
-    answered.map(Response::into_inner).map_err(|status| CallError::new(call, &status))
 }
 
 /// A driver that has made itself known.

@@ -17,6 +17,7 @@ mod stats;
 mod volume;
 mod volumes;
 
+pub use registry::{Failure, install};
 pub use volume::Volume;
 pub use volumes::{Published, Wanted};
 
@@ -110,18 +111,21 @@ impl Csi {
     }
 
     /// Follows drivers, and lets go of volumes that nobody uses, until dropped.
-    pub fn start(self: &Arc<Self>, tasks: &Tasks) -> [AbortOnDropHandle<()>; 3] {
+    pub fn start(self: &Arc<Self>, tasks: &Tasks) -> [AbortOnDropHandle<()>; 2] {
         if let Err(error) = self.folders.prepare(&self.notes) {
             let root = self.folders.registry();
             tracing::warn!(%error, folder = %root.display(), "storage drivers can't run here");
         }
-        let csi = [self.clone(), self.clone(), self.clone()];
-        let [drivers, node, unused] = csi;
+        let (node, unused) = (self.clone(), self.clone());
         [
-            tasks.spawn("csi-drivers", move || registry::follow(drivers.clone())),
             tasks.spawn("csi-node", move || node.clone().keep_node()),
             tasks.spawn("csi-unstage", move || unused.clone().unstage_unused()),
         ]
+    }
+
+    /// Where plugins make themselves known.
+    pub fn registry(&self) -> PathBuf {
+        self.folders.registry()
     }
 
     /// The node has registered under this uid.
@@ -150,7 +154,7 @@ impl Csi {
     }
 
     /// Forgets drivers by their sockets; gives their names.
-    fn forget(&self, is_gone: impl Fn(&Path) -> bool) -> Vec<String> {
+    pub fn forget(&self, is_gone: impl Fn(&Path) -> bool) -> Vec<String> {
         let known = self.drivers.borrow().clone().into_iter();
         let gone: Vec<_> =
             known.filter(|(_, one)| is_gone(&one.socket)).map(|(name, _)| name).collect();

@@ -57,7 +57,7 @@ impl Machine {
             kernel: first_line("/proc/sys/kernel/osrelease"),
             os_image: os_image(&fs::read_to_string("/etc/os-release").unwrap_or_default()),
             machine_id: first_line("/etc/machine-id"),
-            boot_id: first_line("/proc/sys/kernel/random/boot_id"),
+            boot_id: boot_id(),
         }
     }
 }
@@ -78,6 +78,11 @@ impl Free {
             most_pids,
         }
     }
+}
+
+/// What tells this boot from all others.
+pub fn boot_id() -> String {
+    first_line("/proc/sys/kernel/random/boot_id")
 }
 
 /// Bytes of a filesystem: all that may ever be used, and those that are free. What is held back

@@ -91,6 +91,7 @@ pub async fn run(context: Arc<Context>, machine: Machine) {
     let (client, config) = (&context.client, &context.config);
     let (images, mut volumes) = (context.images.reported(), context.volumes.changes());
     let (mut pressures, mut in_use) = (context.pressures.subscribe(), context.csi.in_use());
+    let mut devices = context.devices.changes();
     let mut view = View { machine, free: Free::look(&config.data_dir), ..View::default() };
     let node = register(client, config, &view).await;
     let starting = "Starting kubelet.";
@@ -118,6 +119,7 @@ pub async fn run(context: Arc<Context>, machine: Machine) {
         view.images.clone_from(&images.borrow());
         view.pressures.clone_from(&pressures.borrow_and_update());
         view.volumes_in_use.clone_from(&in_use.borrow_and_update());
+        view.devices = context.devices.counts();
         reporter.report(&context, &view).await;
         let pause = reporter.pause(&view);
         tokio::select! {
@@ -125,6 +127,7 @@ pub async fn run(context: Arc<Context>, machine: Machine) {
             Ok(()) = volumes.changed() => reporter.promised = None,
             Ok(()) = pressures.changed() => {}
             Ok(()) = in_use.changed() => {}
+            Ok(()) = devices.changed() => {}
             () = tokio::time::sleep(pause) => {}
         }
     }

@@ -2,6 +2,7 @@
 
 use super::machine::{Free, Machine};
 use crate::config::KubeletConfig;
+use crate::devices::Count;
 use crate::eviction::signal::Pressure;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
@@ -43,6 +44,8 @@ pub struct View {
     pub pod_cidr: Option<String>,
     /// Volumes that must not be detached.
     pub volumes_in_use: BTreeSet<String>,
+    /// The devices of plugins, by resource.
+    pub devices: BTreeMap<String, Count>,
     /// Its images, once they were listed.
     pub images: Option<Vec<ContainerImage>>,
 }
@@ -68,11 +71,15 @@ pub fn node_status(
     before: Option<&NodeStatus>,
     now: Timestamp,
 ) -> NodeStatus {
-    let capacity = capacity(config, &view.machine);
+    let with_devices = |part: fn(&Count) -> usize| {
+        let amount = |count| Quantity(part(count).to_string());
+        let devices = view.devices.iter().map(|(name, count)| (name.clone(), amount(count)));
+        capacity(config, &view.machine).into_iter().chain(devices).collect()
+    };
     NodeStatus {
         addresses: Some(addresses(config)),
-        allocatable: Some(capacity.clone()),
-        capacity: Some(capacity),
+        allocatable: Some(with_devices(|count| count.healthy)),
+        capacity: Some(with_devices(|count| count.all)),
         conditions: Some(conditions(view, before, now)),
         daemon_endpoints: Some(NodeDaemonEndpoints {
             kubelet_endpoint: Some(DaemonEndpoint { port: i32::from(config.kubelet_port) }),

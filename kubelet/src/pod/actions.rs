@@ -3,6 +3,7 @@
 
 use super::env::{Place, environment};
 use super::inquiry::Pauses;
+use super::patch::status_patch;
 use super::plan::Action;
 use super::resources::{self, PodLimits};
 use super::sandbox::{host_ports, hosts_file, sandbox_config};
@@ -19,7 +20,6 @@ use kube::ResourceExt;
 use kube::api::{Api, DeleteParams, Patch, PatchParams, Preconditions};
 use rkube_cri::{self as cri, ContainerState, Sandbox};
 use rkube_runtime::EventType;
-use serde_json::json;
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::IpAddr;
@@ -155,10 +155,13 @@ impl Job {
         };
         let made = sources.prepare().await;
         self.track();
-        if let Err(message) = &made {
-            self.context.recorder.pod(&self.pod, None, EventType::Warning, "FailedMount", message);
-        }
-        made
+        made.inspect_err(|message| self.warn("FailedMount", message))?;
+        let assigned = self.context.devices.assign(&self.pod).await;
+        assigned.inspect_err(|message| self.warn("FailedDevices", message))
+    }
+
+    fn warn(&self, reason: &str, message: impl AsRef<str>) {
+        self.context.recorder.pod(&self.pod, None, EventType::Warning, reason, message);
     }
 
     async fn pull(self, container: String) -> Outcome {
@@ -187,13 +190,7 @@ impl Job {
         let result = self.try_sandbox(attempt).await;
         if let Err(error) = &result {
             let message = format!("Failed to create pod sandbox: {error}");
-            self.context.recorder.pod(
-                &self.pod,
-                None,
-                EventType::Warning,
-                "FailedCreatePodSandBox",
-                message,
-            );
+            self.warn("FailedCreatePodSandBox", message);
         }
         Outcome::SandboxRun { result, permit }
     }
@@ -205,13 +202,7 @@ impl Job {
         let demands = demands::of_pod(&self.pod);
         let able = demands::verify(&demands, context.runtime.as_ref(), &handler).await?;
         for message in demands::without_effect(&demands, &able) {
-            context.recorder.pod(
-                &self.pod,
-                None,
-                EventType::Warning,
-                "FieldWithoutEffect",
-                message,
-            );
+            self.warn("FieldWithoutEffect", message);
         }
         let limits = resources::pod_limits(&self.pod);
         context
@@ -259,13 +250,7 @@ impl Job {
         let ports = host_ports(&self.pod);
         if let Err(error) = self.context.network.set(&self.pod, &ips, ports).await {
             let message = format!("Failed to set host ports: {error}");
-            self.context.recorder.pod(
-                &self.pod,
-                None,
-                EventType::Warning,
-                "FailedHostPort",
-                message,
-            );
+            self.warn("FailedHostPort", message);
         }
     }
 
@@ -276,13 +261,7 @@ impl Job {
         let result = self.context.runtime.stop_sandbox(&id).await.map_err(|e| e.to_string());
         if let Err(error) = &result {
             let message = format!("Failed to stop pod sandbox: {error}");
-            self.context.recorder.pod(
-                &self.pod,
-                None,
-                EventType::Warning,
-                "FailedKillPod",
-                message,
-            );
+            self.warn("FailedKillPod", message);
         }
         pause_if_failed(&result).await;
         Outcome::SandboxStopped { id, result }
@@ -440,6 +419,8 @@ impl Job {
             verify_non_root(&self.pod, spec, &found)?;
             with_image_user(security, &found);
         }
+        let runtime = context.runtime.as_ref();
+        context.devices.equip(&self.uid(), &spec.name, runtime, &mut config).await?;
         Ok(config)
     }
 
@@ -624,13 +605,7 @@ impl Job {
     async fn release(&self) -> Result<(), String> {
         let result = release(&self.context, &self.uid()).await;
         if let Err(message) = &result {
-            self.context.recorder.pod(
-                &self.pod,
-                None,
-                EventType::Warning,
-                "FailedUnmount",
-                message,
-            );
+            self.warn("FailedUnmount", message);
         }
         pause_if_failed(&result).await;
         result
@@ -642,8 +617,9 @@ impl Job {
     }
 }
 
-/// Takes all volumes away from a pod without processes, so that others may have them.
+/// Takes all devices and volumes away from a pod without processes, so that others may have them.
 async fn release(context: &Context, uid: &str) -> Result<(), String> {
+    context.devices.release(uid)?;
     let dir = context.config.pod_dir(uid);
     let unmount = move || unmount_below(&dir).map_err(|e| format!("unmount volumes: {e}"));
     tokio::task::spawn_blocking(unmount).await.map_err(|e| e.to_string())??;
@@ -696,78 +672,4 @@ fn needs_image_user(pod: &Pod, container: &Container) -> bool {
     let non_root = own.and_then(|c| c.run_as_non_root).or(of_pod.and_then(|c| c.run_as_non_root));
     let group = own.and_then(|c| c.run_as_group).or(of_pod.and_then(|c| c.run_as_group));
     non_root == Some(true) || group.is_some()
-}
-
-/// Fields of a status that it may cease to have.
-const MAY_BE_GONE: [&str; 6] =
-    ["reason", "message", "podIP", "podIPs", "initContainerStatuses", "ephemeralContainerStatuses"];
-
-/// The strategic merge patch from what the API has to `status`. Conditions merge by type, so those
-/// of others stay; addresses would merge too and are replaced.
-fn status_patch(uid: &str, before: Option<&PodStatus>, status: &PodStatus) -> serde_json::Value {
-    let mut value = serde_json::to_value(status).unwrap_or_default();
-    let old = before.and_then(|b| serde_json::to_value(b).ok()).unwrap_or_default();
-    if let (Some(new), Some(old)) = (value.as_object_mut(), old.as_object()) {
-        let changed = old.get("podIPs").is_some() && old.get("podIPs") != new.get("podIPs");
-        if let Some(list) =
-            new.get_mut("podIPs").and_then(|ips| ips.as_array_mut()).filter(|_| changed)
-        {
-            list.push(json!({"$patch": "replace"}));
-        }
-        let types = |status: &PodStatus| -> Vec<String> {
-            status.conditions.iter().flatten().map(|c| c.type_.clone()).collect()
-        };
-        let (had, has) = (before.map(types).unwrap_or_default(), types(status));
-        let over = had
-            .iter()
-            .filter(|c| super::resize::CONDITIONS.contains(&c.as_str()) && !has.contains(c));
-        if let Some(list) = new.get_mut("conditions").and_then(|list| list.as_array_mut()) {
-            list.iter_mut().for_each(without_old_reason);
-            list.extend(over.map(|gone| json!({"$patch": "delete", "type": gone})));
-        }
-        for gone in MAY_BE_GONE {
-            if old.contains_key(gone) && !new.contains_key(gone) {
-                new.insert(gone.to_owned(), serde_json::Value::Null);
-            }
-        }
-    }
-    json!({"metadata": {"uid": uid}, "status": value})
-}
-
-/// A condition that says nothing more than that it holds: what it said before is to go.
-fn without_old_reason(condition: &mut serde_json::Value) {
-    for field in ["reason", "message"] {
-        if condition[field].is_null() {
-            condition[field] = serde_json::Value::Null;
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use k8s_openapi::api::core::v1::{PodCondition, PodIP};
-
-    #[test]
-    fn what_is_gone_is_nulled_and_addresses_are_replaced() {
-        let ip = |ip: &str| Some(vec![PodIP { ip: ip.into() }]);
-        let before =
-            PodStatus { reason: Some("X".into()), pod_ips: ip("1.1.1.1"), ..PodStatus::default() };
-        let after = PodStatus { pod_ips: ip("2.2.2.2"), ..PodStatus::default() };
-        let patch = status_patch("u", Some(&before), &after);
-        assert_eq!(patch["metadata"]["uid"], "u");
-        assert_eq!(patch["status"]["reason"], serde_json::Value::Null);
-        assert_eq!(patch["status"]["podIPs"], json!([{"ip": "2.2.2.2"}, {"$patch": "replace"}]));
-        let condition = |type_: &str| {
-            Some(vec![PodCondition { type_: type_.into(), ..PodCondition::default() }])
-        };
-        let before =
-            PodStatus { conditions: condition("PodResizePending"), ..PodStatus::default() };
-        let none = PodStatus { conditions: condition("Ready"), ..PodStatus::default() };
-        let conditions = &status_patch("u", Some(&before), &none)["status"]["conditions"];
-        assert_eq!(conditions[0].get("reason"), Some(&serde_json::Value::Null));
-        assert_eq!(conditions[1], json!({"$patch": "delete", "type": "PodResizePending"}));
-        let same = status_patch("u", Some(&after), &after);
-        assert_eq!(same["status"]["podIPs"], json!([{"ip": "2.2.2.2"}]));
-    }
 }

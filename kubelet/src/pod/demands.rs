@@ -234,7 +234,8 @@ mod tests {
     #[test]
     fn what_cannot_be_carried_out_is_refused_by_name() {
         let weak = Abilities::default();
-        let runtime = Features { selinux: true, recursive_read_only: true, strict_groups: true };
+        let runtime =
+            Features { selinux: true, recursive_read_only: true, strict_groups: true, cdi: true };
         let strong = Abilities { runtime, selinux: true, apparmor: true };
         let profile = json!({"type": "RuntimeDefault"});
         // The field, its value, and whether a node that can do all can carry it out.

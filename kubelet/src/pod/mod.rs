@@ -26,6 +26,7 @@ pub mod worker;
 mod actions;
 mod inquiry;
 pub(crate) mod mounted;
+mod patch;
 #[cfg(test)]
 mod simulation;
 mod views;

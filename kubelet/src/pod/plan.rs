@@ -9,6 +9,7 @@ use super::restarts::restarts_after;
 use super::state::{Ending, ImageState, State, Volumes, after, may_run};
 use super::status::{self, status};
 use super::{resize, volumes};
+use crate::devices;
 use crate::pod::containers::{Role, ephemeral, find, specs};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container, PodStatus};
@@ -26,7 +27,7 @@ const CORRECTION_SECONDS: i64 = 1;
 /// Something to carry out. Each has a key; of equal keys only one is in flight.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Action {
-    /// Make the pod's folder, volumes and files, or bring them up to date.
+    /// Make the pod's folder, volumes and files, or bring them up to date; find its devices.
     Prepare,
     /// Find or pull the image of this container.
     Pull {
@@ -92,7 +93,7 @@ pub enum Action {
     Report(Box<PodStatus>),
     /// Remove the object from the API.
     Finalize,
-    /// Give volumes back that others may want.
+    /// Give volumes and devices back that others may want.
     Release,
     /// Remove folders, cgroups and the like.
     Clean,
@@ -490,7 +491,8 @@ impl Draft<'_> {
         }
         // Of a pod without an object nobody knows its volumes.
         let is_unknown = state.ending == Some(Ending::Gone);
-        let is_released = state.released || !(is_unknown || volumes::has_others(&state.pod));
+        let has_any = volumes::has_others(&state.pod) || devices::may_ask(&state.pod);
+        let is_released = state.released || !(is_unknown || has_any);
         if !is_released && !state.busy("prepare") {
             self.push(Action::Release);
         }

@@ -76,6 +76,7 @@ pub fn container_config(parts: Parts<'_>) -> ContainerConfig {
         envs: env.into_pairs().into_iter().map(|(key, value)| KeyValue { key, value }).collect(),
         metadata: Some(ContainerMetadata { name, attempt }),
         devices: parts.devices,
+        cdi_devices: Vec::new(),
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod containers;
 mod csi;
+mod devices;
 mod eviction;
 mod images;
 mod runtime;
@@ -10,6 +11,7 @@ mod tls;
 mod volumes;
 
 use k8s_openapi::ByteString;
+use rkube_cri::config::ContainerConfig;
 use rkube_cri::{Call, Code, CriError, FakeRuntime, Runtime};
 use rkube_kubelet::{KubeletConfig, NoPodNetwork, run};
 use rkube_process::Tasks;
@@ -84,6 +86,18 @@ impl Node {
             json!({"phase": "Pending", "conditions": [{"type": "PodScheduled", "status": "True"}]});
         self.api.put(&path, json!({"metadata": {"generation": 1}, "spec": spec, "status": status}));
         path
+    }
+
+    /// The id of a pod's first container, once that runs.
+    async fn running(&self, pod: &str) -> String {
+        let runs = |pod: Option<&Value>| container(pod, 0)["state"]["running"].is_object();
+        let pod = self.api.until(pod, "running", runs).await;
+        container(Some(&pod), 0)["containerID"].as_str().unwrap().replace("containerd://", "")
+    }
+
+    /// What a pod's first container was made with, once that runs.
+    async fn made(&self, pod: &str) -> ContainerConfig {
+        self.runtime.config_of(&self.running(pod).await).unwrap()
     }
 }
 

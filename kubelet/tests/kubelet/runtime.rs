@@ -1,20 +1,12 @@
 //! What a kubelet believes while its runtime is away, slow, or says no.
 
 use super::*;
+use crate::support::eventually;
 use rkube_cri::config::{PodSandboxConfig, PodSandboxMetadata};
 use rkube_cri::{Code, CriError};
 use std::time::Instant;
 
 const APP: &str = "/api/v1/namespaces/default/pods/web";
-
-async fn eventually(what: &str, condition: impl Fn() -> bool) {
-    let wait = async {
-        while !condition() {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(20), wait).await.unwrap_or_else(|_| panic!("{what}"));
-}
 
 /// A node with a running pod of one container; gives the container's id.
 async fn running(app: Value) -> (Node, String) {

@@ -22,6 +22,16 @@ use tokio_stream::wrappers::BroadcastStream;
 /// Longer than anything takes, on an emulated machine too.
 pub const PATIENCE: Duration = Duration::from_secs(120);
 
+/// Waits for something that nobody tells of.
+pub async fn eventually(what: &str, condition: impl Fn() -> bool) {
+    let wait = async {
+        while !condition() {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("{what}"));
+}
+
 /// Lets what this thread and those that it starts mount end with them.
 pub fn with_own_mounts() {
     unshare(CloneFlags::CLONE_NEWNS).expect("this needs root");

@@ -1,0 +1,52 @@
+//! Calls to plugins of the node: each has a limit, and an error that names it.
+
+use std::time::Duration;
+use thiserror::Error;
+use tonic::{Code, Response, Status};
+
+/// How long a driver may take over one call, as upstream.
+const LIMIT: Duration = Duration::from_secs(120);
+
+/// A call that did not succeed, in the words that upstream's users know.
+#[derive(Debug, Clone, Error, PartialEq, Eq)]
+#[error("{call}: rpc error: code = {code:?} desc = {message}")]
+pub struct CallError {
+    pub call: &'static str,
+    pub code: Code,
+    pub message: String,
+}
+
+impl CallError {
+    fn new(call: &'static str, status: &Status) -> Self {
+        Self { call, code: status.code(), message: status.message().to_owned() }
+    }
+
+    /// Whether the driver has not answered: nothing is known of what became of the call.
+    pub fn is_unanswered(&self) -> bool {
+        matches!(self.code, Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled)
+    }
+
+    /// Whether the same call can never succeed.
+    pub fn is_for_good(&self) -> bool {
+        matches!(self.code, Code::InvalidArgument | Code::OutOfRange | Code::NotFound)
+    }
+}
+
+/// Waits for a plugin's answer.
+pub async fn answer<T>(
+    call: &'static str,
+    asked: impl Future<Output = Result<Response<T>, Status>>,
+) -> Result<T, CallError> {
+    answer_within(LIMIT, call, asked).await
+}
+
+/// The same with a limit of the caller's.
+pub async fn answer_within<T>(
+    limit: Duration,
+    call: &'static str,
+    asked: impl Future<Output = Result<Response<T>, Status>>,
+) -> Result<T, CallError> {
+    let late = |_| Err(Status::deadline_exceeded(format!("no answer in {limit:?}")));
+    let answered = tokio::time::timeout(limit, asked).await.unwrap_or_else(late);
+    answered.map(Response::into_inner).map_err(|status| CallError::new(call, &status))
+}

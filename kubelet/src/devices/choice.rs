@@ -1,0 +1,139 @@
+//! Which devices a pod's containers get: pure.
+//!
+//! An init container has ended when the next container starts, so that one gets its devices first. A pod
+//! thus takes no more than the scheduler has counted for it.
+
+use crate::pod::containers::{Role, specs};
+use crate::pod::resources::whole;
+use k8s_openapi::api::core::v1::Pod;
+use rkube_api::selector::qualified_name_fault;
+use rkube_proto::devices::ContainerPreferredAllocationRequest as Question;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What one container asks of one resource.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Want<'a> {
+    pub container: &'a str,
+    role: Role,
+    count: usize,
+}
+
+/// Whether a resource is not one of Kubernetes' own.
+pub fn is_extended(name: &str) -> bool {
+    let is_reserved = name.contains("kubernetes.io/") || name.starts_with("requests.");
+    name.contains('/') && !is_reserved && qualified_name_fault(name).is_none()
+}
+
+/// By extended resource, in the order in which the containers start.
+pub fn wants(pod: &Pod) -> BTreeMap<&str, Vec<Want<'_>>> {
+    let mut all = BTreeMap::<_, Vec<_>>::new();
+    for (spec, role) in specs(pod) {
+        let limits = spec.resources.iter().flat_map(|amounts| amounts.limits.iter().flatten());
+        for (name, amount) in limits.filter(|(name, _)| is_extended(name)) {
+            if let Some(Ok(count @ 1..)) = whole(&amount.0).map(usize::try_from) {
+                let want = Want { container: &spec.name, role, count };
+                all.entry(name.as_str()).or_default().push(want);
+            }
+        }
+    }
+    all
+}
+
+/// Whether a pod asks for something that a plugin may stand behind.
+pub fn may_ask(pod: &Pod) -> bool {
+    !wants(pod).is_empty()
+}
+
+/// The devices of one resource that a pod's next container can get.
+#[derive(Debug)]
+pub struct Pool {
+    free: BTreeSet<String>,
+    /// Those of the init containers before it.
+    reusable: BTreeSet<String>,
+}
+
+impl Pool {
+    /// One that is enough for all of `wants`.
+    ///
+    /// # Errors
+    /// Too few are free.
+    pub fn new(free: BTreeSet<String>, wants: &[Want]) -> Result<Self, String> {
+        let (mut kept, mut most) = (0, 0);
+        for want in wants {
+            let at_once = want.count.saturating_add(kept);
+            most = most.max(at_once);
+            if want.role != Role::Init {
+                kept = at_once;
+            }
+        }
+        match most <= free.len() {
+            true => Ok(Self { free, reusable: BTreeSet::new() }),
+            false => Err(format!("requested: {most}, healthy and free: {}", free.len())),
+        }
+    }
+
+    /// What to ask a plugin that has preferences; nothing if init containers leave enough.
+    pub fn question(&self, want: Want) -> Option<Question> {
+        (want.count > self.reusable.len()).then(|| Question {
+            available_device_ids: self.free.union(&self.reusable).cloned().collect(),
+            must_include_device_ids: self.reusable.iter().cloned().collect(),
+            allocation_size: i32::try_from(want.count).unwrap_or(i32::MAX),
+        })
+    }
+
+    /// Takes a container's devices. A preference counts as far as it names free ones.
+    pub fn take(&mut self, want: Want, preferred: &[String]) -> Vec<String> {
+        let mut preferred = preferred.iter();
+        let next = || {
+            let reused = self.reusable.pop_first();
+            let chosen = reused.or_else(|| preferred.find_map(|id| self.free.take(id)));
+            chosen.or_else(|| self.free.pop_first())
+        };
+        let ids: Vec<_> = std::iter::from_fn(next).take(want.count).collect();
+        if want.role == Role::Init {
+            self.reusable.extend(ids.iter().cloned());
+        }
+        ids
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use Role::{Init, Main, Sidecar};
+
+    /// Devices are letters here.
+    fn given(free: &str, preferred: &str, wants: &[(Role, usize)]) -> String {
+        let wants =
+            Vec::from_iter(wants.iter().map(|&(role, count)| Want { container: "", role, count }));
+        let preferred = Vec::from_iter(preferred.chars().map(String::from));
+        match Pool::new(free.chars().map(String::from).collect(), &wants) {
+            Ok(mut pool) => {
+                Vec::from_iter(wants.iter().map(|want| pool.take(*want, &preferred).concat()))
+                    .join(" ")
+            }
+            Err(why) => why,
+        }
+    }
+
+    #[test]
+    fn init_containers_hand_their_devices_on_and_sidecars_keep_theirs() {
+        assert_eq!(given("abcd", "", &[(Init, 2), (Main, 1), (Main, 2)]), "ab a bc");
+        let wants = [(Init, 1), (Sidecar, 1), (Init, 2), (Main, 1)];
+        assert_eq!(given("abc", "", &wants), "a a bc b");
+        assert_eq!(given("ab", "", &wants), "requested: 3, healthy and free: 2");
+    }
+
+    #[test]
+    fn a_preference_gives_nothing_twice_and_nothing_that_is_not_free() {
+        assert_eq!(given("abcd", "xdd", &[(Main, 2), (Main, 1)]), "da b");
+    }
+
+    #[test]
+    fn no_plugin_speaks_for_what_is_the_nodes_own() {
+        assert!(is_extended("example.com/gpu"));
+        for name in ["cpu", "kubernetes.io/x", "a.kubernetes.io/x", "requests.a.b/c", "a/b/c", ""] {
+            assert!(!is_extended(name), "{name}");
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! The devices that a container was given, and what their plugin wants it to have with them.
+
+use rkube_cri::Map;
+use rkube_cri::config::{self as cri, ContainerConfig};
+use rkube_proto::devices::{self as wire, ContainerAllocateResponse};
+use serde::{Deserialize, Serialize};
+
+/// What one container has of one resource.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Grant {
+    pub container: String,
+    pub resource: String,
+    pub ids: Vec<String>,
+    /// The plugin has to be called before each start.
+    pub pre_start: bool,
+    pub edits: Edits,
+}
+
+/// A plugin's answer. It is kept, so that a container can restart while the plugin is away.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Edits {
+    env: Map,
+    annotations: Map,
+    mounts: Vec<Mount>,
+    files: Vec<DeviceFile>,
+    cdi: Vec<String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Mount {
+    host: String,
+    inside: String,
+    readonly: bool,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct DeviceFile {
+    host: String,
+    inside: String,
+    permissions: String,
+}
+
+impl Edits {
+    /// Whether CDI is the only way to the devices. Plugins name the files too for runtimes without it.
+    pub fn needs_cdi(&self) -> bool {
+        !self.cdi.is_empty() && self.files.is_empty()
+    }
+
+    /// Adds to a container. As upstream, a name or a path that it has already stays as it is.
+    pub fn apply(self, config: &mut ContainerConfig) {
+        for (key, value) in self.env {
+            if config.envs.iter().all(|known| known.key != key) {
+                config.envs.push(cri::KeyValue { key, value });
+            }
+        }
+        for (key, value) in self.annotations {
+            config.annotations.entry(key).or_insert(value);
+        }
+        for Mount { host: host_path, inside: container_path, readonly } in self.mounts {
+            if config.mounts.iter().all(|known| known.container_path != container_path) {
+                config.mounts.push(cri::Mount {
+                    container_path,
+                    host_path,
+                    readonly,
+                    ..Default::default()
+                });
+            }
+        }
+        for DeviceFile { host: host_path, inside: container_path, permissions } in self.files {
+            if config.devices.iter().all(|known| known.container_path != container_path) {
+                config.devices.push(cri::Device { container_path, host_path, permissions });
+            }
+        }
+        for name in self.cdi {
+            if config.cdi_devices.iter().all(|known| known.name != name) {
+                config.cdi_devices.push(cri::CdiDevice { name });
+            }
+        }
+    }
+}
+
+impl From<ContainerAllocateResponse> for Edits {
+    fn from(answer: ContainerAllocateResponse) -> Self {
+        let mount = |m: wire::Mount| Mount {
+            host: m.host_path,
+            inside: m.container_path,
+            readonly: m.read_only,
+        };
+        let file = |d: wire::DeviceSpec| DeviceFile {
+            host: d.host_path,
+            inside: d.container_path,
+            permissions: d.permissions,
+        };
+        Self {
+            env: answer.envs,
+            annotations: answer.annotations,
+            mounts: answer.mounts.into_iter().map(mount).collect(),
+            files: answer.devices.into_iter().map(file).collect(),
+            cdi: answer.cdi_devices.into_iter().map(|device| device.name).collect(),
+        }
+    }
+}

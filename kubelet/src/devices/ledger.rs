@@ -1,0 +1,184 @@
+//! What the next agent has to know of devices: which resources are those of plugins, and which pod has what.
+//!
+//! The former is `devices.json` in the agent's folder: without it a pod that came before its plugin is back
+//! would start with no device. The latter is `devices.json` in each pod's folder, and holds until the
+//! machine's next boot, after which nothing runs and devices may go by other names.
+
+use super::grant::Grant;
+use crate::files::write_whole;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+const FILE: &str = "devices.json";
+const VERSION: u32 = 1;
+
+#[derive(Serialize, Deserialize)]
+struct OfNode {
+    version: u32,
+    resources: BTreeSet<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct OfPod {
+    version: u32,
+    boot: String,
+    grants: Vec<Grant>,
+}
+
+/// The files, and what they say.
+pub struct Ledger {
+    file: PathBuf,
+    pods_dir: PathBuf,
+    boot: String,
+    resources: BTreeSet<String>,
+    /// By uid: what a pod has, or why that is not known.
+    pods: BTreeMap<String, Result<Vec<Grant>, String>>,
+}
+
+impl Ledger {
+    pub fn open(data_dir: &Path, pods_dir: &Path, boot: &str) -> Self {
+        let file = data_dir.join(FILE);
+        let node = read::<OfNode>(&file).unwrap_or_else(|error| {
+            tracing::error!(error, "resources are not known until their device plugins register");
+            None
+        });
+        let of_pod = |folder: fs::DirEntry| {
+            let found = read::<OfPod>(&folder.path().join(FILE)).transpose()?;
+            let grants = found.map(|pod| if pod.boot == boot { pod.grants } else { Vec::new() });
+            Some((folder.file_name().into_string().ok()?, grants))
+        };
+        Self {
+            file,
+            pods_dir: pods_dir.to_owned(),
+            boot: boot.to_owned(),
+            resources: node.map(|node| node.resources).unwrap_or_default(),
+            pods: fs::read_dir(pods_dir)
+                .into_iter()
+                .flatten()
+                .flatten()
+                .filter_map(of_pod)
+                .collect(),
+        }
+    }
+
+    pub fn resources(&self) -> &BTreeSet<String> {
+        &self.resources
+    }
+
+    /// Whether a resource is a plugin's, and the pod has none of it.
+    pub fn lacks(&self, uid: &str, resource: &str) -> bool {
+        self.resources.contains(resource)
+            && self.of_pod(uid).all(|grant| grant.resource != resource)
+    }
+
+    pub fn of_container(&self, uid: &str, container: &str) -> Vec<Grant> {
+        self.of_pod(uid).filter(|grant| grant.container == container).cloned().collect()
+    }
+
+    /// The devices of a resource that pods have.
+    ///
+    /// # Errors
+    /// It is not known of one pod, which may have any.
+    pub fn taken(&self, resource: &str) -> Result<BTreeSet<String>, String> {
+        let mut taken = BTreeSet::new();
+        for (uid, grants) in &self.pods {
+            let unknown = |why| format!("no device is free while pod {uid} may have it: {why}");
+            let grants = grants.as_ref().map_err(unknown)?.iter();
+            taken.extend(grants.filter(|g| g.resource == resource).flat_map(|g| g.ids.clone()));
+        }
+        Ok(taken)
+    }
+
+    pub fn add_resource(&mut self, name: &str) -> io::Result<()> {
+        let mut node = OfNode { version: VERSION, resources: self.resources.clone() };
+        if node.resources.insert(name.to_owned()) {
+            write_whole(&self.file, &serde_json::to_vec(&node)?)?;
+            self.resources = node.resources;
+        }
+        Ok(())
+    }
+
+    pub fn add(&mut self, uid: &str, more: Vec<Grant>) -> io::Result<()> {
+        let grants = self.of_pod(uid).cloned().chain(more).collect();
+        let pod = OfPod { version: VERSION, boot: self.boot.clone(), grants };
+        write_whole(&self.pods_dir.join(uid).join(FILE), &serde_json::to_vec(&pod)?)?;
+        self.pods.insert(uid.to_owned(), Ok(pod.grants));
+        Ok(())
+    }
+
+    pub fn remove(&mut self, uid: &str) -> io::Result<()> {
+        match fs::remove_file(self.pods_dir.join(uid).join(FILE)) {
+            Err(error) if !is_missing(&error) => return Err(error),
+            _ => self.pods.remove(uid),
+        };
+        Ok(())
+    }
+
+    fn of_pod(&self, uid: &str) -> impl Iterator<Item = &Grant> {
+        self.pods.get(uid).into_iter().flatten().flatten()
+    }
+}
+
+fn is_missing(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
+}
+
+fn read<T: DeserializeOwned>(file: &Path) -> Result<Option<T>, String> {
+    let parse = |text: Vec<u8>| {
+        let content: Value = serde_json::from_slice(&text)?;
+        let version = &content["version"];
+        if *version != VERSION {
+            let why = format!("it is of version {version}, and this agent knows {VERSION}");
+            return Err(io::Error::other(why));
+        }
+        Ok(serde_json::from_value(content)?)
+    };
+    match fs::read(file).and_then(parse) {
+        Ok(content) => Ok(Some(content)),
+        Err(error) if is_missing(&error) => Ok(None),
+        Err(error) => Err(format!("{}: {error}", file.display())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FIRST_VERSION: &str = r#"{"version": 1, "boot": "b1", "grants": [{
+        "container": "c", "resource": "a.b/gpu", "ids": ["x"], "preStart": false,
+        "edits": {"env": {"A": "x"}, "annotations": {}, "cdi": ["a.b/gpu=x"],
+            "mounts": [{"host": "/lib", "inside": "/opt", "readonly": true}],
+            "files": [{"host": "/dev/x", "inside": "/dev/x", "permissions": "rw"}]}}]}"#;
+
+    fn with_pod(text: &str) -> tempfile::TempDir {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("u1")).unwrap();
+        fs::write(dir.path().join("u1").join(FILE), text).unwrap();
+        fs::write(dir.path().join(FILE), r#"{"version": 1, "resources": ["a.b/gpu"]}"#).unwrap();
+        dir
+    }
+
+    #[test]
+    fn a_pod_has_its_devices_until_the_next_boot() {
+        let dir = with_pod(FIRST_VERSION);
+        let [same, next] = ["b1", "b2"].map(|boot| Ledger::open(dir.path(), dir.path(), boot));
+        assert_eq!(same.taken("a.b/gpu"), Ok(["x".to_owned()].into()));
+        assert_eq!(next.taken("a.b/gpu"), Ok([].into()));
+        assert_eq!([same.lacks("u1", "a.b/gpu"), next.lacks("u1", "a.b/gpu")], [false, true]);
+        assert!(!same.lacks("u1", "a.b/licence"), "no plugin stands behind it");
+    }
+
+    #[test]
+    fn a_pod_whose_file_cannot_be_read_may_have_any_device() {
+        let dir = with_pod(r#"{"version": 2}"#);
+        let mut ledger = Ledger::open(dir.path(), dir.path(), "b1");
+        let why = ledger.taken("a.b/gpu").unwrap_err();
+        assert!(why.ends_with("it is of version 2, and this agent knows 1"), "{why}");
+        ledger.remove("u1").unwrap();
+        assert_eq!(ledger.taken("a.b/gpu"), Ok([].into()));
+    }
+}

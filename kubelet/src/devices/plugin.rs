@@ -1,0 +1,142 @@
+//! A device plugin behind its socket.
+
+use crate::calls::answer_within;
+use parking_lot::Mutex;
+use rkube_process::backoff::RECONNECT;
+use rkube_proto::devices::device_plugin_client::DevicePluginClient;
+use rkube_proto::devices::{
+    AllocateRequest, ContainerAllocateRequest, ContainerAllocateResponse,
+    ContainerPreferredAllocationRequest, DevicePluginOptions, Empty, PreStartContainerRequest,
+    PreferredAllocationRequest,
+};
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio_util::task::AbortOnDropHandle;
+use tonic::transport::Channel;
+use tonic::{Response, Status};
+
+/// How long a plugin may take over one call: other pods wait for their devices meanwhile.
+const LIMIT: Duration = Duration::from_secs(30);
+
+/// A plugin that has registered. It is listened to until this is dropped.
+pub struct Plugin {
+    pub socket: PathBuf,
+    offer: Arc<Mutex<Option<Offer>>>,
+    _listening: AbortOnDropHandle<()>,
+}
+
+/// What a plugin that runs has said last, and the way to ask it more.
+#[derive(Clone)]
+pub struct Offer {
+    client: DevicePluginClient<Channel>,
+    all: usize,
+    pub healthy: BTreeSet<String>,
+    pub options: DevicePluginOptions,
+}
+
+/// How many devices of a resource there are.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Count {
+    pub all: usize,
+    pub healthy: usize,
+}
+
+impl Plugin {
+    /// Listens, and again whenever that breaks off; `changed` is told of every list and of its loss.
+    pub fn follow(socket: &Path, changed: watch::Sender<()>) -> Self {
+        let offer = Arc::new(Mutex::new(None));
+        let (last, path) = (offer.clone(), socket.to_owned());
+        let listening = async move {
+            let mut failures = 0u32;
+            loop {
+                let Err(error) = listen(&path, &last, &changed).await;
+                if last.lock().take().is_some() {
+                    changed.send_replace(());
+                    failures = 0;
+                }
+                if failures == 0 {
+                    tracing::warn!(error, socket = %path.display(), "a device plugin is away");
+                }
+                failures = failures.saturating_add(1);
+                tokio::time::sleep(RECONNECT.delay(failures)).await;
+            }
+        };
+        let _listening = AbortOnDropHandle::new(tokio::spawn(listening));
+        Self { socket: socket.to_owned(), offer, _listening }
+    }
+
+    /// None while it is away.
+    pub fn offer(&self) -> Option<Offer> {
+        self.offer.lock().clone()
+    }
+}
+
+impl Offer {
+    pub fn count(&self) -> Count {
+        Count { all: self.all, healthy: self.healthy.len() }
+    }
+
+    /// The devices that go best together; none if it is all the same to the plugin.
+    pub async fn prefer(
+        &self,
+        question: ContainerPreferredAllocationRequest,
+    ) -> Result<Vec<String>, String> {
+        if !self.options.get_preferred_allocation_available {
+            return Ok(Vec::new());
+        }
+        let request = PreferredAllocationRequest { container_requests: vec![question] };
+        let mut client = self.client.clone();
+        let said =
+            answer("GetPreferredAllocation", client.get_preferred_allocation(request)).await?;
+        Ok(said.container_responses.into_iter().flat_map(|one| one.device_ids).collect())
+    }
+
+    /// What a container needs to use these devices.
+    pub async fn allocate(&self, ids: &[String]) -> Result<ContainerAllocateResponse, String> {
+        let container = ContainerAllocateRequest { devices_ids: ids.to_vec() };
+        let request = AllocateRequest { container_requests: vec![container] };
+        let said = answer("Allocate", self.client.clone().allocate(request)).await?;
+        let first = said.container_responses.into_iter().next();
+        first.ok_or_else(|| "Allocate: the answer names no container".to_owned())
+    }
+
+    /// Has devices made ready for a container's start.
+    pub async fn pre_start(&self, ids: &[String]) -> Result<(), String> {
+        let request = PreStartContainerRequest { devices_ids: ids.to_vec() };
+        answer("PreStartContainer", self.client.clone().pre_start_container(request))
+            .await
+            .map(drop)
+    }
+}
+
+async fn listen(
+    socket: &Path,
+    last: &Mutex<Option<Offer>>,
+    changed: &watch::Sender<()>,
+) -> Result<Infallible, String> {
+    let mut client = DevicePluginClient::new(rkube_cri::channel(socket.to_owned()));
+    let options =
+        answer("GetDevicePluginOptions", client.get_device_plugin_options(Empty {})).await?;
+    // Without a limit: a plugin says nothing until it has found its devices.
+    let broken = |status: Status| format!("ListAndWatch: {}", status.message());
+    let mut lists = client.list_and_watch(Empty {}).await.map_err(broken)?.into_inner();
+    while let Some(list) = lists.message().await.map_err(broken)? {
+        let all = BTreeSet::from_iter(list.devices.iter().map(|device| &device.id)).len();
+        let healthy = list.devices.into_iter().filter(|device| device.health == "Healthy");
+        let healthy = healthy.map(|device| device.id).collect();
+        *last.lock() = Some(Offer { client: client.clone(), all, healthy, options });
+        changed.send_replace(());
+    }
+    Err("ListAndWatch has ended".to_owned())
+}
+
+async fn answer<T>(
+    call: &'static str,
+    asked: impl Future<Output = Result<Response<T>, Status>>,
+) -> Result<T, String> {
+    answer_within(LIMIT, call, asked).await.map_err(|error| error.to_string())
+}

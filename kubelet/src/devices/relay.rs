@@ -1,0 +1,41 @@
+//! Makes what plugins send to `kubelet.sock` acceptable to our HTTP/2 library.
+//!
+//! Many of them name the socket's path as `:authority`, and `h2` resets such a call before any service sees
+//! it. The socket has one method, so headers tell nothing: each call's are replaced, unread.
+
+use std::convert::Infallible;
+use tokio::io::{self, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+const PREFACE_BYTES: u64 = 24;
+// Types and flags of frames, RFC 9113.
+const HEADERS: u8 = 0x1;
+const CONTINUATION: u8 = 0x9;
+const END_STREAM: u8 = 0x1;
+const END_HEADERS: u8 = 0x4;
+/// In HPACK, by its static table: `:method POST`, `:scheme http`, `:path`, `content-type`.
+const REGISTER: &[u8] =
+    b"\x83\x86\x04\x1e/v1beta1.Registration/Register\x0f\x10\x10application/grpc";
+
+/// Passes a client's frames on until either side has closed.
+pub async fn relay(
+    from: &mut (impl AsyncRead + Unpin),
+    to: &mut (impl AsyncWrite + Unpin),
+) -> io::Result<Infallible> {
+    io::copy(&mut from.take(PREFACE_BYTES), to).await?;
+    loop {
+        let mut head = [0; 9];
+        from.read_exact(&mut head).await?;
+        let [high, middle, low, kind, flags, stream @ ..] = head;
+        let mut payload = from.take(u32::from_be_bytes([0, high, middle, low]).into());
+        if kind == HEADERS {
+            let head = [0, 0, REGISTER.len() as u8, HEADERS, (flags & END_STREAM) | END_HEADERS];
+            to.write_all(&[&head[..], &stream, REGISTER].concat()).await?;
+        }
+        if matches!(kind, HEADERS | CONTINUATION) {
+            io::copy(&mut payload, &mut io::sink()).await?;
+        } else {
+            to.write_all(&head).await?;
+            io::copy(&mut payload, to).await?;
+        }
+    }
+}

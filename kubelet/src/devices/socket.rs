@@ -1,0 +1,95 @@
+//! `device-plugins/kubelet.sock`, at which plugins register.
+
+use super::Devices;
+use super::relay::relay;
+use hyper::server::conn::http2;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::service::TowerToHyperService;
+use rkube_process::backoff::RECONNECT;
+use rkube_proto::devices::registration_server::{Registration, RegistrationServer};
+use rkube_proto::devices::{Empty, RegisterRequest};
+use std::convert::Infallible;
+use std::os::unix::fs::{FileTypeExt, PermissionsExt};
+use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
+use std::{fs, io};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::task::JoinSet;
+use tonic::{Request, Response, Status};
+
+/// More than a whole registration.
+const BUFFER_BYTES: usize = 4096;
+
+/// Takes registrations until dropped. A node that can't is healthy all the same, and goes on trying.
+pub async fn serve(devices: Arc<Devices>, kubelet_root: PathBuf) {
+    let registrar = Registrar { devices, dir: kubelet_root.join("device-plugins") };
+    for failures in 1..=u32::MAX {
+        let Err(error) = registrar.listen().await;
+        if failures == 1 {
+            tracing::warn!(%error, folder = %registrar.dir.display(), "device plugins can't register");
+        }
+        tokio::time::sleep(RECONNECT.delay(failures)).await;
+    }
+}
+
+#[derive(Clone)]
+struct Registrar {
+    devices: Arc<Devices>,
+    dir: PathBuf,
+}
+
+impl Registrar {
+    async fn listen(&self) -> io::Result<Infallible> {
+        let (listener, mut connections) = (self.bind().await?, JoinSet::new());
+        loop {
+            connections.spawn(self.clone().answer(listener.accept().await?.0));
+            while connections.try_join_next().is_some() {}
+        }
+    }
+
+    async fn bind(&self) -> io::Result<UnixListener> {
+        let path = self.dir.join("kubelet.sock");
+        if UnixStream::connect(&path).await.is_ok() {
+            return Err(io::Error::other("another kubelet listens there"));
+        }
+        fs::create_dir_all(&self.dir)?;
+        // Who registers can have any file of the node mounted in pods.
+        fs::set_permissions(&self.dir, fs::Permissions::from_mode(0o750))?;
+        // Plugins register anew when their socket goes, or ours is another one.
+        for entry in fs::read_dir(&self.dir)?.flatten() {
+            if entry.file_type().is_ok_and(|kind| kind.is_socket()) {
+                fs::remove_file(entry.path())?;
+            }
+        }
+        UnixListener::bind(path)
+    }
+
+    async fn answer(self, mut connection: UnixStream) {
+        let (mut from, back) = connection.split();
+        let (relayed, mut to) = tokio::io::simplex(BUFFER_BYTES);
+        let io = TokioIo::new(tokio::io::join(relayed, back));
+        let service = TowerToHyperService::new(RegistrationServer::new(self));
+        // A plugin whose call breaks off calls again.
+        tokio::select! {
+            _ = relay(&mut from, &mut to) => {}
+            _ = http2::Builder::new(TokioExecutor::new()).serve_connection(io, service) => {}
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl Registration for Registrar {
+    async fn register(&self, request: Request<RegisterRequest>) -> Result<Response<Empty>, Status> {
+        let RegisterRequest { version, endpoint, resource_name } = request.into_inner();
+        let name = Path::new(endpoint.trim_start_matches('/'));
+        let leads_out = name.components().any(|part| part == Component::ParentDir);
+        let outcome = match leads_out || name.file_name().is_none() {
+            true => Err(format!("{endpoint:?} names no socket in {}", self.dir.display())),
+            false => self.devices.register(&resource_name, &[version], &self.dir.join(name)),
+        };
+        outcome.map(|()| Response::new(Empty {})).map_err(|error| {
+            tracing::warn!(error, "a device plugin can't be used");
+            Status::invalid_argument(error)
+        })
+    }
+}

@@ -1,0 +1,116 @@
+//! Plugins come and go: each has a socket in the folder `plugins_registry` for as long as it is there.
+
+use crate::calls::answer;
+use crate::context::Context;
+use crate::csi::{self, Failure};
+use crate::notices::Notices;
+use rkube_cri::channel;
+use rkube_proto::plugins::registration_client::RegistrationClient;
+use rkube_proto::plugins::{InfoRequest, PluginInfo, RegistrationStatus};
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::fs;
+use std::io;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio_util::task::AbortOnDropHandle;
+
+/// Between attempts to register a driver; doubled each time up to the longest.
+const FIRST_PAUSE: Duration = Duration::from_millis(100);
+const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+
+/// What tells a socket from an earlier one of its name: its file, and when that was made.
+type Sign = (u64, i64, i64);
+
+fn look(dir: &Path) -> io::Result<BTreeMap<PathBuf, Sign>> {
+    let mut found = BTreeMap::new();
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        // One may go while we look.
+        let Ok(meta) = entry.metadata() else { continue };
+        let is_hidden = entry.file_name().as_encoded_bytes().starts_with(b".");
+        if meta.file_type().is_socket() && !is_hidden {
+            found.insert(entry.path(), (meta.ino(), meta.ctime(), meta.ctime_nsec()));
+        }
+    }
+    Ok(found)
+}
+
+/// Follows the sockets until dropped. It ends when the folder can't be used, to be started again.
+pub async fn follow(context: Arc<Context>) {
+    let dir = context.csi.registry();
+    let Err(error) = try_follow(&context, &dir).await;
+    tracing::warn!(%error, folder = %dir.display(), "look for plugins");
+}
+
+/// Each socket has a task of its own that registers who listens there.
+async fn try_follow(context: &Arc<Context>, dir: &Path) -> io::Result<Infallible> {
+    fs::create_dir_all(dir)?;
+    let notices = Notices::of(dir)?;
+    let mut known: BTreeMap<PathBuf, (Sign, AbortOnDropHandle<()>)> = BTreeMap::new();
+    let mut leaving = JoinSet::new();
+    loop {
+        let sockets = look(dir)?;
+        for driver in context.csi.forget(|socket| !sockets.contains_key(socket)) {
+            leaving.spawn(context.csi.clone().withdraw(driver));
+        }
+        known.retain(|socket, (sign, _)| sockets.get(socket) == Some(sign));
+        for (socket, sign) in sockets {
+            let work = (context.clone(), socket.clone());
+            known.entry(socket).or_insert_with(|| {
+                (sign, AbortOnDropHandle::new(tokio::spawn(keep(work.0, work.1))))
+            });
+        }
+        while leaving.try_join_next().is_some() {}
+        notices.wait().await;
+    }
+}
+
+/// Registers who listens at a socket, as often as it takes.
+async fn keep(context: Arc<Context>, socket: PathBuf) {
+    let mut pause = FIRST_PAUSE;
+    while let Err(error) = register(&context, &socket).await {
+        tracing::warn!(error, socket = %socket.display(), "register a driver; it is tried again");
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(LONGEST_PAUSE);
+    }
+}
+
+/// Asks who listens, puts it to use, and tells it how that went.
+async fn register(context: &Context, socket: &Path) -> Result<(), String> {
+    let mut plugin = RegistrationClient::new(channel(socket.to_owned()));
+    let info = answer("GetInfo", plugin.get_info(InfoRequest {})).await;
+    let info = info.map_err(|error| error.to_string())?;
+    let outcome = install(context, socket, &info).await;
+    let error = match &outcome {
+        Ok(()) => String::new(),
+        Err(Failure::Ours(why)) => return Err(why.clone()),
+        Err(Failure::Theirs(why)) => why.clone(),
+    };
+    let status = RegistrationStatus { plugin_registered: outcome.is_ok(), error: error.clone() };
+    let told = answer("NotifyRegistrationStatus", plugin.notify_registration_status(status)).await;
+    told.map_err(|error| error.to_string())?;
+    // What is wrong with a driver it mends by itself, and comes back with another socket.
+    match outcome {
+        Ok(()) => tracing::info!(plugin = info.name, kind = info.r#type, "a plugin has registered"),
+        Err(_) => tracing::warn!(error, plugin = info.name, "a plugin can't be used"),
+    }
+    Ok(())
+}
+
+async fn install(context: &Context, socket: &Path, info: &PluginInfo) -> Result<(), Failure> {
+    let endpoint = if info.endpoint.is_empty() { socket } else { Path::new(&info.endpoint) };
+    match info.r#type.as_str() {
+        "CSIPlugin" => csi::install(&context.csi, socket, endpoint, info).await,
+        "DevicePlugin" => {
+            let versions = &info.supported_versions;
+            context.devices.register(&info.name, versions, endpoint).map_err(Failure::Theirs)
+        }
+        other => Err(Failure::Theirs(format!(
+            "plugins of type {other:?} are not supported: CSIPlugin and DevicePlugin are"
+        ))),
+    }
+}

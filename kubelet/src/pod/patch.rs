@@ -1,0 +1,82 @@
+//! A pod's status as a patch that leaves alone what others have written: pure.
+
+use k8s_openapi::api::core::v1::PodStatus;
+use serde_json::json;
+
+/// Fields of a status that it may cease to have.
+const MAY_BE_GONE: [&str; 6] =
+    ["reason", "message", "podIP", "podIPs", "initContainerStatuses", "ephemeralContainerStatuses"];
+
+/// The strategic merge patch from what the API has to `status`. Conditions merge by type, so those
+/// of others stay; addresses would merge too and are replaced.
+pub fn status_patch(
+    uid: &str,
+    before: Option<&PodStatus>,
+    status: &PodStatus,
+) -> serde_json::Value {
+    let mut value = serde_json::to_value(status).unwrap_or_default();
+    let old = before.and_then(|b| serde_json::to_value(b).ok()).unwrap_or_default();
+    if let (Some(new), Some(old)) = (value.as_object_mut(), old.as_object()) {
+        let changed = old.get("podIPs").is_some() && old.get("podIPs") != new.get("podIPs");
+        if let Some(list) =
+            new.get_mut("podIPs").and_then(|ips| ips.as_array_mut()).filter(|_| changed)
+        {
+            list.push(json!({"$patch": "replace"}));
+        }
+        let types = |status: &PodStatus| -> Vec<String> {
+            status.conditions.iter().flatten().map(|c| c.type_.clone()).collect()
+        };
+        let (had, has) = (before.map(types).unwrap_or_default(), types(status));
+        let over = had
+            .iter()
+            .filter(|c| super::resize::CONDITIONS.contains(&c.as_str()) && !has.contains(c));
+        if let Some(list) = new.get_mut("conditions").and_then(|list| list.as_array_mut()) {
+            list.iter_mut().for_each(without_old_reason);
+            list.extend(over.map(|gone| json!({"$patch": "delete", "type": gone})));
+        }
+        for gone in MAY_BE_GONE {
+            if old.contains_key(gone) && !new.contains_key(gone) {
+                new.insert(gone.to_owned(), serde_json::Value::Null);
+            }
+        }
+    }
+    json!({"metadata": {"uid": uid}, "status": value})
+}
+
+/// A condition that says nothing more than that it holds: what it said before is to go.
+fn without_old_reason(condition: &mut serde_json::Value) {
+    for field in ["reason", "message"] {
+        if condition[field].is_null() {
+            condition[field] = serde_json::Value::Null;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use k8s_openapi::api::core::v1::{PodCondition, PodIP};
+
+    #[test]
+    fn what_is_gone_is_nulled_and_addresses_are_replaced() {
+        let ip = |ip: &str| Some(vec![PodIP { ip: ip.into() }]);
+        let before =
+            PodStatus { reason: Some("X".into()), pod_ips: ip("1.1.1.1"), ..PodStatus::default() };
+        let after = PodStatus { pod_ips: ip("2.2.2.2"), ..PodStatus::default() };
+        let patch = status_patch("u", Some(&before), &after);
+        assert_eq!(patch["metadata"]["uid"], "u");
+        assert_eq!(patch["status"]["reason"], serde_json::Value::Null);
+        assert_eq!(patch["status"]["podIPs"], json!([{"ip": "2.2.2.2"}, {"$patch": "replace"}]));
+        let condition = |type_: &str| {
+            Some(vec![PodCondition { type_: type_.into(), ..PodCondition::default() }])
+        };
+        let before =
+            PodStatus { conditions: condition("PodResizePending"), ..PodStatus::default() };
+        let none = PodStatus { conditions: condition("Ready"), ..PodStatus::default() };
+        let conditions = &status_patch("u", Some(&before), &none)["status"]["conditions"];
+        assert_eq!(conditions[0].get("reason"), Some(&serde_json::Value::Null));
+        assert_eq!(conditions[1], json!({"$patch": "delete", "type": "PodResizePending"}));
+        let same = status_patch("u", Some(&after), &after);
+        assert_eq!(same["status"]["podIPs"], json!([{"ip": "2.2.2.2"}]));
+    }
+}

@@ -1,0 +1,128 @@
+//! A small device plugin. Its devices are files in a folder of the node: a container finds those that it got
+//! in `/dev` and their names in `WIDGETS`. It prefers the last ones, and notes what it is asked.
+
+mod serve;
+
+pub use serve::Serving;
+
+use rkube_proto::devices::device_plugin_server::DevicePlugin;
+use rkube_proto::devices::*;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use tokio::sync::watch;
+use tokio_stream::StreamExt;
+use tokio_stream::wrappers::WatchStream;
+use tonic::codegen::BoxStream;
+use tonic::{Request, Response, Status};
+
+/// What pods ask for.
+pub const RESOURCE: &str = "test.rkube.io/widget";
+
+type Answer<T> = Result<Response<T>, Status>;
+
+/// The plugin; clones share devices and notes.
+#[derive(Clone, Default)]
+pub struct Widgets {
+    /// Where the devices' files are; without it they are named for CDI alone.
+    folder: Option<PathBuf>,
+    devices: watch::Sender<Vec<Device>>,
+    calls: Arc<Mutex<Vec<String>>>,
+}
+
+impl Widgets {
+    /// One whose devices are files in this folder.
+    pub fn of(folder: impl Into<PathBuf>) -> Self {
+        Self { folder: Some(folder.into()), ..Self::default() }
+    }
+
+    /// Says which devices there are from now on.
+    pub fn offer(&self, healthy: &[&str], unhealthy: &[&str]) {
+        let with = |health: &'static str| {
+            move |id: &&str| Device { id: (*id).into(), health: health.into() }
+        };
+        let all =
+            healthy.iter().map(with("Healthy")).chain(unhealthy.iter().map(with("Unhealthy")));
+        self.devices.send_replace(all.collect());
+    }
+
+    /// What it was asked so far, as `Allocate a,b`.
+    pub fn calls(&self) -> Vec<String> {
+        self.calls.lock().unwrap().clone()
+    }
+
+    fn note(&self, call: &str, ids: &[String]) {
+        self.calls.lock().unwrap().push(format!("{call} {}", ids.join(",")));
+    }
+
+    fn equipment(&self, ids: &[String]) -> ContainerAllocateResponse {
+        self.note("Allocate", ids);
+        let file = |id: &String| {
+            let host_path = self.folder.as_ref()?.join(id).display().to_string();
+            Some(DeviceSpec {
+                container_path: format!("/dev/{id}"),
+                host_path,
+                permissions: "r".into(),
+            })
+        };
+        let mount = |folder: &PathBuf| Mount {
+            container_path: "/widgets".into(),
+            host_path: folder.display().to_string(),
+            read_only: true,
+        };
+        let for_cdi = ids.iter().filter(|_| self.folder.is_none());
+        ContainerAllocateResponse {
+            envs: [("WIDGETS".into(), ids.join(","))].into(),
+            annotations: [(RESOURCE.into(), ids.join(","))].into(),
+            mounts: self.folder.iter().map(mount).collect(),
+            devices: ids.iter().filter_map(file).collect(),
+            cdi_devices: for_cdi.map(|id| CdiDevice { name: format!("{RESOURCE}={id}") }).collect(),
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl DevicePlugin for Widgets {
+    type ListAndWatchStream = BoxStream<ListAndWatchResponse>;
+
+    async fn get_device_plugin_options(&self, _: Request<Empty>) -> Answer<DevicePluginOptions> {
+        Ok(Response::new(DevicePluginOptions {
+            pre_start_required: true,
+            get_preferred_allocation_available: true,
+        }))
+    }
+
+    async fn list_and_watch(&self, _: Request<Empty>) -> Answer<Self::ListAndWatchStream> {
+        let lists = WatchStream::new(self.devices.subscribe());
+        Ok(Response::new(Box::pin(lists.map(|devices| Ok(ListAndWatchResponse { devices })))))
+    }
+
+    async fn get_preferred_allocation(
+        &self,
+        request: Request<PreferredAllocationRequest>,
+    ) -> Answer<PreferredAllocationResponse> {
+        let prefer = |asked: ContainerPreferredAllocationRequest| {
+            let must = &asked.must_include_device_ids;
+            let others = asked.available_device_ids.iter().rev().filter(|id| !must.contains(id));
+            let chosen = must.iter().chain(others).take(asked.allocation_size as usize);
+            ContainerPreferredAllocationResponse { device_ids: chosen.cloned().collect() }
+        };
+        let asked = request.into_inner().container_requests.into_iter();
+        Ok(Response::new(PreferredAllocationResponse {
+            container_responses: asked.map(prefer).collect(),
+        }))
+    }
+
+    async fn allocate(&self, request: Request<AllocateRequest>) -> Answer<AllocateResponse> {
+        let asked = request.get_ref().container_requests.iter();
+        let container_responses = asked.map(|one| self.equipment(&one.devices_ids)).collect();
+        Ok(Response::new(AllocateResponse { container_responses }))
+    }
+
+    async fn pre_start_container(
+        &self,
+        request: Request<PreStartContainerRequest>,
+    ) -> Answer<PreStartContainerResponse> {
+        self.note("PreStart", &request.get_ref().devices_ids);
+        Ok(Response::new(PreStartContainerResponse {}))
+    }
+}

@@ -1,0 +1,97 @@
+//! The plugin's socket, and the two ways in which an agent learns of it.
+
+use crate::{Answer, RESOURCE, Widgets};
+use rkube_proto::devices::RegisterRequest;
+use rkube_proto::devices::device_plugin_server::DevicePluginServer;
+use rkube_proto::devices::registration_client::RegistrationClient;
+use rkube_proto::plugins::registration_server::{Registration, RegistrationServer};
+use rkube_proto::plugins::{
+    InfoRequest, PluginInfo, RegistrationStatus, RegistrationStatusResponse,
+};
+use std::error::Error;
+use std::path::Path;
+use std::time::Duration;
+use tokio::net::UnixListener;
+use tokio::runtime::{Builder, Runtime};
+use tokio_stream::wrappers::UnixListenerStream;
+use tonic::transport::Server;
+use tonic::{Request, Response};
+
+const SOCKET: &str = "widgets.sock";
+const VERSION: &str = "v1beta1";
+/// How often it looks whether its socket is still there.
+const POLL: Duration = Duration::from_millis(20);
+
+/// A running plugin. Dropped, it is as dead as a killed process.
+pub struct Serving(Option<Runtime>);
+
+impl Drop for Serving {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+impl Widgets {
+    /// Runs in a folder of the kubelet's: in `device-plugins` it registers, in `plugins_registry` it waits to
+    /// be found. It begins anew whenever its socket is taken away.
+    pub fn serve(&self, dir: &Path) -> Serving {
+        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
+        let (runtime, plugin, dir) = (runtime.expect("a runtime"), self.clone(), dir.to_owned());
+        runtime.spawn(async move {
+            loop {
+                // An error means that no agent is there yet.
+                let _ = plugin.serve_once(&dir).await;
+                tokio::time::sleep(POLL).await;
+            }
+        });
+        Serving(Some(runtime))
+    }
+
+    async fn serve_once(&self, dir: &Path) -> Result<(), Box<dyn Error>> {
+        let socket = dir.join(SOCKET);
+        if socket.exists() {
+            std::fs::remove_file(&socket)?;
+        }
+        let calls = UnixListenerStream::new(UnixListener::bind(&socket)?);
+        if dir.ends_with("device-plugins") {
+            let kubelet = format!("unix:{}/kubelet.sock", dir.display());
+            let request = RegisterRequest {
+                version: VERSION.into(),
+                endpoint: SOCKET.into(),
+                resource_name: RESOURCE.into(),
+            };
+            let mut kubelet = RegistrationClient::connect(kubelet).await?;
+            kubelet.register(request).await?;
+        }
+        let server = Server::builder()
+            .add_service(DevicePluginServer::new(self.clone()))
+            .add_service(RegistrationServer::new(self.clone()));
+        let server = tokio::spawn(server.serve_with_incoming(calls));
+        while socket.exists() {
+            tokio::time::sleep(POLL).await;
+        }
+        server.abort();
+        Ok(())
+    }
+}
+
+#[tonic::async_trait]
+impl Registration for Widgets {
+    async fn get_info(&self, _: Request<InfoRequest>) -> Answer<PluginInfo> {
+        Ok(Response::new(PluginInfo {
+            r#type: "DevicePlugin".into(),
+            name: RESOURCE.into(),
+            endpoint: String::new(),
+            supported_versions: vec![VERSION.into()],
+        }))
+    }
+
+    async fn notify_registration_status(
+        &self,
+        _: Request<RegistrationStatus>,
+    ) -> Answer<RegistrationStatusResponse> {
+        Ok(Response::new(RegistrationStatusResponse {}))
+    }
+}
