@@ -12,6 +12,8 @@ pub const KUBELET_ROOT: &str = "/var/lib/kubelet";
 /// What must be free if nothing else is said.
 const HARD: &str = "memory.available<100Mi,nodefs.available<10%,nodefs.inodesFree<5%,\
     imagefs.available<15%,imagefs.inodesFree<5%,pid.available<1000";
+/// Critical pods end last; both stages fit into the time that systemd gives a service.
+const SHUTDOWN_GRACE: &str = "0=45,2000000000=15";
 
 /// Settings of one node's kubelet. Keys of the configuration file are the flags in camelCase.
 #[derive(Debug, Clone, clap::Args, Serialize, Deserialize)]
@@ -111,6 +113,15 @@ pub struct KubeletConfig {
     /// Another way to say memory.available in --eviction-hard, in MiB.
     #[arg(long)]
     pub eviction_memory_mib: Option<u64>,
+    /// When the machine shuts down: the most seconds that pods have to end, from each priority on, as
+    /// PRIORITY=SECONDS. The lowest end first.
+    #[arg(long, value_delimiter = ',', value_parser = stage, default_value = SHUTDOWN_GRACE)]
+    #[serde(with = "pairs")]
+    pub shutdown_grace: Vec<(i32, u32)>,
+    /// A shell command that succeeds if the agent is being stopped because the machine shuts down; a service of
+    /// systemd asks that if this is not set.
+    #[arg(long, env = "RKUBE_SHUTDOWN_CHECK", value_name = "COMMAND")]
+    pub shutdown_check: Option<String>,
     /// A container's log is rotated when it is larger than this many bytes.
     #[arg(long, default_value_t = 10 << 20)]
     pub container_log_max_size: u64,
@@ -154,6 +165,8 @@ impl Default for KubeletConfig {
             eviction_disk_enough_mib: 4096,
             eviction_disk_percent: None,
             eviction_memory_mib: None,
+            shutdown_grace: SHUTDOWN_GRACE.split(',').filter_map(|text| stage(text).ok()).collect(),
+            shutdown_check: None,
             container_log_max_size: 10 << 20,
             container_log_max_files: 5,
             lease_renew_seconds: 10,
@@ -229,22 +242,33 @@ fn pair(text: &str) -> Result<(String, String), String> {
     Ok((key.to_owned(), value.to_owned()))
 }
 
+fn stage(text: &str) -> Result<(i32, u32), &'static str> {
+    let parts = text.split_once('=');
+    let numbers = parts.and_then(|(from, grace)| from.parse().ok().zip(grace.parse().ok()));
+    numbers.ok_or("this has the form PRIORITY=SECONDS")
+}
+
 /// Pairs, which are a map in the file.
 mod pairs {
     use super::BTreeMap;
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-    pub fn serialize<S: Serializer>(
-        pairs: &[(String, String)],
+    pub fn serialize<S: Serializer, K: Serialize + Ord + Clone, V: Serialize + Clone>(
+        pairs: &[(K, V)],
         serializer: S,
     ) -> Result<S::Ok, S::Error> {
         pairs.iter().cloned().collect::<BTreeMap<_, _>>().serialize(serializer)
     }
 
-    pub fn deserialize<'de, D: Deserializer<'de>>(
+    pub fn deserialize<
+        'de,
+        D: Deserializer<'de>,
+        K: Deserialize<'de> + Ord,
+        V: Deserialize<'de>,
+    >(
         deserializer: D,
-    ) -> Result<Vec<(String, String)>, D::Error> {
-        Ok(BTreeMap::<String, String>::deserialize(deserializer)?.into_iter().collect())
+    ) -> Result<Vec<(K, V)>, D::Error> {
+        Ok(BTreeMap::<K, V>::deserialize(deserializer)?.into_iter().collect())
     }
 }
 

@@ -60,6 +60,18 @@ impl PodNetwork for NoPodNetwork {
     }
 }
 
+/// Whether the node's machine shuts down.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Leaving {
+    /// It does not.
+    #[default]
+    No,
+    /// It does, and the node's status does not say so yet.
+    Untold,
+    /// The node's status says so.
+    Told,
+}
+
 /// Pods that may be in the midst of starting at once: more make each start later and none earlier.
 const STARTS: usize = 4;
 
@@ -87,6 +99,8 @@ pub struct Context {
     pub devices: Arc<Devices>,
     /// What the node is short of, with what a person should know.
     pub pressures: watch::Sender<BTreeMap<Pressure, String>>,
+    /// Whether the machine shuts down.
+    pub leaving: watch::Sender<Leaving>,
     /// What the node's network does for pods.
     pub network: Arc<dyn PodNetwork>,
     /// Probes and hooks.
@@ -127,6 +141,7 @@ impl Context {
             csi: Arc::new(csi),
             devices: Arc::new(Devices::new(&config, &boot_id())),
             pressures: watch::Sender::default(),
+            leaving: watch::Sender::default(),
             starts: Arc::new(Semaphore::new(STARTS)),
             allocations: Allocations::default(),
             owners: Mutex::default(),

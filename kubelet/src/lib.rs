@@ -1,7 +1,8 @@
 //! The node agent: pod workers, probes, volumes, node status, and the log/exec/port-forward server.
 //!
 //! [`run`] is one node's kubelet. It needs a client of any Kubernetes API server and a container
-//! runtime; it ends with its shutdown token and leaves all containers running.
+//! runtime; it ends with its shutdown token and leaves all containers running, unless the machine
+//! shuts down too ([`shutdown`]).
 
 mod allocations;
 mod calls;
@@ -28,6 +29,7 @@ mod pods;
 pub mod processes;
 mod recorder;
 pub mod server;
+pub mod shutdown;
 mod usage;
 
 pub use config::KubeletConfig;
@@ -47,6 +49,7 @@ use std::time::Duration;
 use thiserror::Error;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 /// Keys of changed objects; each is only passed on.
 const CHANGES: usize = 64;
@@ -96,7 +99,7 @@ async fn run_node(
     runtime: Arc<dyn Runtime>,
     network: Arc<dyn PodNetwork>,
     tasks: Tasks,
-    shutdown: CancellationToken,
+    stop: CancellationToken,
 ) -> Result<(), KubeletError> {
     let config = config.with_defaults_of_host();
     eviction::thresholds::thresholds(&config).map_err(KubeletError::Setting)?;
@@ -124,9 +127,13 @@ async fn run_node(
         place,
         tasks.clone(),
     ));
+    let shutdown = CancellationToken::new();
     let known = Arc::new(pods::Known::default());
     let served = server::start(context.clone(), known.clone(), shutdown.clone()).await?;
     let (order, orders) = mpsc::channel(CHANGES);
+    let tokens = (stop, shutdown.clone());
+    let last = shutdown::between(tokens, context.clone(), known.clone(), order.clone());
+    let _last = AbortOnDropHandle::new(tokio::spawn(last));
     let watched = (context.clone(), known.clone());
     let _drivers = context.csi.start(&tasks);
     let found = context.clone();

@@ -5,14 +5,14 @@
 //! latter only on a complete list of the same cluster that is not older than what this node has
 //! seen before: a lost or restored API must not cost anybody their containers.
 
-use crate::context::Context;
-use crate::eviction::{self, Order};
+use crate::context::{Context, Leaving};
+use crate::eviction;
 use crate::objects::Key;
 use crate::pod::admission::{self, Rejection, Room};
 use crate::pod::labels::{CLUSTER, CONTAINER_NAME, GRACE, POD_NAME, POD_NAMESPACE, POD_UID};
 use crate::pod::resources::Amount;
 use crate::pod::status::already_terminal;
-use crate::pod::worker::{self, Begin, End, Handle, News};
+use crate::pod::worker::{self, Begin, End, Handle, News, Order};
 use futures::{StreamExt, TryStreamExt};
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use kube::ResourceExt;
@@ -107,7 +107,7 @@ impl Seen {
 type Leftovers = BTreeMap<String, (Vec<Sandbox>, Vec<Container>)>;
 
 /// Runs all workers until `shutdown`; containers stay. They are told of objects that have changed, and of
-/// evictions.
+/// orders to end.
 pub async fn run(
     context: Arc<Context>,
     known: Arc<Known>,
@@ -133,9 +133,9 @@ pub async fn run(
             Some(event) = events.recv() => pods.on_event(event).await,
             Some(end) = ends.recv() => pods.on_ended(end),
             Some(key) = changed.recv() => pods.on_object(&key).await,
-            Some((uid, eviction)) = orders.recv() => {
+            Some((uid, news)) = orders.recv() => {
                 if let Some(worker) = pods.workers.get(&uid) {
-                    worker.tell(News::Evicted(eviction)).await;
+                    worker.tell(news).await;
                 }
             }
             _ = relist.tick() => pods.relist().await,
@@ -319,6 +319,10 @@ impl Pods {
 
     /// Whether the node has room for a pod beside those that it has.
     fn admit(&self, uid: &str, pod: &Pod) -> Result<(), Rejection> {
+        if *self.context.leaving.borrow() != Leaving::No {
+            let message = "Pod was rejected as the node is shutting down.".to_owned();
+            return Err(Rejection { reason: "NodeShutdown".to_owned(), message });
+        }
         let known = self.known.pods.read();
         let counts = |(other, pod): &(&String, &Arc<Pod>)| {
             *other != uid && !self.rejected.contains(*other) && !already_terminal(pod)

@@ -65,6 +65,8 @@ pub struct Script {
     pub missing_images: BTreeSet<String>,
     /// Containers, by name, that end with this code as soon as they have started.
     pub exits: BTreeMap<String, i32>,
+    /// Containers, by name, whose stop lasts until the test ends them.
+    pub slow_to_stop: BTreeSet<String>,
     /// Exit codes of commands, by their first word; others succeed.
     pub exec_codes: BTreeMap<String, i32>,
     /// Whether the network is reported as not ready.
@@ -423,7 +425,12 @@ impl Runtime for FakeRuntime {
         if let Some(signal) = signal {
             self.lock().calls.push(Call::Signal(name.clone(), signal));
         }
+        let is_slow = self.lock().script.slow_to_stop.contains(&name);
         self.enter("StopContainer", Some(Call::Stop(name, grace_seconds))).await?;
+        let mut events = self.listeners().subscribe();
+        let runs =
+            || self.lock().containers.get(id).is_some_and(|c| c.state == ContainerState::Running);
+        while is_slow && runs() && events.recv().await.is_ok() {}
         self.exit(id, 143, "Error");
         Ok(())
     }

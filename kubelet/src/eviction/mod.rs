@@ -19,6 +19,7 @@ use crate::pod::evicted::Eviction;
 use crate::pod::labels::{CONTAINER_NAME, POD_UID};
 use crate::pod::resources::{pod_requests, requests};
 use crate::pod::status::already_terminal;
+use crate::pod::worker::{News, Order};
 use crate::pods::Known;
 use crate::usage::measure;
 use disk::Written;
@@ -46,9 +47,6 @@ const REST: u32 = 20;
 const END: Duration = Duration::from_secs(30);
 /// How long a pod has to end when it can't wait.
 const AT_ONCE_SECONDS: i64 = 1;
-
-/// A pod's uid and why it has to go.
-pub type Order = (String, Eviction);
 
 struct Manager {
     context: Arc<Context>,
@@ -166,8 +164,8 @@ impl Manager {
             Some(_) => config.eviction_max_pod_grace_period.max(AT_ONCE_SECONDS),
         };
         let message = rank::message(threshold, seen, &first);
-        let eviction = Eviction { message, grace_seconds, is_disruption: true };
-        self.orders.send((first.uid.clone(), eviction)).await.ok()?;
+        let eviction = Eviction { reason: "Evicted", message, grace_seconds, is_disruption: true };
+        self.orders.send((first.uid.clone(), News::Evicted(eviction))).await.ok()?;
         Some(first.uid)
     }
 
@@ -178,9 +176,13 @@ impl Manager {
         let mut ended = false;
         for (pod, written) in self.written(limited).await.unwrap_or_default() {
             let Some(message) = disk::excess(&pod, &written) else { continue };
-            let eviction =
-                Eviction { message, grace_seconds: AT_ONCE_SECONDS, is_disruption: false };
-            let order = (pod.uid().unwrap_or_default(), eviction);
+            let eviction = Eviction {
+                reason: "Evicted",
+                message,
+                grace_seconds: AT_ONCE_SECONDS,
+                is_disruption: false,
+            };
+            let order = (pod.uid().unwrap_or_default(), News::Evicted(eviction));
             ended |= self.orders.send(order).await.is_ok();
         }
         ended

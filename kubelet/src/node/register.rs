@@ -12,7 +12,7 @@ use super::lease;
 use super::machine::{Free, Machine};
 use super::status::{View, node_status, not_ready, says_the_same};
 use crate::config::KubeletConfig;
-use crate::context::Context;
+use crate::context::{Context, Leaving};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeSpec, NodeStatus};
 use kube::api::{Api, ObjectMeta, Patch, PatchParams, PostParams};
@@ -91,7 +91,7 @@ pub async fn run(context: Arc<Context>, machine: Machine) {
     let (client, config) = (&context.client, &context.config);
     let (images, mut volumes) = (context.images.reported(), context.volumes.changes());
     let (mut pressures, mut in_use) = (context.pressures.subscribe(), context.csi.in_use());
-    let mut devices = context.devices.changes();
+    let (mut devices, mut leaving) = (context.devices.changes(), context.leaving.subscribe());
     let mut view = View { machine, free: Free::look(&config.data_dir), ..View::default() };
     let node = register(client, config, &view).await;
     let starting = "Starting kubelet.";
@@ -120,6 +120,7 @@ pub async fn run(context: Arc<Context>, machine: Machine) {
         view.pressures.clone_from(&pressures.borrow_and_update());
         view.volumes_in_use.clone_from(&in_use.borrow_and_update());
         view.devices = context.devices.counts();
+        view.is_leaving = *leaving.borrow_and_update() != Leaving::No;
         reporter.report(&context, &view).await;
         let pause = reporter.pause(&view);
         tokio::select! {
@@ -128,6 +129,7 @@ pub async fn run(context: Arc<Context>, machine: Machine) {
             Ok(()) = pressures.changed() => {}
             Ok(()) = in_use.changed() => {}
             Ok(()) = devices.changed() => {}
+            Ok(()) = leaving.changed() => {}
             () = tokio::time::sleep(pause) => {}
         }
     }
@@ -205,6 +207,9 @@ impl Reporter {
                 self.revision = revision(&node).unwrap_or(0);
                 self.sent = Some(status);
                 context.csi.on_told(view.volumes_in_use.clone());
+                if view.is_leaving {
+                    context.leaving.send_replace(Leaving::Told);
+                }
                 self.promised = Some(view.promise);
                 self.sent_at = Instant::now();
             }

@@ -40,6 +40,8 @@ pub struct View {
     pub answered: Option<Instant>,
     /// The last question to the runtime was left without an answer.
     pub is_unanswered: bool,
+    /// The machine shuts down.
+    pub is_leaving: bool,
     /// The range of addresses for the node's pods.
     pub pod_cidr: Option<String>,
     /// Volumes that must not be detached.
@@ -191,6 +193,9 @@ fn conditions(view: &View, before: Option<&NodeStatus>, now: Timestamp) -> Vec<N
 
 /// Why pods can't run here; none if they can.
 pub fn not_ready(view: &View) -> Option<String> {
+    if view.is_leaving {
+        return Some("node is shutting down".to_owned());
+    }
     let status = match &view.runtime {
         None => {
             return Some("container runtime status check may not have completed yet".to_owned());

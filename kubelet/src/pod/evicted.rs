@@ -3,6 +3,8 @@
 /// What a pod's worker is told.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Eviction {
+    /// One word for its status.
+    pub reason: &'static str,
     /// For its status and an event.
     pub message: String,
     /// How long its containers have to end.

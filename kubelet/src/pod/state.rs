@@ -34,6 +34,8 @@ pub enum Ending {
     Rejected,
     /// The node can't keep it: [`State::eviction`].
     Evicted,
+    /// The machine shuts down. Unlike an evicted pod it has failed only once it has ended.
+    Shutdown,
 }
 
 /// An image that a container is about to be made from.
@@ -232,6 +234,12 @@ impl State {
         self.in_flight.range(prefix.to_owned()..).next().is_some_and(|key| key.starts_with(prefix))
     }
 
+    /// Whether nothing of it runs, and nothing is under way but calls to the API.
+    pub fn is_at_rest(&self) -> bool {
+        let is_for_api = |key: &String| matches!(key.as_str(), "report" | "finalize");
+        self.running().next().is_none() && self.in_flight.iter().all(is_for_api)
+    }
+
     /// Whether nothing is left to do for this pod, ever.
     pub fn finished(&self) -> bool {
         self.finalized && self.cleaned && self.in_flight.is_empty()
@@ -346,6 +354,22 @@ impl State {
         self.ending = Some(Ending::Evicted);
         self.deadline = Some(after(now, eviction.grace_seconds));
         self.eviction = Some(eviction);
+    }
+
+    /// The machine shuts down. A pod that ends anyway keeps its reason, but has no more time than others.
+    pub fn on_shutdown(&mut self, grace_seconds: i64, now: Timestamp) {
+        let until = after(now, grace_seconds);
+        self.deadline = Some(self.deadline.map_or(until, |earlier| earlier.min(until)));
+        if self.ending.is_none() && !super::status::is_terminal(self) {
+            let message = "Pod was terminated in response to imminent node shutdown.".to_owned();
+            self.ending = Some(Ending::Shutdown);
+            self.eviction = Some(Eviction {
+                reason: "Terminated",
+                message,
+                grace_seconds,
+                is_disruption: true,
+            });
+        }
     }
 
     /// The object is gone from the API.

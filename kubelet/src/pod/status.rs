@@ -170,7 +170,7 @@ fn pod_reason(state: &State) -> (Option<String>, Option<String>) {
         return (Some("DeadlineExceeded".into()), Some(message.into()));
     }
     if let Some(eviction) = &state.eviction {
-        return (Some("Evicted".into()), Some(eviction.message.clone()));
+        return (Some(eviction.reason.into()), Some(eviction.message.clone()));
     }
     if let Some(Rejection { reason, message }) = &state.rejection {
         return (Some(reason.clone()), Some(format!("Pod was rejected: {message}")));
@@ -194,7 +194,10 @@ fn phase(state: &State) -> String {
         {
             "Failed"
         }
-        false if over && !state.busy("start/") => ended_phase(state),
+        false if over && !state.busy("start/") => match state.ending {
+            Some(Ending::Shutdown) => "Failed",
+            _ => ended_phase(state),
+        },
         true => ended_phase(state),
         false if has_run_main(state) => "Running",
         false => "Pending",

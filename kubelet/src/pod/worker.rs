@@ -25,7 +25,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{AbortHandle, Id, JoinSet};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument;
@@ -50,6 +50,15 @@ pub enum News {
     VolumesChanged,
     /// The node can't keep it.
     Evicted(Eviction),
+    /// The machine shuts down.
+    Shutdown {
+        /// How long its containers have to end.
+        grace_seconds: i64,
+        /// Dropped once nothing of it runs and its volumes are given back.
+        ended: oneshot::Sender<()>,
+        /// Dropped once the API knows that too.
+        reported: oneshot::Sender<()>,
+    },
     /// A probe's result.
     Probe {
         /// The container's name.
@@ -62,6 +71,9 @@ pub enum News {
         result: Result<String, Failure>,
     },
 }
+
+/// News for the worker of the pod with this uid.
+pub type Order = (String, News);
 
 /// A way to reach a worker, which ends with it.
 pub struct Handle {
@@ -127,6 +139,8 @@ pub fn spawn(context: Arc<Context>, begin: Begin, ended: mpsc::Sender<End>) -> H
         permit: None,
         probes: BTreeMap::new(),
         early: BTreeSet::new(),
+        ended: None,
+        reported: None,
     };
     for id in past {
         worker.inspect(id);
@@ -177,6 +191,9 @@ struct Worker {
     early: BTreeSet<String>,
     /// Tells when another pod gives back some of the node.
     room: watch::Receiver<()>,
+    /// Those of [`News::Shutdown`].
+    ended: Option<oneshot::Sender<()>>,
+    reported: Option<oneshot::Sender<()>>,
 }
 
 impl Worker {
@@ -248,6 +265,12 @@ impl Worker {
             self.early.clear();
         }
         self.sync_probes();
+        if self.state.is_at_rest() {
+            self.ended = None;
+            if self.state.in_flight.is_empty() && plan.recheck_after.is_none() {
+                self.reported = None;
+            }
+        }
         plan.recheck_after
     }
 
@@ -331,6 +354,10 @@ impl Worker {
             News::Seen(sandboxes, containers) => self.on_seen(sandboxes, containers),
             News::VolumesChanged => self.state.on_volumes_changed(now),
             News::Evicted(eviction) => self.on_evicted(eviction, now),
+            News::Shutdown { grace_seconds, ended, reported } => {
+                self.state.on_shutdown(grace_seconds, now);
+                (self.ended, self.reported) = (Some(ended), Some(reported));
+            }
             News::Probe { container, id, kind, result } => {
                 self.on_probe(&container, &id, kind, result)
             }

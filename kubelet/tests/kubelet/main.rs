@@ -6,6 +6,7 @@ mod devices;
 mod eviction;
 mod images;
 mod runtime;
+mod shutdown;
 mod support;
 mod tls;
 mod volumes;

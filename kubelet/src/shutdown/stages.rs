@@ -1,0 +1,51 @@
+//! In which order pods end, and how long each may take: pure.
+
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Pods that end side by side.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Stage {
+    /// The longest grace in it.
+    pub seconds: u32,
+    /// Each one's uid and grace in seconds.
+    pub pods: Vec<(String, i64)>,
+}
+
+/// The stages by the priority at which each begins. The first also has the pods below it.
+pub fn of(grace: &[(i32, u32)], pods: &[Arc<Pod>]) -> BTreeMap<i32, Stage> {
+    let empty = |&(priority, seconds)| (priority, Stage { seconds, pods: Vec::new() });
+    let mut stages: BTreeMap<i32, Stage> = grace.iter().map(empty).collect();
+    let lowest = stages.keys().next().copied().unwrap_or_default();
+    for pod in pods {
+        let spec = pod.spec.as_ref();
+        let priority = spec.and_then(|spec| spec.priority).unwrap_or(0).max(lowest);
+        let own = spec.and_then(|spec| spec.termination_grace_period_seconds).unwrap_or(30);
+        if let Some((_, stage)) = stages.range_mut(..=priority).next_back() {
+            stage.pods.push((pod.uid().unwrap_or_default(), own.min(stage.seconds.into())));
+        }
+    }
+    stages
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_pod_ends_with_those_of_its_priority_in_the_shorter_grace() {
+        let pod = |(uid, priority, grace): (&str, i32, i64)| {
+            let spec = json!({"priority": priority, "terminationGracePeriodSeconds": grace});
+            Arc::new(
+                serde_json::from_value(json!({"metadata": {"uid": uid}, "spec": spec})).unwrap(),
+            )
+        };
+        let pods = [("high", 100, 30), ("below", -5, 3), ("between", 99, 60)].map(pod);
+        let first = Stage { seconds: 20, pods: vec![("below".into(), 3), ("between".into(), 20)] };
+        let last = Stage { seconds: 5, pods: vec![("high".into(), 5)] };
+        assert_eq!(of(&[(100, 5), (0, 20)], &pods), [(0, first), (100, last)].into());
+    }
+}

@@ -1,0 +1,79 @@
+//! An agent that is stopped, with its machine or alone.
+
+use crate::support::eventually;
+use crate::{Node, condition, phase};
+use rkube_cri::Call;
+use rkube_kubelet::KubeletConfig;
+use serde_json::json;
+
+/// The machine shuts down once there is a file `down`.
+fn settings(config: KubeletConfig) -> KubeletConfig {
+    KubeletConfig {
+        shutdown_check: Some(format!("test -e {}/down", config.data_dir.display())),
+        shutdown_grace: vec![(0, 600), (1000, 100)],
+        ..config
+    }
+}
+
+fn pod(node: &Node, name: &str, priority: i32) -> String {
+    let containers = json!([{"name": name, "image": "web:1"}]);
+    node.pod(name, json!({"priority": priority, "terminationGracePeriodSeconds": 300, "containers": containers}))
+}
+
+/// Containers that were told to end, with the grace that was left of a round number.
+fn stops(node: &Node) -> Vec<String> {
+    let stop = |call| match call {
+        Call::Stop(name, left) => Some(format!("{name} {}", (left + 99) / 100 * 100)),
+        _ => None,
+    };
+    node.runtime.calls().into_iter().filter_map(stop).collect()
+}
+
+#[tokio::test]
+async fn pods_outlive_the_agent_and_end_with_the_machine_by_priority() {
+    let mut node = Node::start_with(settings).await;
+    let (low, high) = (pod(&node, "low", 0), pod(&node, "high", 1000));
+    let slow = node.running(&low).await;
+    node.running(&high).await;
+    node.restart().await;
+    assert_eq!(stops(&node), [""; 0]);
+
+    let deleted = pod(&node, "deleted", 1000);
+    let lingering = node.running(&deleted).await;
+    node.runtime.script(|script| script.slow_to_stop = ["low".into(), "deleted".into()].into());
+    node.api.delete(&deleted, 900);
+    eventually("the deleted pod is told", || stops(&node) == ["deleted 900"]).await;
+
+    std::fs::write(node.dir.path().join("down"), "").unwrap();
+    node.stop.cancel();
+    let says_why = |node: &serde_json::Value| node.to_string().contains("node is shutting down");
+    node.api.until("/api/v1/nodes/n1", "shutting down", |node| node.is_some_and(says_why)).await;
+    let ending = node.api.until(&low, "not ready", |pod| condition(pod, "Ready") == "False").await;
+    assert_eq!(phase(Some(&ending)), "Running", "nobody may take it for gone while it runs");
+    let late = pod(&node, "late", 1000);
+    let refused = node.api.until(&late, "refused", |pod| phase(pod) == "Failed").await;
+    assert_eq!(refused["status"]["reason"], "NodeShutdown");
+    assert_eq!(stops(&node), ["deleted 900", "low 300"]);
+
+    node.runtime.exit(&slow, 0, "Completed");
+    let is_told = |stop: &str| stops(&node).contains(&stop.to_owned());
+    eventually("the second stage", || is_told("high 100") && is_told("deleted 100")).await;
+    node.runtime.exit(&lingering, 137, "Error");
+    node.stop().await;
+    assert_eq!(node.api.get(&deleted), None);
+    for pod in [low, high].map(|path| node.api.get(&path).unwrap()) {
+        let message = "Pod was terminated in response to imminent node shutdown.";
+        let said = ["phase", "reason", "message"].map(|field| pod["status"][field].clone());
+        assert_eq!(said, ["Failed", "Terminated", message]);
+        assert_eq!(condition(Some(&pod), "DisruptionTarget"), "True");
+    }
+}
+
+/// systemd waits for 90 seconds unless it is told otherwise.
+#[tokio::test]
+async fn only_a_shutdown_takes_time() {
+    for (check, seconds) in [("true", 79), ("false", 0), ("", 0)] {
+        let config = KubeletConfig { shutdown_check: Some(check.into()), ..Default::default() };
+        assert_eq!(rkube_kubelet::shutdown::time_needed(&config).await.as_secs(), seconds);
+    }
+}
