@@ -7,6 +7,7 @@ mod usage;
 
 pub use usage::{Limits, Usage};
 
+use crate::pod::resize;
 use crate::pod::resources::{PERIOD, PodLimits};
 use crate::processes;
 use std::collections::BTreeSet;
@@ -66,8 +67,13 @@ impl Cgroups {
     }
 
     /// Sets the limits of a pod's cgroup anew. The kernel refuses a share of the CPU that is smaller
-    /// than one of a cgroup below it.
+    /// than one of a cgroup below it. Less memory than is in use is refused here, since v2 would kill for it.
     pub fn limit(&self, cgroup: &str, limits: &PodLimits) -> io::Result<()> {
+        if let Some(limit) = limits.memory
+            && let Some(used) = self.usage(cgroup)
+        {
+            resize::fits_memory("the pod", used.working_set, limit).map_err(io::Error::other)?;
+        }
         if self.v1.is_empty() {
             return self
                 .v2
@@ -83,6 +89,17 @@ impl Cgroups {
             fs::write(dir.join("memory.limit_in_bytes"), or_none(limits.memory))?;
         }
         Ok(())
+    }
+
+    /// Limits the processes and threads in a pod's cgroup.
+    ///
+    /// # Errors
+    /// Also where no hierarchy counts them.
+    pub fn limit_pids(&self, cgroup: &str, most: i64) -> io::Result<()> {
+        let dir = self.v1_dir("pids", cgroup).or_else(|| Some(below(self.v2.as_ref()?, cgroup)));
+        let dir = dir.ok_or_else(|| io::Error::other("no cgroup counts processes"))?;
+        fs::create_dir_all(&dir)?;
+        fs::write(dir.join("pids.max"), most.to_string())
     }
 
     /// Gives a pod its share of the CPU. Not before its containers have started: what the runtime
@@ -260,6 +277,23 @@ mod tests {
         assert!(found.is_strangers("/rkube/podx"), "somebody is in it whom nobody sees here");
         fs::write(root.path().join("rkube/podx/cgroup.procs"), "7\n").unwrap();
         assert!(!found.is_strangers("/rkube/podx"));
+    }
+
+    #[test]
+    fn memory_in_use_is_not_taken_away_but_idle_cache_is() {
+        let root = tempfile::tempdir().unwrap();
+        let found = Cgroups { v1: Vec::new(), v2: Some(root.path().to_owned()) };
+        for (file, text) in [
+            ("cpu.stat", "usage_usec 1"),
+            ("memory.current", "900"),
+            ("memory.stat", "inactive_file 400"),
+        ] {
+            fs::write(root.path().join(file), text).unwrap();
+        }
+        let limit =
+            |bytes| found.limit("/", &PodLimits { shares: 2, quota: None, memory: Some(bytes) });
+        assert_eq!([limit(600).is_ok(), limit(400).is_ok()], [true, false]);
+        assert_eq!(fs::read_to_string(root.path().join("memory.max")).unwrap(), "600");
     }
 
     #[test]

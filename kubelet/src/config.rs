@@ -12,6 +12,8 @@ pub const KUBELET_ROOT: &str = "/var/lib/kubelet";
 /// What must be free if nothing else is said.
 const HARD: &str = "memory.available<100Mi,nodefs.available<10%,nodefs.inodesFree<5%,\
     imagefs.available<15%,imagefs.inodesFree<5%,pid.available<1000";
+/// The kernel takes no higher limit of processes.
+const PID_MAX_LIMIT: i64 = 1 << 22;
 /// Critical pods end last; both stages fit into the time that systemd gives a service.
 const SHUTDOWN_GRACE: &str = "0=45,2000000000=15";
 
@@ -42,6 +44,13 @@ pub struct KubeletConfig {
     /// Most pods that may run here.
     #[arg(long, env = "RKUBE_MAX_PODS", default_value_t = 110)]
     pub max_pods: u32,
+    /// Most processes and threads that a pod may have, -1 for any number; half of the machine's if not set.
+    #[arg(long, env = "RKUBE_POD_MAX_PIDS", allow_negative_numbers = true)]
+    #[arg(value_parser = clap::value_parser!(i64).range(-1..=PID_MAX_LIMIT))]
+    pub pod_max_pids: Option<i64>,
+    /// Confine containers that name no seccomp profile by the runtime's default one.
+    #[arg(long, env = "RKUBE_SECCOMP_DEFAULT")]
+    pub seccomp_default: bool,
     /// Cgroup under which every pod gets its own, `<root>/pod<uid>`; empty leaves it to the runtime.
     #[arg(long, env = "RKUBE_CGROUP_ROOT", default_value = "/rkube")]
     pub cgroup_root: String,
@@ -143,6 +152,8 @@ impl Default for KubeletConfig {
             node_ip: None,
             node_labels: Vec::new(),
             max_pods: 110,
+            pod_max_pids: None,
+            seccomp_default: false,
             cgroup_root: "/rkube".into(),
             kubelet_port: 10250,
             kubelet_address: IpAddr::from([0, 0, 0, 0]),

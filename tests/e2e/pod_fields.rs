@@ -11,6 +11,7 @@ pub const TESTS: &[Test] = &[
     ("a_container_ends_by_its_own_signal", stop_signal),
     ("the_kernel_is_told_the_whole_name", full_hostname),
     ("a_class_names_the_runtime", runtime_class),
+    ("a_pod_cannot_take_all_processes_of_its_machine", pids),
     ("what_cannot_be_carried_out_is_named", refusals),
 ];
 
@@ -30,6 +31,18 @@ fn wait_ready(cluster: &Cluster, ns: &str, name: &str) {
 
 fn exec(cluster: &Cluster, ns: &str, name: &str, script: &str) -> String {
     cluster.rkubectl(&["-n", ns, "exec", name, "--", "sh", "-c", script]).stdout
+}
+
+fn pids(cluster: &Cluster) {
+    let namespace = cluster.namespace("pids");
+    let ns = namespace.name.as_str();
+    pod(cluster, ns, "p", "command: [sleep, '1000']", "terminationGracePeriodSeconds: 0");
+    wait_ready(cluster, ns, "p");
+    let uid = cluster.get(&["-n", ns, "pod/p"], "{.metadata.uid}");
+    let file = run("find", &["/sys/fs/cgroup", "-path", &format!("*/pod{uid}/pids.max")]).stdout;
+    let number = |file: &str| run("cat", &[file.trim()]).ok().trim().parse::<u64>().expect(file);
+    assert!(number(&file) <= number("/proc/sys/kernel/threads-max") / 2);
+    assert!(number(&file.replace("pids.max", "pids.current")) > 0, "its processes count");
 }
 
 fn changed_sub_paths(cluster: &Cluster) {

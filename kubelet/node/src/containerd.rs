@@ -35,12 +35,18 @@ pub struct Containerd {
     dir: PathBuf,
     /// Images of `host` come from `url` instead (`[(host, url)]`); plain http is allowed.
     mirrors: Vec<(String, String)>,
+    selinux: bool,
 }
 
 impl Containerd {
     /// A containerd that keeps all it has below `dir`.
     pub fn new(dir: PathBuf, mirrors: Vec<(String, String)>) -> Self {
-        Containerd { dir, mirrors }
+        Containerd { dir, mirrors, selinux: false }
+    }
+
+    /// Says whether it labels containers for SELinux.
+    pub fn with_selinux(self, selinux: bool) -> Self {
+        Containerd { selinux, ..self }
     }
 
     /// Where it listens.
@@ -266,7 +272,7 @@ impl Containerd {
         let mut files: Vec<_> =
             files.filter(|f| f.extension().is_some_and(|e| e == "toml")).collect();
         files.sort();
-        let mut config = config(&self.dir);
+        let mut config = config(&self.dir, self.selinux);
         for file in files {
             let text = std::fs::read_to_string(&file)
                 .with_context(|| format!("reading {}", file.display()))?;
@@ -313,7 +319,7 @@ fn next_pause(last: Option<Duration>, ran: Duration) -> Duration {
 ///
 /// `restrict_oom_score_adj`: a machine that is itself a container may not lower a score. `ip_pref`: a pod's first
 /// address is of the cluster's first family.
-fn config(dir: &Path) -> String {
+fn config(dir: &Path, selinux: bool) -> String {
     let d = dir.display();
     let pause = pause::IMAGE;
     let plugins = cni::plugin_dir().unwrap_or(cni::PLUGIN_DIRS[0]);
@@ -331,6 +337,7 @@ state = "{d}/run"
   sandbox_image = "{pause}"
   restrict_oom_score_adj = true
   enable_cdi = true
+  enable_selinux = {selinux}
   netns_mounts_under_state_dir = true
   [plugins."io.containerd.grpc.v1.cri".cni]
     bin_dir = "{plugins}"

@@ -34,6 +34,9 @@ pub struct NodeArgs {
     /// Pull images of HOST from URL, which may be plain http (HOST=URL); may be repeated
     #[arg(long = "registry-mirror", env = "RKUBE_REGISTRY_MIRROR", value_delimiter = ',')]
     pub registry_mirrors: Vec<String>,
+    /// Have the node's own containerd confine containers by SELinux; the machine needs a policy for containers
+    #[arg(long, env = "RKUBE_SELINUX")]
+    pub selinux: bool,
     #[command(flatten)]
     pub pod_network: PodNetworkArgs,
     #[command(flatten)]
@@ -140,7 +143,7 @@ impl Node {
             };
             mirrors.push((host.into(), url.into()));
         }
-        Ok(Containerd::new(self.dir.join("containerd"), mirrors))
+        Ok(Containerd::new(self.dir.join("containerd"), mirrors).with_selinux(self.args.selinux))
     }
 
     /// The endpoint of the container runtime: the one that was named, or a containerd of our own.

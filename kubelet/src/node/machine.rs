@@ -80,6 +80,12 @@ impl Free {
     }
 }
 
+/// How many processes and threads the kernel allows.
+pub fn most_tasks() -> Option<i64> {
+    let limit = |name| first_line(&format!("/proc/sys/kernel/{name}")).parse().ok();
+    ["pid_max", "threads-max"].into_iter().filter_map(limit).min()
+}
+
 /// What tells this boot from all others.
 pub fn boot_id() -> String {
     first_line("/proc/sys/kernel/random/boot_id")

@@ -7,12 +7,13 @@ use super::patch::status_patch;
 use super::plan::Action;
 use super::resources::{self, PodLimits};
 use super::sandbox::{host_ports, hosts_file, sandbox_config};
-use super::security::{see_processes_of, verify_non_root, with_image_user};
+use super::security::{Seccomp, see_processes_of, verify_non_root, with_image_user};
 use super::start::{self, Parts, container_config, log_path};
 use super::state::after;
-use super::{demands, lifecycle, mounted, views, volumes};
+use super::{demands, lifecycle, mounted, resize, views, volumes};
 use crate::context::Context;
 use crate::mounts::unmount_below;
+use crate::node::machine::most_tasks;
 use crate::pod::containers::{Role, find_any};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, PodStatus, ResourceRequirements};
@@ -209,6 +210,7 @@ impl Job {
             .cgroups
             .create(&context.config.cgroup_of(&uid), &limits)
             .map_err(|e| format!("make cgroup of pod {uid}: {e}"))?;
+        self.limit_pids().map_err(|e| format!("limit processes of pod {uid}: {e}"))?;
         let resolv = fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
         let config = sandbox_config(&self.pod, attempt, &context.config, &resolv)?;
         fs::create_dir_all(&config.log_directory)
@@ -226,6 +228,17 @@ impl Job {
             context.network.guard(&uid).await?;
         }
         Ok(sandbox)
+    }
+
+    /// A limit that nobody asked for keeps no pod from running where it can't be set.
+    fn limit_pids(&self) -> std::io::Result<()> {
+        let (config, cgroups) = (&self.context.config, &self.context.cgroups);
+        let limit = |most| cgroups.limit_pids(&config.cgroup_of(&self.uid()), most);
+        match (config.pod_max_pids, most_tasks()) {
+            (Some(most @ 1..), _) => limit(most),
+            (None, Some(all)) => limit(all / 2).or(Ok(())),
+            _ => Ok(()),
+        }
     }
 
     fn write_hosts(&self, sandbox: &Sandbox) -> std::io::Result<()> {
@@ -383,8 +396,15 @@ impl Job {
         images: &BTreeMap<String, String>,
     ) -> Result<cri::config::ContainerConfig, String> {
         let context = &self.context;
-        let demands = demands::of_container(self.list_of(&spec.name), spec);
+        let list = self.list_of(&spec.name);
+        let demands = demands::of_container(&self.pod, list, spec);
         let able = demands::verify(&demands, context.runtime.as_ref(), handler).await?;
+        // The others were told with their sandbox.
+        if list == "ephemeralContainers" {
+            for message in demands::without_effect(&demands, &able) {
+                self.warn("FieldWithoutEffect", message);
+            }
+        }
         let place = self.place();
         let services = context.objects.services().await;
         let env = environment(&self.pod, spec, &place, &services, &context.objects).await?;
@@ -408,7 +428,7 @@ impl Job {
             devices: views::devices(&self.pod, spec, &dir)?,
             mounted: mounted::told(spec, images, recursive),
             node_memory: place.node_memory,
-            seccomp_root: &seccomp_root,
+            seccomp: Seccomp { root: &seccomp_root, by_default: context.config.seccomp_default },
         });
         let security = config.linux.as_mut().and_then(|linux| linux.security_context.as_mut());
         if let Some(security) = security
@@ -442,7 +462,8 @@ impl Job {
             set.map_err(|error| format!("set limits of cgroup {cgroup}: {error}"))
         };
         let mut done = Vec::new();
-        let mut result = limit(&before.or(after));
+        let mut result =
+            self.memory_allows(&containers).await.and_then(|()| limit(&before.or(after)));
         for (name, id) in containers {
             let Some((spec, _)) = find_any(&self.pod, &name) else { continue };
             let amounts =
@@ -461,6 +482,18 @@ impl Job {
         };
         let result = result.and_then(|()| limit(&after)).and_then(|()| shares());
         Outcome::Resized { done, result }
+    }
+
+    /// Whether containers, by name and instance, use no more memory than they are to have.
+    async fn memory_allows(&self, containers: &[(String, String)]) -> Result<(), String> {
+        let stats = self.context.runtime.stats().await.map_err(|error| error.message)?;
+        for (name, id) in containers {
+            let used = stats.iter().find(|stats| stats.container == *id);
+            if let Some((used, limit)) = used.zip(resources::limits(&self.spec_of(name)).memory) {
+                resize::fits_memory(&format!("container {name}"), used.working_set_bytes, limit)?;
+            }
+        }
+        Ok(())
     }
 
     /// A hook that fails ends the container; its restart follows the pod's policy.

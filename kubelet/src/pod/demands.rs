@@ -4,10 +4,11 @@
 //! of a container, the fields that need something special are held against what the node's runtime
 //! and kernel can do. The first that can't be carried out is refused by its name.
 //!
-//! Labels of SELinux alone are no condition: manifests carry them for those nodes that know them, and
-//! run on the others everywhere. There the pod is told that they have no effect.
+//! Labels of SELinux are no condition on a machine without it: manifests carry them for those that have it,
+//! and run on the others everywhere. There the pod is told that they have no effect.
 
 use super::lifecycle;
+use super::security::{APPARMOR_ANNOTATION, annotated_apparmor};
 use k8s_openapi::api::core::v1::{AppArmorProfile, Container, Pod, PodSpec, VolumeMount};
 use rkube_cri::{Features, Runtime};
 use std::fs;
@@ -64,7 +65,10 @@ impl Abilities {
     /// Why a need is not met.
     fn lacks(&self, need: Need) -> Option<&'static str> {
         let (met, why) = match need {
-            Need::SeLinux => (true, ""),
+            Need::SeLinux => (
+                self.runtime.selinux || !self.selinux,
+                "this node has SELinux and its container runtime does not use it (--selinux)",
+            ),
             Need::AppArmor => (self.apparmor, "AppArmor is not enabled on this node"),
             Need::RecursiveReadOnly => (
                 self.runtime.recursive_read_only,
@@ -138,7 +142,7 @@ pub fn of_pod(pod: &Pod) -> Vec<Demand> {
     let main = spec.containers.iter().map(|container| ("containers", container));
     let init = spec.init_containers.iter().flatten().map(|container| ("initContainers", container));
     for (list, container) in init.chain(main) {
-        found.0.extend(of_container(list, container));
+        found.0.extend(of_container(pod, list, container));
     }
     found.0
 }
@@ -166,7 +170,7 @@ fn of_spec(spec: &PodSpec, found: &mut Found) {
 }
 
 /// What a container demands; `list` is the field of the pod's spec that it stands in.
-pub fn of_container(list: &str, container: &Container) -> Vec<Demand> {
+pub fn of_container(pod: &Pod, list: &str, container: &Container) -> Vec<Demand> {
     let mut found = Found::default();
     let field = |name: &str| format!("spec.{list}{{{}}}.{name}", container.name);
     let mut rules = container.restart_policy_rules.iter().flatten();
@@ -183,6 +187,12 @@ pub fn of_container(list: &str, container: &Container) -> Vec<Demand> {
         if let Some(need) = read_only(mount) {
             found.note(true, field("volumeMounts.recursiveReadOnly"), need);
         }
+    }
+    let annotation = format!("metadata.annotations[{APPARMOR_ANNOTATION}{}]", container.name);
+    match annotated_apparmor(pod, container) {
+        Some(Ok(profile)) => found.note(is_profile(&profile), annotation, Need::AppArmor),
+        Some(Err(why)) => found.note(true, annotation, Need::Never(why)),
+        None => {}
     }
     let Some(security) = &container.security_context else { return found.0 };
     // Nothing confines a privileged container.
@@ -295,9 +305,25 @@ mod tests {
                 told.len() == 1 && told[0].contains("seLinuxOptions has no effect"),
                 "{told:?}"
             );
-            (node.selinux, node.runtime.selinux) = (true, true);
+            node.selinux = true;
+            assert!(unmet(&demands, &node).is_some_and(|why| why.contains("seLinuxOptions")));
+            node.runtime.selinux = true;
+            assert_eq!(unmet(&demands, &node), None, "{field}");
             assert_eq!(without_effect(&demands, &node), Vec::<String>::new());
         }
+    }
+
+    #[test]
+    fn an_annotation_demands_apparmor_as_the_field_does() {
+        let runs = |value: &str, apparmor| {
+            let metadata = json!({"annotations": {(format!("{APPARMOR_ANNOTATION}a")): value}});
+            let pod = json!({"metadata": metadata, "spec": {"containers": [{"name": "a"}]}});
+            let demands = of_pod(&serde_json::from_value(pod).unwrap());
+            unmet(&demands, &Abilities { apparmor, ..Abilities::default() }).is_none()
+        };
+        let values = ["unconfined", "runtime/default", "localhost/mine", "mine"];
+        assert_eq!(values.map(|value| runs(value, false)), [true, false, false, false]);
+        assert_eq!(values.map(|value| runs(value, true)), [true, true, true, false]);
     }
 
     #[test]

@@ -101,6 +101,19 @@ pub fn admit(pod: &Pod, capacity: Amount, taken: Amount) -> Result<(), Pending> 
     Ok(())
 }
 
+/// Whether a limit of memory can be set without the kernel killing for it. Both are in bytes.
+///
+/// # Errors
+/// Says who uses more.
+pub fn fits_memory(who: &str, working_set: u64, limit: i64) -> Result<(), String> {
+    match i128::from(working_set) <= i128::from(limit) {
+        true => Ok(()),
+        false => {
+            Err(format!("cannot decrease memory limit to {limit}: {who} uses {working_set} bytes"))
+        }
+    }
+}
+
 /// Whether going from one amount to another takes a restart of the container.
 pub fn needs_restart(
     container: &Container,

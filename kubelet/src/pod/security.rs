@@ -28,6 +28,17 @@ const MASKED: [&str; 12] = [
 ];
 const READONLY: [&str; 5] =
     ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
+/// With a container's name: how manifests named its profile before there was a field.
+pub const APPARMOR_ANNOTATION: &str = "container.apparmor.security.beta.kubernetes.io/";
+
+/// The node's part in a container's seccomp profile.
+#[derive(Debug, Clone, Copy)]
+pub struct Seccomp<'a> {
+    /// Where its profiles lie.
+    pub root: &'a Path,
+    /// Who names none gets the runtime's.
+    pub by_default: bool,
+}
 
 /// The namespaces of a pod's sandbox and containers.
 pub fn namespaces(spec: &PodSpec) -> NamespaceOption {
@@ -97,29 +108,52 @@ fn apparmor(wanted: &AppArmorProfile) -> SecurityProfile {
     }
 }
 
+/// The profile that an annotation names for a container.
+///
+/// # Errors
+/// What it says is no profile.
+pub fn annotated_apparmor(
+    pod: &Pod,
+    container: &Container,
+) -> Option<Result<AppArmorProfile, &'static str>> {
+    let key = format!("{APPARMOR_ANNOTATION}{}", container.name);
+    let value = pod.metadata.annotations.as_ref()?.get(&key)?;
+    let localhost_profile = value.strip_prefix("localhost/").map(str::to_owned);
+    let kind = match value.as_str() {
+        "" => return None,
+        "runtime/default" => "RuntimeDefault",
+        "unconfined" => "Unconfined",
+        _ if localhost_profile.as_ref().is_some_and(|name| !name.is_empty()) => "Localhost",
+        _ => return Some(Err("a profile is runtime/default, localhost/NAME or unconfined")),
+    };
+    Some(Ok(AppArmorProfile { type_: kind.to_owned(), localhost_profile }))
+}
+
 fn profile(kind: ProfileType, local: &str) -> SecurityProfile {
     SecurityProfile { profile_type: kind as i32, localhost_ref: local.to_owned() }
 }
 
-fn seccomp(profiles: [Option<&SeccompProfile>; 2], root: &Path) -> SecurityProfile {
+fn seccomp(profiles: [Option<&SeccompProfile>; 2], node: Seccomp) -> SecurityProfile {
     let Some(wanted) = profiles.into_iter().flatten().next() else {
-        return profile(ProfileType::Unconfined, "");
+        let kind =
+            if node.by_default { ProfileType::RuntimeDefault } else { ProfileType::Unconfined };
+        return profile(kind, "");
     };
     match wanted.type_.as_str() {
         "RuntimeDefault" => profile(ProfileType::RuntimeDefault, ""),
         "Localhost" => {
-            let path = root.join(wanted.localhost_profile.as_deref().unwrap_or_default());
+            let path = node.root.join(wanted.localhost_profile.as_deref().unwrap_or_default());
             profile(ProfileType::Localhost, &path.to_string_lossy())
         }
         _ => profile(ProfileType::Unconfined, ""),
     }
 }
 
-/// A container's security. `seccomp_root` is where profiles of the node lie.
+/// A container's security.
 pub fn of_container(
     pod: &Pod,
     container: &Container,
-    seccomp_root: &Path,
+    node: Seccomp,
 ) -> LinuxContainerSecurityContext {
     let spec = pod.spec.clone().unwrap_or_default();
     let of_pod = spec.security_context.clone().unwrap_or_default();
@@ -152,6 +186,7 @@ pub fn of_container(
         apparmor: own
             .app_armor_profile
             .as_ref()
+            .or(annotated_apparmor(pod, container).and_then(Result::ok).as_ref())
             .or(of_pod.app_armor_profile.as_ref())
             .map(apparmor),
         no_new_privs: own.allow_privilege_escalation == Some(false) && !privileged,
@@ -159,10 +194,7 @@ pub fn of_container(
         readonly_paths: paths(&READONLY),
         seccomp: Some(match privileged {
             true => profile(ProfileType::Unconfined, ""),
-            false => seccomp(
-                [own.seccomp_profile.as_ref(), of_pod.seccomp_profile.as_ref()],
-                seccomp_root,
-            ),
+            false => seccomp([own.seccomp_profile.as_ref(), of_pod.seccomp_profile.as_ref()], node),
         }),
         ..LinuxContainerSecurityContext::default()
     }
@@ -214,6 +246,10 @@ mod tests {
     use super::*;
     use serde_json::json;
 
+    fn node() -> Seccomp<'static> {
+        Seccomp { root: Path::new("/s"), by_default: false }
+    }
+
     fn pod(of_pod: serde_json::Value, own: serde_json::Value) -> (Pod, Container) {
         let pod: Pod = serde_json::from_value(json!({"spec": {"securityContext": of_pod,
             "containers": [{"name": "a", "securityContext": own}]}}))
@@ -234,7 +270,7 @@ mod tests {
                    "appArmorProfile": {"type": "Localhost", "localhostProfile": "mine"}, "allowPrivilegeEscalation": false,
                    "capabilities": {"add": ["NET_ADMIN"], "drop": ["ALL"]}}),
         );
-        let context = of_container(&pod, &container, Path::new("/s"));
+        let context = of_container(&pod, &container, node());
         assert_eq!(context.run_as_user, Some(Int64Value { value: 5 }));
         assert_eq!(context.run_as_group, Some(Int64Value { value: 2 }));
         assert_eq!(context.supplemental_groups, [4, 3]);
@@ -244,6 +280,16 @@ mod tests {
         assert_eq!(context.selinux_options.unwrap().level, "s0:c1");
         assert_eq!(context.apparmor, Some(profile(ProfileType::Localhost, "mine")));
         assert_eq!(context.capabilities.unwrap().drop_capabilities, ["ALL"]);
+    }
+
+    #[test]
+    fn a_containers_annotation_overrides_the_pod() {
+        let (mut pod, container) =
+            pod(json!({"appArmorProfile": {"type": "Unconfined"}}), json!({}));
+        let annotation = (format!("{APPARMOR_ANNOTATION}a"), "localhost/mine".to_owned());
+        pod.metadata.annotations = Some([annotation].into());
+        let context = of_container(&pod, &container, node());
+        assert_eq!(context.apparmor, Some(profile(ProfileType::Localhost, "mine")));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use super::env::{Env, expand};
 use super::resources::linux_resources;
 use super::sandbox::pod_labels;
-use super::security::of_container;
+use super::security::{Seccomp, of_container};
 use crate::pod::labels::{CONTAINER_NAME, GRACE, HASH, MOUNTS, RESOURCES};
 use k8s_openapi::api::core::v1::{Container, Pod, VolumeMountStatus};
 use rkube_cri::Map;
@@ -42,8 +42,8 @@ pub struct Parts<'a> {
     pub mounted: Vec<VolumeMountStatus>,
     /// Memory of the node in bytes.
     pub node_memory: i64,
-    /// Where seccomp profiles of the node lie.
-    pub seccomp_root: &'a Path,
+    /// The node's part in seccomp.
+    pub seccomp: Seccomp<'a>,
 }
 
 /// The container's configuration.
@@ -66,7 +66,7 @@ pub fn container_config(parts: Parts<'_>) -> ContainerConfig {
         tty: container.tty == Some(true),
         linux: Some(LinuxContainerConfig {
             resources: Some(linux_resources(pod, container, parts.node_memory)),
-            security_context: Some(of_container(pod, container, parts.seccomp_root)),
+            security_context: Some(of_container(pod, container, parts.seccomp)),
         }),
         image: Some(ImageSpec {
             image: image.to_owned(),

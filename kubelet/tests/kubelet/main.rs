@@ -5,6 +5,7 @@ mod csi;
 mod devices;
 mod eviction;
 mod images;
+mod limits;
 mod runtime;
 mod shutdown;
 mod support;

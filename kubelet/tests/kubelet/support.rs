@@ -319,7 +319,9 @@ fn merge(target: &mut Value, patch: &Value) {
                 .filter(|c| !own(value, c))
                 .cloned()
                 .collect();
-            kept.extend(value.as_array().unwrap().iter().cloned());
+            kept.extend(
+                value.as_array().unwrap().iter().filter(|c| c["$patch"] != "delete").cloned(),
+            );
             target[key] = kept.into();
         } else if value.is_object() && target[key].is_object() {
             merge(&mut target[key], value);
