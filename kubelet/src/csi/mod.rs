@@ -148,6 +148,13 @@ impl Csi {
         self.told_in_use.send_replace(names);
     }
 
+    /// Returns once the API knows which volumes are in use.
+    pub async fn until_told(&self) {
+        let is_current = |told: &BTreeSet<String>| *told == *self.in_use.borrow();
+        // The sender is our own.
+        let _ = self.told_in_use.subscribe().wait_for(is_current).await;
+    }
+
     fn remember(&self, name: &str, socket: &Path, driver: Driver) {
         let registered = Registered { socket: socket.to_owned(), driver };
         self.drivers.send_modify(|all| drop(all.insert(name.to_owned(), registered)));

@@ -199,8 +199,8 @@ impl Csi {
         }
     }
 
-    /// Says whether nothing is left to do.
-    async fn unstage_all(&self) -> bool {
+    /// Has drivers let go of what no pod uses, once; says whether nothing is left to do.
+    pub async fn unstage_all(&self) -> bool {
         let is_unused = |(_, record): &(&String, &Record)| record.published.is_empty();
         let unused: Vec<_> =
             self.records.lock().all().filter(is_unused).map(|(id, _)| id.clone()).collect();

@@ -11,7 +11,7 @@ use crate::config::KubeletConfig;
 use crate::context::{Context, Leaving};
 use crate::pod::worker::{News, Order};
 use crate::pods::Known;
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use rkube_runtime::EventType;
 use std::path::Path;
 use std::process::Stdio;
@@ -50,7 +50,7 @@ pub(crate) async fn between(
     stop.cancelled().await;
     if is_under_way(&context.config).await {
         announce(&context).await;
-        end_pods(&context.config, &known, &orders).await;
+        end_pods(&context, &known, &orders).await;
     }
 }
 
@@ -82,9 +82,9 @@ async fn announce(context: &Context) {
     }
 }
 
-async fn end_pods(config: &KubeletConfig, known: &Known, orders: &mpsc::Sender<Order>) {
+async fn end_pods(context: &Context, known: &Known, orders: &mpsc::Sender<Order>) {
     let mut reports = Vec::new();
-    for (priority, stage) in stages::of(&config.shutdown_grace, &known.all()) {
+    for (priority, stage) in stages::of(&context.config.shutdown_grace, &known.all()) {
         let all_ended = async {
             let mut ends = Vec::new();
             for (uid, grace_seconds) in stage.pods {
@@ -95,12 +95,15 @@ async fn end_pods(config: &KubeletConfig, known: &Known, orders: &mpsc::Sender<O
                 reports.push(report);
             }
             join_all(ends).await;
+            // Their drivers may be the next to end.
+            context.csi.unstage_all().await;
         };
         if timeout(stage_limit(stage.seconds), all_ended).await.is_err() {
             tracing::warn!(priority, "not all pods have ended in their time");
         }
     }
-    if timeout(TELL, join_all(reports)).await.is_err() {
+    // A volume that is said to be in use here is attached nowhere else.
+    if timeout(TELL, join(join_all(reports), context.csi.until_told())).await.is_err() {
         tracing::warn!("the API has not heard of the end of all pods");
     }
 }

@@ -185,6 +185,21 @@ const WHOLE_LIFE: [&str; 6] = [
 ];
 
 #[tokio::test]
+async fn a_machine_that_shuts_down_leaves_its_volumes_to_others() {
+    let mut scene = Scene::start(Options { attach: true, ..Options::default() }).await;
+    scene.node.settings =
+        |config| crate::KubeletConfig { shutdown_check: Some("true".into()), ..config };
+    scene.node.restart().await;
+    scene.provision("Filesystem").await;
+    let pod = scene.pod(claimed());
+    scene.attach().await;
+    scene.node.running(&pod).await;
+    scene.node.stop().await;
+    assert!(scene.done().contains(&"NodeUnstageVolume".to_owned()), "{:?}", scene.done());
+    assert_eq!(scene.api().get(NODE).unwrap()["status"].get("volumesInUse"), None);
+}
+
+#[tokio::test]
 async fn a_driver_is_known_while_it_is_there() {
     let options = Options { zone: Some("a".into()), max_volumes: 3, ..Options::default() };
     let mut scene = Scene::start(options).await;
