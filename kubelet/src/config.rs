@@ -12,6 +12,10 @@ pub const KUBELET_ROOT: &str = "/var/lib/kubelet";
 /// What must be free if nothing else is said.
 const HARD: &str = "memory.available<100Mi,nodefs.available<10%,nodefs.inodesFree<5%,\
     imagefs.available<15%,imagefs.inodesFree<5%,pid.available<1000";
+/// The kernel takes no higher limit of processes.
+const PID_MAX_LIMIT: i64 = 1 << 22;
+/// Critical pods end last; both stages fit into the time that systemd gives a service.
+const SHUTDOWN_GRACE: &str = "0=45,2000000000=15";
 
 /// Settings of one node's kubelet. Keys of the configuration file are the flags in camelCase.
 #[derive(Debug, Clone, clap::Args, Serialize, Deserialize)]
@@ -40,6 +44,13 @@ pub struct KubeletConfig {
     /// Most pods that may run here.
     #[arg(long, env = "RKUBE_MAX_PODS", default_value_t = 110)]
     pub max_pods: u32,
+    /// Most processes and threads that a pod may have, -1 for any number; half of the machine's if not set.
+    #[arg(long, env = "RKUBE_POD_MAX_PIDS", allow_negative_numbers = true)]
+    #[arg(value_parser = clap::value_parser!(i64).range(-1..=PID_MAX_LIMIT))]
+    pub pod_max_pids: Option<i64>,
+    /// Confine containers that name no seccomp profile by the runtime's default one.
+    #[arg(long, env = "RKUBE_SECCOMP_DEFAULT")]
+    pub seccomp_default: bool,
     /// Cgroup under which every pod gets its own, `<root>/pod<uid>`; empty leaves it to the runtime.
     #[arg(long, env = "RKUBE_CGROUP_ROOT", default_value = "/rkube")]
     pub cgroup_root: String,
@@ -111,6 +122,15 @@ pub struct KubeletConfig {
     /// Another way to say memory.available in --eviction-hard, in MiB.
     #[arg(long)]
     pub eviction_memory_mib: Option<u64>,
+    /// When the machine shuts down: the most seconds that pods have to end, from each priority on, as
+    /// PRIORITY=SECONDS. The lowest end first.
+    #[arg(long, value_delimiter = ',', value_parser = stage, default_value = SHUTDOWN_GRACE)]
+    #[serde(with = "pairs")]
+    pub shutdown_grace: Vec<(i32, u32)>,
+    /// A shell command that succeeds if the agent is being stopped because the machine shuts down; a service of
+    /// systemd asks that if this is not set.
+    #[arg(long, env = "RKUBE_SHUTDOWN_CHECK", value_name = "COMMAND")]
+    pub shutdown_check: Option<String>,
     /// A container's log is rotated when it is larger than this many bytes.
     #[arg(long, default_value_t = 10 << 20)]
     pub container_log_max_size: u64,
@@ -132,6 +152,8 @@ impl Default for KubeletConfig {
             node_ip: None,
             node_labels: Vec::new(),
             max_pods: 110,
+            pod_max_pids: None,
+            seccomp_default: false,
             cgroup_root: "/rkube".into(),
             kubelet_port: 10250,
             kubelet_address: IpAddr::from([0, 0, 0, 0]),
@@ -154,6 +176,8 @@ impl Default for KubeletConfig {
             eviction_disk_enough_mib: 4096,
             eviction_disk_percent: None,
             eviction_memory_mib: None,
+            shutdown_grace: SHUTDOWN_GRACE.split(',').filter_map(|text| stage(text).ok()).collect(),
+            shutdown_check: None,
             container_log_max_size: 10 << 20,
             container_log_max_files: 5,
             lease_renew_seconds: 10,
@@ -229,22 +253,33 @@ fn pair(text: &str) -> Result<(String, String), String> {
     Ok((key.to_owned(), value.to_owned()))
 }
 
+fn stage(text: &str) -> Result<(i32, u32), &'static str> {
+    let parts = text.split_once('=');
+    let numbers = parts.and_then(|(from, grace)| from.parse().ok().zip(grace.parse().ok()));
+    numbers.ok_or("this has the form PRIORITY=SECONDS")
+}
+
 /// Pairs, which are a map in the file.
 mod pairs {
     use super::BTreeMap;
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-    pub fn serialize<S: Serializer>(
-        pairs: &[(String, String)],
+    pub fn serialize<S: Serializer, K: Serialize + Ord + Clone, V: Serialize + Clone>(
+        pairs: &[(K, V)],
         serializer: S,
     ) -> Result<S::Ok, S::Error> {
         pairs.iter().cloned().collect::<BTreeMap<_, _>>().serialize(serializer)
     }
 
-    pub fn deserialize<'de, D: Deserializer<'de>>(
+    pub fn deserialize<
+        'de,
+        D: Deserializer<'de>,
+        K: Deserialize<'de> + Ord,
+        V: Deserialize<'de>,
+    >(
         deserializer: D,
-    ) -> Result<Vec<(String, String)>, D::Error> {
-        Ok(BTreeMap::<String, String>::deserialize(deserializer)?.into_iter().collect())
+    ) -> Result<Vec<(K, V)>, D::Error> {
+        Ok(BTreeMap::<K, V>::deserialize(deserializer)?.into_iter().collect())
     }
 }
 

@@ -4,9 +4,11 @@ use crate::allocations::Allocations;
 use crate::cgroup::Cgroups;
 use crate::config::KubeletConfig;
 use crate::csi::Csi;
+use crate::devices::Devices;
 use crate::eviction::signal::Pressure;
 use crate::images::Images;
 use crate::local::Volumes;
+use crate::node::machine::boot_id;
 use crate::objects::Objects;
 use crate::owners::Owners;
 use crate::pod::env::Place;
@@ -58,6 +60,18 @@ impl PodNetwork for NoPodNetwork {
     }
 }
 
+/// Whether the node's machine shuts down.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Leaving {
+    /// It does not.
+    #[default]
+    No,
+    /// It does, and the node's status does not say so yet.
+    Untold,
+    /// The node's status says so.
+    Told,
+}
+
 /// Pods that may be in the midst of starting at once: more make each start later and none earlier.
 const STARTS: usize = 4;
 
@@ -81,8 +95,12 @@ pub struct Context {
     pub volumes: Arc<Volumes>,
     /// Storage drivers and their volumes.
     pub csi: Arc<Csi>,
+    /// Device plugins and their devices.
+    pub devices: Arc<Devices>,
     /// What the node is short of, with what a person should know.
     pub pressures: watch::Sender<BTreeMap<Pressure, String>>,
+    /// Whether the machine shuts down.
+    pub leaving: watch::Sender<Leaving>,
     /// What the node's network does for pods.
     pub network: Arc<dyn PodNetwork>,
     /// Probes and hooks.
@@ -121,7 +139,9 @@ impl Context {
             },
             volumes: Arc::new(Volumes::new(&config)),
             csi: Arc::new(csi),
+            devices: Arc::new(Devices::new(&config, &boot_id())),
             pressures: watch::Sender::default(),
+            leaving: watch::Sender::default(),
             starts: Arc::new(Semaphore::new(STARTS)),
             allocations: Allocations::default(),
             owners: Mutex::default(),

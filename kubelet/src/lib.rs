@@ -1,14 +1,17 @@
 //! The node agent: pod workers, probes, volumes, node status, and the log/exec/port-forward server.
 //!
 //! [`run`] is one node's kubelet. It needs a client of any Kubernetes API server and a container
-//! runtime; it ends with its shutdown token and leaves all containers running.
+//! runtime; it ends with its shutdown token and leaves all containers running, unless the machine
+//! shuts down too ([`shutdown`]).
 
 mod allocations;
+mod calls;
 mod cgroup;
 pub mod config;
 pub mod context;
 mod credentials;
 mod csi;
+mod devices;
 mod eviction;
 mod files;
 mod gc;
@@ -21,11 +24,13 @@ pub mod node;
 mod notices;
 mod objects;
 mod owners;
+mod plugins;
 pub mod pod;
 mod pods;
 pub mod processes;
 mod recorder;
 pub mod server;
+pub mod shutdown;
 mod usage;
 
 pub use config::KubeletConfig;
@@ -45,6 +50,7 @@ use std::time::Duration;
 use thiserror::Error;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 /// Keys of changed objects; each is only passed on.
 const CHANGES: usize = 64;
@@ -94,7 +100,7 @@ async fn run_node(
     runtime: Arc<dyn Runtime>,
     network: Arc<dyn PodNetwork>,
     tasks: Tasks,
-    shutdown: CancellationToken,
+    stop: CancellationToken,
 ) -> Result<(), KubeletError> {
     let config = config.with_defaults_of_host();
     eviction::thresholds::thresholds(&config).map_err(KubeletError::Setting)?;
@@ -122,11 +128,20 @@ async fn run_node(
         place,
         tasks.clone(),
     ));
+    let shutdown = CancellationToken::new();
     let known = Arc::new(pods::Known::default());
     let served = server::start(context.clone(), known.clone(), shutdown.clone()).await?;
     let (order, orders) = mpsc::channel(CHANGES);
+    let tokens = (stop, shutdown.clone());
+    let last = shutdown::between(tokens, context.clone(), known.clone(), order.clone());
+    let _last = AbortOnDropHandle::new(tokio::spawn(last));
     let watched = (context.clone(), known.clone());
     let _drivers = context.csi.start(&tasks);
+    let found = context.clone();
+    let _plugins = tasks.spawn("plugins", move || plugins::follow(found.clone()));
+    let (offered, root) = (context.devices.clone(), context.config.kubelet_root_dir.clone());
+    let _devices = tasks
+        .spawn("device-plugins", move || devices::socket::serve(offered.clone(), root.clone()));
     let _eviction = tasks.spawn("eviction", move || {
         eviction::run(watched.0.clone(), watched.1.clone(), order.clone())
     });

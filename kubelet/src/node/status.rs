@@ -2,6 +2,7 @@
 
 use super::machine::{Free, Machine};
 use crate::config::KubeletConfig;
+use crate::devices::Count;
 use crate::eviction::signal::Pressure;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
@@ -39,10 +40,14 @@ pub struct View {
     pub answered: Option<Instant>,
     /// The last question to the runtime was left without an answer.
     pub is_unanswered: bool,
+    /// The machine shuts down.
+    pub is_leaving: bool,
     /// The range of addresses for the node's pods.
     pub pod_cidr: Option<String>,
     /// Volumes that must not be detached.
     pub volumes_in_use: BTreeSet<String>,
+    /// The devices of plugins, by resource.
+    pub devices: BTreeMap<String, Count>,
     /// Its images, once they were listed.
     pub images: Option<Vec<ContainerImage>>,
 }
@@ -68,11 +73,15 @@ pub fn node_status(
     before: Option<&NodeStatus>,
     now: Timestamp,
 ) -> NodeStatus {
-    let capacity = capacity(config, &view.machine);
+    let with_devices = |part: fn(&Count) -> usize| {
+        let amount = |count| Quantity(part(count).to_string());
+        let devices = view.devices.iter().map(|(name, count)| (name.clone(), amount(count)));
+        capacity(config, &view.machine).into_iter().chain(devices).collect()
+    };
     NodeStatus {
         addresses: Some(addresses(config)),
-        allocatable: Some(capacity.clone()),
-        capacity: Some(capacity),
+        allocatable: Some(with_devices(|count| count.healthy)),
+        capacity: Some(with_devices(|count| count.all)),
         conditions: Some(conditions(view, before, now)),
         daemon_endpoints: Some(NodeDaemonEndpoints {
             kubelet_endpoint: Some(DaemonEndpoint { port: i32::from(config.kubelet_port) }),
@@ -184,6 +193,9 @@ fn conditions(view: &View, before: Option<&NodeStatus>, now: Timestamp) -> Vec<N
 
 /// Why pods can't run here; none if they can.
 pub fn not_ready(view: &View) -> Option<String> {
+    if view.is_leaving {
+        return Some("node is shutting down".to_owned());
+    }
     let status = match &view.runtime {
         None => {
             return Some("container runtime status check may not have completed yet".to_owned());
