@@ -55,9 +55,9 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     let components = CancellationToken::new();
     let tasks = TaskTracker::new();
     start_components(&args, scheduler, &server, &components, &tasks);
-    if !args.no_agent {
-        tasks.spawn(crate::agent::beside_server(&args, &server, components.clone()));
-    }
+    let node_stop = components.child_token();
+    let node = (!args.no_agent)
+        .then(|| tasks.spawn(crate::agent::beside_server(&args, &server, node_stop.clone())));
     if let Some(keep) = api_address::keep(&args, &server, components.clone()) {
         tasks.spawn(keep);
     }
@@ -79,6 +79,12 @@ pub async fn run(args: ServerArgs) -> Result<()> {
         error = server.failed() => Err(error),
     };
     tracing::info!("stopping");
+    if let Some(node) = node {
+        // If the machine shuts down, its pods end while controllers can still replace them.
+        let needed = rkube_kubelet::shutdown::time_needed(&args.node.kubelet).await;
+        node_stop.cancel();
+        let _ = tokio::time::timeout(needed, node).await;
+    }
     components.cancel();
     tasks.close();
     if tokio::time::timeout(Duration::from_secs(5), tasks.wait()).await.is_err() {

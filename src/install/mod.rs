@@ -87,6 +87,7 @@ pub async fn uninstall(delete_data: bool) -> Result<()> {
     let service = Service::installed()?;
     systemctl(&["disable", "--now", "rkube"])?;
     service.clean(delete_data).await?;
+    remove_empty_folders(&service.node.kubelet.kubelet_root_dir);
     for file in
         [UNIT_FILE.into()].into_iter().chain(programs::copies()).filter(|file| file.exists())
     {
@@ -104,6 +105,22 @@ pub async fn uninstall(delete_data: bool) -> Result<()> {
         let _ = std::fs::remove_dir(FOLDER);
     }
     Ok(())
+}
+
+/// Those that a node shares with plugins and other runtimes; one that anybody has files in stays.
+fn remove_empty_folders(kubelet_root: &Path) {
+    let socket = kubelet_root.join("device-plugins/kubelet.sock");
+    if std::os::unix::net::UnixStream::connect(&socket).is_ok() {
+        // Another kubelet's.
+        return;
+    }
+    let _ = std::fs::remove_file(socket);
+    for root in [kubelet_root, Path::new("/var/lib/cni")] {
+        for entry in std::fs::read_dir(root).into_iter().flatten().flatten() {
+            let _ = std::fs::remove_dir(entry.path());
+        }
+        let _ = std::fs::remove_dir(root);
+    }
 }
 
 fn installed_role() -> Result<Role> {
@@ -200,10 +217,10 @@ impl Service {
         Ok(())
     }
 
-    async fn clean(self, delete_data: bool) -> Result<()> {
+    async fn clean(&self, delete_data: bool) -> Result<()> {
         cleanup::run(CleanupArgs {
-            data: self.data,
-            cgroup_root: self.node.kubelet.cgroup_root,
+            data: self.data.clone(),
+            cgroup_root: self.node.kubelet.cgroup_root.clone(),
             delete_data,
         })
         .await

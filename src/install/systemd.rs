@@ -20,7 +20,7 @@ pub fn unit(command: &str) -> String {
 Description=rkube
 Documentation=man:rkube(1)
 Wants=network-online.target
-After=network-online.target
+After=network-online.target remote-fs.target containerd.service
 StartLimitIntervalSec=0
 
 [Service]
@@ -29,6 +29,8 @@ EnvironmentFile=-/etc/rkube/environment
 ExecStart={command}
 Restart=always
 RestartSec=3
+# At a shutdown it ends its pods first; see --shutdown-grace.
+TimeoutStopSec=120
 # Containers outlive a restart, and one that is short of memory is no reason for one.
 KillMode=process
 OOMPolicy=continue

@@ -134,6 +134,9 @@ impl Machine {
         if let Some(dir) = self.containerd.parent() {
             crate::local::detach_below(dir)?;
         }
+        for (_, sandbox) in self.addresses() {
+            forget_results(Path::new(PLUGIN_RESULTS), &sandbox)?;
+        }
         volumes::remove(&self.containerd.join("run"))?;
         for uid in &pods {
             self.cgroups.remove(&self.cgroup_of(uid))?;
