@@ -1,6 +1,7 @@
 //! What `rkube` understands on its command line. Every setting is also an environment variable
 //! (`RKUBE_…`) and a key of the file that `--config` names (see [`crate::config_file`]).
 
+use crate::access::AccessArgs;
 use crate::cluster_network::ClusterNetwork;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use ipnet::IpNet;
@@ -140,6 +141,8 @@ pub struct ServerArgs {
     pub watch_history: u64,
     #[command(flatten)]
     pub scheduler: SchedulerFile,
+    #[command(flatten)]
+    pub access: AccessArgs,
     /// Who serves Services of type LoadBalancer: the nodes at their own addresses, or none of rkube's,
     /// where MetalLB or a cloud does it; the same for all members
     #[arg(long, env = "RKUBE_LOAD_BALANCER", value_enum, default_value = "nodes")]

@@ -1,5 +1,6 @@
 //! The `rkube` binary as a library: it reads the command line and wires the parts together.
 
+mod access;
 mod agent;
 mod api_address;
 mod cleanup;

@@ -129,6 +129,7 @@ fn api_config(args: &ServerArgs, advertise_address: IpAddr) -> ApiServerConfig {
     config.node_grace = Duration::from_secs(args.patience.node_monitor_grace_period);
     config.cluster_cidr = args.network.cluster_cidr;
     config.service_cidr = args.network.service_cidr;
+    args.access.apply(&mut config);
     config
 }
 

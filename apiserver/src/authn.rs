@@ -8,6 +8,7 @@
 use jiff::Timestamp;
 use rkube_api::{ApiError, Reason};
 use rustls::pki_types::UnixTime;
+use serde_json::{Value, json};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -95,6 +96,18 @@ impl Identity {
         let user = subject.iter_common_name().next()?.as_str().ok()?.to_owned();
         let groups = subject.iter_organization().filter_map(|o| o.as_str().ok()).map(str::to_owned);
         Some(Identity::new(user, groups.collect::<Vec<_>>()))
+    }
+
+    /// As the API's `UserInfo`.
+    pub fn user_info(&self) -> Value {
+        let mut info = json!({"username": self.user, "groups": self.groups});
+        if !self.uid.is_empty() {
+            info["uid"] = self.uid.as_str().into();
+        }
+        if !self.extra.is_empty() {
+            info["extra"] = json!(self.extra);
+        }
+        info
     }
 
     /// Proved who it is.

@@ -35,6 +35,13 @@ pub fn spawn(
             api.usages.forget_old();
         }
     });
+    // Outlasts the others: requests that end while the server stops have events too.
+    let audited = Arc::clone(api);
+    tasks.spawn(async move {
+        if let Some(audit) = &audited.audit {
+            audit.deliver(&audited.webhooks, &audited.diagnostics).await;
+        }
+    });
     let (api, stopping) = (Arc::clone(api), api.stopping.clone());
     tasks.spawn(async move {
         let catch_up = || api.caught_up.catch_up(&api.storage);

@@ -1,5 +1,6 @@
 //! What an API server is told at its start.
 
+use crate::audit::AuditConfig;
 use ipnet::IpNet;
 use rkube_api::family::{Dual, nth};
 use std::net::IpAddr;
@@ -53,6 +54,8 @@ pub struct ApiServerConfig {
     pub shutdown_grace: Duration,
     /// Connections served at a time; more wait in the listen queue.
     pub max_connections: usize,
+    /// What is audited, if anything.
+    pub audit: Option<AuditConfig>,
 }
 
 impl ApiServerConfig {
@@ -81,6 +84,7 @@ impl ApiServerConfig {
             event_ttl: Duration::from_secs(3600),
             shutdown_grace: Duration::from_secs(10),
             max_connections: 10_000,
+            audit: None,
         }
     }
 

@@ -1,5 +1,6 @@
 //! What the handlers of one request share.
 
+use crate::audit::Notes;
 use crate::authn::Identity;
 use crate::negotiate::{self, Accepted};
 use crate::query::Query;
@@ -48,6 +49,8 @@ pub struct Cx {
     pub term: Option<u64>,
     /// The kind that it is about, if there is one.
     pub kind: Option<Arc<Kind>>,
+    /// For the audit log.
+    pub audit: Notes,
     /// Texts for `Warning` headers.
     warnings: Mutex<Vec<String>>,
 }
@@ -90,7 +93,18 @@ impl Cx {
         let accept = headers.get(header::ACCEPT).and_then(|v| v.to_str().ok());
         let accepted = negotiate::accepted(accept)?;
         let warnings = Mutex::default();
-        Ok(Cx { info, identity, query, headers, accepted, now, term: None, kind: None, warnings })
+        Ok(Cx {
+            info,
+            identity,
+            query,
+            headers,
+            accepted,
+            now,
+            term: None,
+            kind: None,
+            audit: Notes::default(),
+            warnings,
+        })
     }
 
     /// The same with the kind that the request is about. Custom objects have no protobuf form.
@@ -108,6 +122,11 @@ impl Cx {
     /// The same for a write of a leader's term.
     pub fn in_term(self, term: Option<u64>) -> Self {
         Cx { term, ..self }
+    }
+
+    /// The same with the notes of its audit events.
+    pub fn audited(self, audit: Notes) -> Self {
+        Cx { audit, ..self }
     }
 
     /// A header's text, empty if there is none.

@@ -3,6 +3,7 @@
 
 use crate::admission::Chain;
 use crate::aggregation::Aggregation;
+use crate::audit::Audit;
 use crate::authn::Identity;
 use crate::authz::{self, Attributes};
 use crate::config::ApiServerConfig;
@@ -55,6 +56,8 @@ pub struct Core {
     pub aggregation: Aggregation,
     /// Connections to webhooks.
     pub webhooks: WebhookClient,
+    /// The audit log, if there is one.
+    pub audit: Option<Audit>,
     /// What is counted.
     pub metrics: Metrics,
     /// Components of the same process.

@@ -1,9 +1,9 @@
 //! What every request goes through: who asks, in whose name, what is counted and told of it.
 //!
-//! The order: authenticate, impersonate, authorize, then the handler ([`routes`]). OIDC belongs beside
-//! bearer tokens in [`recognize`], audit around all of [`handle`], priority and fairness between
-//! impersonation and authorization.
+//! The order: authenticate, begin the audit record, impersonate, then authorization and the handler
+//! ([`routes`]).
 
+use crate::audit::Record;
 use crate::authn::{Identity, unauthorized};
 use crate::body::{Body, RequestBody};
 use crate::core::Core;
@@ -33,33 +33,47 @@ pub async fn handle(
     let query = Query::parse(request.uri().query().unwrap_or(""));
     let indents = pretty::is_wanted(&query, request.headers());
     let parsed = request_info::parse(&method, request.uri().path(), &query);
-    let (info, mut response) = match parsed {
-        Ok(info) => {
-            let _flight = fly(api, &method, &info);
-            let span = tracing::debug_span!(
-                "request",
-                audit_id,
-                verb = info.verb,
-                resource = info.resource,
-                namespace = info.namespace,
-                name = info.name,
-                revision = tracing::field::Empty,
-            );
-            let work = async {
-                match recognize(api, &mut identity, &info, &mut request).await {
-                    Ok(()) => routes::route(api, &identity, info.clone(), query, request).await,
-                    Err(error) => response::error(&error, PLAIN),
-                }
-            };
-            let response =
-                AssertUnwindSafe(work.instrument(span)).catch_unwind().await.unwrap_or_else(|_| {
-                    tracing::error!(path = info.path, "a handler panicked");
-                    response::error(&ApiError::internal("a handler panicked"), PLAIN)
-                });
-            (info, response)
-        }
-        Err(error) => (RequestInfo::default(), response::error(&error, PLAIN)),
+    let (info, malformed) = match parsed {
+        Ok(info) => (info, None),
+        Err(error) => (RequestInfo::default(), Some(error)),
     };
+    let _flight = fly(api, &method, &info);
+    let span = tracing::debug_span!(
+        "request",
+        audit_id,
+        verb = info.verb,
+        resource = info.resource,
+        namespace = info.namespace,
+        name = info.name,
+        revision = tracing::field::Empty,
+    );
+    let mut record = None;
+    let work = async {
+        let recognized = recognize(api, &mut identity, &info, &mut request).await;
+        if recognized.is_err() {
+            identity = Identity::refused();
+        }
+        if let Some(audit) = &api.audit {
+            record = audit.begin((&audit_id, started), &identity, &info, &mut request).await;
+        }
+        malformed.map_or(recognized, Err)?;
+        if !joins(&info) {
+            act_as_wished(api, &mut identity, &mut request, record.as_deref_mut()).await?;
+        }
+        Ok(routes::route(api, &identity, info.clone(), query, request).await)
+    };
+    let outcome = AssertUnwindSafe(work.instrument(span)).catch_unwind().await;
+    let outcome = outcome.unwrap_or_else(|_| {
+        tracing::error!(path = info.path, "a handler panicked");
+        if let Some(record) = &mut record {
+            record.panicked();
+        }
+        Err(ApiError::internal("a handler panicked"))
+    });
+    let mut response = outcome.unwrap_or_else(|error| response::error(&error, PLAIN));
+    if let Some(record) = record {
+        response = record.answered(response);
+    }
     if indents && info.verb != "watch" {
         pretty::indent(&mut response);
     }
@@ -127,7 +141,12 @@ fn account(
     );
 }
 
-/// Finds out who asks, beyond what the connection says: by a bearer token, or as whom he may act.
+/// Who joins shows a token that is good for that and looked at there.
+fn joins(info: &RequestInfo) -> bool {
+    info.path == join::PATH || info.path == member_requests::PATH
+}
+
+/// Finds out who asks, beyond what the connection says: by a bearer token.
 async fn recognize(
     api: &Core,
     identity: &mut Identity,
@@ -138,8 +157,7 @@ async fn recognize(
     if identity.is_refused() {
         return Err(unauthorized());
     }
-    // Who joins shows a token that is good for that and looked at there.
-    if info.path == join::PATH || info.path == member_requests::PATH {
+    if joins(info) {
         return Ok(());
     }
     // Taken out in any case: nobody further on needs it, a kubelet or another server least of all.
@@ -158,6 +176,16 @@ async fn recognize(
             visit.is_known();
         }
     }
+    Ok(())
+}
+
+/// Goes on in somebody else's name, if the request asks for that and may.
+async fn act_as_wished(
+    api: &Core,
+    identity: &mut Identity,
+    request: &mut Request<RequestBody>,
+    record: Option<&mut Record>,
+) -> Result<(), ApiError> {
     let Some(wish) = impersonate::Wish::take(request.headers_mut())? else { return Ok(()) };
     if !identity.is_authenticated() {
         return Err(unauthorized());
@@ -167,6 +195,9 @@ async fn recognize(
     }
     let other = wish.granted();
     tracing::info!(user = identity.user, acts_as = other.user, "impersonation");
+    if let Some(record) = record {
+        record.impersonates(&other);
+    }
     *identity = other;
     Ok(())
 }

@@ -51,7 +51,7 @@ pub async fn create(
     api.storage.fresh_view().await?;
     let spec = &review["spec"];
     review["status"] = match entry.kind {
-        "SelfSubjectReview" => json!({"userInfo": user_info(&cx.identity)}),
+        "SelfSubjectReview" => json!({"userInfo": cx.identity.user_info()}),
         "TokenReview" => token(api, spec).await?,
         "SelfSubjectRulesReview" => rules(api, &cx.identity, spec)?,
         "SelfSubjectAccessReview" => {
@@ -67,17 +67,6 @@ pub async fn create(
         review["metadata"] = json!({});
     }
     Ok(response::encoded(StatusCode::CREATED, &review, cx.accepted.encoding))
-}
-
-fn user_info(identity: &Identity) -> Value {
-    let mut info = json!({"username": identity.user, "groups": identity.groups});
-    if !identity.uid.is_empty() {
-        info["uid"] = identity.uid.as_str().into();
-    }
-    if !identity.extra.is_empty() {
-        info["extra"] = json!(identity.extra);
-    }
-    info
 }
 
 fn strings(list: &Value) -> Vec<String> {
@@ -98,7 +87,7 @@ async fn token(api: &Core, spec: &Value) -> Result<Value, ApiError> {
     let audiences = strings(&spec["audiences"]);
     Ok(match authenticate::by_token(api, shown, &audiences).await? {
         Ok((identity, audiences)) => json!({
-            "authenticated": true, "user": user_info(&identity), "audiences": audiences,
+            "authenticated": true, "user": identity.user_info(), "audiences": audiences,
         }),
         Err(why) => json!({"user": {}, "error": format!("[invalid bearer token, {why}]")}),
     })

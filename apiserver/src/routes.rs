@@ -1,5 +1,6 @@
 //! From a path to who answers it.
 
+use crate::audit::Notes;
 use crate::authn::{Identity, unauthorized};
 use crate::authz::Attributes;
 use crate::body::{Body, RequestBody};
@@ -39,7 +40,15 @@ pub async fn route(
     }
     let selector = query.get("fieldSelector").unwrap_or("");
     let asked = Attributes::of(&info, selector);
-    if let Err(refusal) = api.authorize(identity, &asked).await {
+    let notes: Notes = request.extensions().get().cloned().unwrap_or_default();
+    let authorized = api.authorize(identity, &asked).await;
+    if notes.are_kept() {
+        let decision = if authorized.is_ok() { "allow" } else { "forbid" };
+        let (Ok(reason) | Err(reason)) = api.decide(identity, &asked);
+        notes.annotate("authorization.k8s.io/decision", decision);
+        notes.annotate("authorization.k8s.io/reason", &reason);
+    }
+    if let Err(refusal) = authorized {
         return plain_error(&refusal);
     }
     if let Some(remote) = aggregation::behind(api, &info.path) {
@@ -57,7 +66,7 @@ pub async fn route(
         Err(error) => return plain_error(&error),
     };
     let cx = match cx.of_kind(kind) {
-        Ok(cx) => cx,
+        Ok(cx) => cx.audited(notes),
         Err(error) => return plain_error(&error),
     };
     // Boxed: it is moved into what is around it, which is moved in its turn.

@@ -5,6 +5,7 @@
 
 use crate::admission::{self, Chain};
 use crate::aggregation::Aggregation;
+use crate::audit::Audit;
 use crate::authn::Identity;
 use crate::config::ApiServerConfig;
 use crate::contact::Contact;
@@ -67,6 +68,7 @@ impl ApiServer {
     }
 
     async fn open(config: ApiServerConfig) -> Result<Arc<Self>, StartError> {
+        let audit = config.audit.as_ref().map(Audit::open).transpose()?;
         // The store's lock comes first: a second server must not touch the first one's files.
         let settings = store_setup::settings(&config)?;
         let storage = Storage::open(settings).await.map_err(StartError::Store)?;
@@ -90,6 +92,7 @@ impl ApiServer {
             aggregation: Aggregation::default(),
             webhooks: WebhookClient::new(dialer.clone()),
             dialer,
+            audit,
             metrics: Metrics::new(),
             diagnostics: Diagnostics::default(),
             stopping: CancellationToken::new(),
@@ -215,6 +218,7 @@ impl ApiServer {
 
     async fn close(&self) {
         self.core.stopping.cancel();
+        self.core.audit.iter().for_each(Audit::close);
         self.tasks.close();
         if tokio::time::timeout(self.core.config.shutdown_grace, self.tasks.wait()).await.is_err() {
             tracing::warn!(tasks = self.tasks.len(), "background tasks did not end");

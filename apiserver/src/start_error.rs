@@ -2,6 +2,7 @@
 
 use crate::ids::HexId;
 use crate::key_files::PkiError;
+use crate::settings_file::SettingsError;
 use rkube_api::ApiError;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -12,6 +13,9 @@ pub enum StartError {
     /// Keys or certificates.
     #[error("opening the cluster's keys and certificates")]
     Pki(#[from] PkiError),
+    /// A file of settings.
+    #[error(transparent)]
+    Settings(#[from] SettingsError),
     /// The store.
     #[error("opening the store")]
     Store(#[source] Box<dyn std::error::Error + Send + Sync>),

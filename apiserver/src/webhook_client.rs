@@ -1,10 +1,13 @@
-//! The client of webhooks, for admission and for conversion alike.
+//! The client of webhooks, for admission, conversion, audit and users alike.
 //!
 //! A webhook is at a URL or behind a Service; either way it is called by HTTPS and has to show a
 //! certificate of the CA in its configuration, for the URL's host or for `name.namespace.svc`.
+//! Only one that the server's own files name may do without TLS, or be shown credentials.
 //! Connections are kept, by HTTP/2 where the webhook speaks it, and shared by all calls to one place.
 
 use crate::dial::{self, Dialer, Stream};
+use crate::key_files::Pair;
+use crate::settings_file::require;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -37,6 +40,25 @@ pub struct Target {
     path: String,
     /// PEM; the webhook's certificate must be by one of these. Empty: the machine's CAs.
     ca_bundle: Vec<u8>,
+    tls: bool,
+    credentials: Credentials,
+}
+
+/// What this server shows to a webhook; empty where it has none.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Credentials {
+    /// A certificate, PEM.
+    pub certificate: String,
+    /// Its key, PEM.
+    pub key: String,
+    /// A bearer token.
+    pub token: String,
+}
+
+impl std::fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Credentials").finish_non_exhaustive()
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,8 +74,10 @@ pub enum CallError {
     #[error("{0}")]
     Config(String),
     /// Nobody was reached, or what came is no answer.
-    #[error("Post \"{url}\": {why}")]
+    #[error("{method} \"{url}\": {why}")]
     Failed {
+        /// `Post` or `Get`
+        method: &'static str,
         /// What was called.
         url: String,
         /// Why it failed.
@@ -87,6 +111,8 @@ impl Target {
                 at: At::Host(host, uri.port_u16().unwrap_or(443)),
                 path,
                 ca_bundle,
+                tls: true,
+                credentials: Credentials::default(),
             });
         }
         let service = &config["service"];
@@ -98,7 +124,45 @@ impl Target {
         let port = u16::try_from(port).map_err(|_| fault("the service's port is out of range"))?;
         let path = format!("/{}", text("path").trim_start_matches('/'));
         let at = At::Service { namespace: text("namespace"), name: text("name"), port };
-        Ok(Target { at, path, ca_bundle })
+        Ok(Target { at, path, ca_bundle, tls: true, credentials: Credentials::default() })
+    }
+
+    /// At a URL from the server's own settings.
+    ///
+    /// # Errors
+    /// What can't be used.
+    pub fn at(url: &str, ca_pem: &str, credentials: Credentials) -> Result<Self, String> {
+        let uri: http::Uri = url.parse().unwrap_or_default();
+        let (tls, host, port) = match (uri.scheme_str(), uri.host()) {
+            (Some("https"), Some(host)) => (true, host, 443),
+            (Some("http"), Some(host)) => (false, host, 80),
+            _ => return Err(format!("{url:?} is no URL of https or http")),
+        };
+        require(
+            uri.authority().is_none_or(|a| !a.as_str().contains('@')),
+            "a user in a URL is not supported",
+        )?;
+        require(tls || credentials == Credentials::default(), "credentials need https")?;
+        require(
+            credentials.token.bytes().all(|b| b.is_ascii_graphic()),
+            "the token does not fit into a header",
+        )?;
+        let at = At::Host(host.into(), uri.port_u16().unwrap_or(port));
+        let path = uri.query().map_or_else(|| uri.path().into(), |q| format!("{}?{q}", uri.path()));
+        let target = Target { at, path, ca_bundle: ca_pem.into(), tls, credentials };
+        target.tls_config()?;
+        Ok(target)
+    }
+
+    /// Whether it is called by HTTPS.
+    pub fn has_tls(&self) -> bool {
+        self.tls
+    }
+
+    fn tls_config(&self) -> Result<Arc<ClientConfig>, String> {
+        let Credentials { certificate, key, .. } = self.credentials.clone();
+        let has_own = !certificate.is_empty() || !key.is_empty();
+        tls_config(&self.ca_bundle, has_own.then_some(&Pair { certificate, key }))
     }
 
     /// The name that its certificate must have, and its port.
@@ -109,13 +173,15 @@ impl Target {
         }
     }
 
-    fn url(&self, timeout: Duration) -> String {
+    fn url(&self, timeout: Option<Duration>) -> String {
         let (host, port) = self.authority();
-        format!("https://{host}:{port}{}", self.path_with(timeout))
+        let scheme = if self.tls { "https" } else { "http" };
+        format!("{scheme}://{host}:{port}{}", self.path_with(timeout))
     }
 
     /// The path with the deadline, which a webhook may want to know.
-    fn path_with(&self, timeout: Duration) -> String {
+    fn path_with(&self, timeout: Option<Duration>) -> String {
+        let Some(timeout) = timeout else { return self.path.clone() };
         let joint = if self.path.contains('?') { '&' } else { '?' };
         let seconds = timeout.as_millis().div_ceil(1000);
         format!("{}{joint}timeout={seconds}s", self.path)
@@ -156,21 +222,37 @@ impl WebhookClient {
         body: &Value,
         timeout: Duration,
     ) -> Result<Value, CallError> {
-        let failed = |why: String| CallError::Failed { url: target.url(timeout), why };
-        let body = Bytes::from(body.to_string());
+        let answer = self.fetch(target, Some(&body.to_string().into()), timeout).await?;
+        serde_json::from_slice(&answer).map_err(|_| CallError::Failed {
+            method: "Post",
+            url: target.url(Some(timeout)),
+            why: "the answer is no JSON".into(),
+        })
+    }
+
+    /// Posts JSON, or gets if there is none, and gives whatever comes back.
+    ///
+    /// # Errors
+    /// As [`WebhookClient::call`].
+    pub async fn fetch(
+        &self,
+        target: &Target,
+        body: Option<&Bytes>,
+        timeout: Duration,
+    ) -> Result<Bytes, CallError> {
+        let method = if body.is_some() { "Post" } else { "Get" };
+        let failed =
+            |why| CallError::Failed { method, url: target.url(body.and(Some(timeout))), why };
         let work = async {
             // Boxed, or all who may come to call a webhook have room for this at any time.
-            let answer = Box::pin(self.send(target, &body, timeout)).await.map_err(failed)?;
+            let answer = Box::pin(self.send(target, body, timeout)).await.map_err(failed)?;
             let (head, incoming) = answer.into_parts();
             let bytes = Limited::new(incoming, MOST_BYTES)
                 .collect()
                 .await
                 .map_err(|e| failed(format!("reading the answer: {e}")))?
                 .to_bytes();
-            read(head.status, &bytes).map_err(|e| match e {
-                CallError::Config(why) => failed(why),
-                other => other,
-            })
+            if head.status.is_success() { Ok(bytes) } else { Err(refusal(head.status, &bytes)) }
         };
         match tokio::time::timeout(timeout, work).await {
             Ok(result) => result,
@@ -182,7 +264,7 @@ impl WebhookClient {
     async fn send(
         &self,
         target: &Target,
-        body: &Bytes,
+        body: Option<&Bytes>,
         timeout: Duration,
     ) -> Result<http::Response<Incoming>, String> {
         let place = place(target);
@@ -203,7 +285,7 @@ impl WebhookClient {
         place: [u8; 32],
         sender: Sender,
         target: &Target,
-        body: &Bytes,
+        body: Option<&Bytes>,
         timeout: Duration,
     ) -> Result<http::Response<Incoming>, hyper::Error> {
         match sender {
@@ -252,8 +334,10 @@ impl WebhookClient {
                 self.dialer.service(namespace, name, *port).await?
             }
         };
-        let config = tls_config(&target.ca_bundle, None)?;
-        handshake(stream, config, &target.authority().0).await
+        match target.tls {
+            true => handshake(stream, target.tls_config()?, &target.authority().0).await,
+            false => speak(stream, false).await,
+        }
     }
 }
 
@@ -268,6 +352,11 @@ async fn handshake(
     let stream =
         TlsConnector::from(config).connect(name, stream).await.map_err(|e| tls_fault(&e))?;
     let speaks_two = stream.get_ref().1.alpn_protocol() == Some(b"h2");
+    speak(Box::new(stream), speaks_two).await
+}
+
+/// HTTP on a stream.
+async fn speak(stream: Stream, speaks_two: bool) -> Result<Sender, String> {
     let io = TokioIo::new(stream);
     if speaks_two {
         let (sender, connection) =
@@ -310,10 +399,7 @@ pub fn tls_fault(error: &std::io::Error) -> String {
 ///
 /// # Errors
 /// If the PEM holds no usable certificate.
-pub fn tls_config(
-    ca_pem: &[u8],
-    own: Option<&crate::key_files::Pair>,
-) -> Result<Arc<ClientConfig>, String> {
+pub fn tls_config(ca_pem: &[u8], own: Option<&Pair>) -> Result<Arc<ClientConfig>, String> {
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(ca_pem) {
         let certificate =
@@ -342,27 +428,28 @@ pub fn tls_config(
     Ok(Arc::new(config))
 }
 
-/// What tells connections apart: where they lead and who is believed there.
+/// What tells connections apart: where they lead, as whom, and who is believed there.
 fn place(target: &Target) -> [u8; 32] {
     let (host, port) = target.authority();
     let sort = matches!(target.at, At::Service { .. });
     let mut hash = Sha256::new();
-    hash.update(format!("{sort} {host} {port} "));
+    let own = &target.credentials.certificate;
+    hash.update(format!("{sort} {} {host} {port} {own:?} ", target.tls));
     hash.update(&target.ca_bundle);
     hash.finalize().into()
 }
 
 fn request(
     target: &Target,
-    body: &Bytes,
+    body: Option<&Bytes>,
     timeout: Duration,
     absolute: bool,
 ) -> Request<Full<Bytes>> {
     let (host, port) = target.authority();
-    let path = target.path_with(timeout);
-    let uri = if absolute { format!("https://{host}:{port}{path}") } else { path };
-    let mut request = Request::new(Full::new(body.clone()));
-    *request.method_mut() = Method::POST;
+    let timeout = body.and(Some(timeout));
+    let uri = if absolute { target.url(timeout) } else { target.path_with(timeout) };
+    let mut request = Request::new(Full::new(body.cloned().unwrap_or_default()));
+    *request.method_mut() = if body.is_some() { Method::POST } else { Method::GET };
     // Both were taken apart from a URL or made of names that were validated.
     *request.uri_mut() = uri.parse().unwrap_or_default();
     let headers = request.headers_mut();
@@ -373,17 +460,21 @@ fn request(
     ] {
         headers.insert(name, http::HeaderValue::from_static(value));
     }
+    let token = &target.credentials.token;
+    if !token.is_empty()
+        && let Ok(mut value) = http::HeaderValue::from_str(&format!("Bearer {token}"))
+    {
+        value.set_sensitive(true);
+        headers.insert(header::AUTHORIZATION, value);
+    }
     if !absolute && let Ok(value) = http::HeaderValue::from_str(&format!("{host}:{port}")) {
         headers.insert(header::HOST, value);
     }
     request
 }
 
-fn read(status: StatusCode, bytes: &[u8]) -> Result<Value, CallError> {
+fn refusal(status: StatusCode, bytes: &[u8]) -> CallError {
     let value: Option<Value> = serde_json::from_slice(bytes).ok();
-    if status.is_success() {
-        return value.ok_or_else(|| CallError::Config("the answer is no JSON".into()));
-    }
     let said = value.as_ref().and_then(|v| v["message"].as_str()).map(str::to_owned);
     let message = said.unwrap_or_else(|| match status {
         StatusCode::NOT_FOUND => "the server could not find the requested resource".into(),
@@ -399,7 +490,7 @@ fn read(status: StatusCode, bytes: &[u8]) -> Result<Value, CallError> {
             other.as_u16()
         ),
     });
-    Err(CallError::Status { code: status.as_u16(), message })
+    CallError::Status { code: status.as_u16(), message }
 }
 
 #[cfg(test)]
@@ -412,7 +503,10 @@ mod tests {
         let service = json!({"service": {"namespace": "ns", "name": "svc", "path": "/a"}});
         let target = Target::parse(&service).unwrap();
         assert_eq!(target.authority(), ("svc.ns.svc".to_owned(), 443));
-        assert_eq!(target.url(Duration::from_millis(1500)), "https://svc.ns.svc:443/a?timeout=2s");
+        assert_eq!(
+            target.url(Some(Duration::from_millis(1500))),
+            "https://svc.ns.svc:443/a?timeout=2s"
+        );
         let url = Target::parse(&json!({"url": "https://h:8443/x"})).unwrap();
         assert_eq!(url.authority(), ("h".to_owned(), 8443));
         assert!(Target::parse(&json!({})).is_err());

@@ -51,13 +51,17 @@ pub async fn create(
 ) -> Result<Response<Body>, ApiError> {
     let dry = cx.dry_run("CreateOptions")?;
     let value = decode_object(cx, kind, body, "CreateOptions")?;
+    cx.audit.name(metadata::name(&value));
     if value["metadata"]["resourceVersion"].as_str().is_some_and(|text| !text.is_empty()) {
         return Err(ApiError::bad_request(
             "resourceVersion should not be set on objects to be created",
         ));
     }
     match create_value(api, cx, kind, value, dry, false).await? {
-        Created::Kept(object) => respond(cx, kind, StatusCode::CREATED, &object),
+        Created::Kept(object) => {
+            cx.audit.name(&object.key.name);
+            respond(cx, kind, StatusCode::CREATED, &object)
+        }
         Created::Dry(value) => respond_value(cx, kind, StatusCode::CREATED, &value),
     }
 }

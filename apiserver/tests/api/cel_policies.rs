@@ -5,12 +5,12 @@ use serde_json::{Value, json};
 
 const GROUP: &str = "/apis/admissionregistration.k8s.io/v1";
 
-fn rules(resource: &str, operations: &[&str]) -> Value {
+pub fn rules(resource: &str, operations: &[&str]) -> Value {
     json!({"resourceRules": [{"apiGroups": ["*"], "apiVersions": ["*"], "resources": [resource],
         "operations": operations}]})
 }
 
-async fn policy(client: &Client, kind: &str, name: &str, spec: Value) {
+pub async fn policy(client: &Client, kind: &str, name: &str, spec: Value) {
     let plural = match kind {
         "Validating" => "validatingadmissionpolicies",
         _ => "mutatingadmissionpolicies",
@@ -20,7 +20,7 @@ async fn policy(client: &Client, kind: &str, name: &str, spec: Value) {
     client.post(&format!("{GROUP}/{plural}"), &object).await.expect(201);
 }
 
-async fn bind(client: &Client, kind: &str, name: &str, extra: Value) {
+pub async fn bind(client: &Client, kind: &str, name: &str, extra: Value) {
     let mut spec = json!({"policyName": name});
     if kind == "Validating" {
         spec["validationActions"] = json!(["Deny"]);

@@ -4,6 +4,7 @@
 mod access;
 mod addresses;
 mod aggregation;
+mod audit;
 mod autoscalers;
 mod balancers;
 mod cel_policies;

@@ -39,6 +39,7 @@
 //! | Webhooks that lock themselves out | src/admission/webhook/mod.rs | webhooks_are_not_asked_about_webhooks |
 //! | Ephemeral containers past the pod rules (2023-2727) | src/admission/pod_security | policies.rs |
 //! | Secrets in logs (2019-11250, 2020-8563) | nothing logs bodies or headers | scenario secrets |
+//! | Credentials in the audit log | src/audit/policy.rs `is_confidential` | audit.rs no_policy_gets_credentials_into_the_log |
 //! | Secrets on disk | store: sealed envelopes; files 0600 | store tests, pki.rs |
 //! | Profiling, debug pages (2019-11248) | there are none | access.rs strangers_see_health_and_version_only |
 //!

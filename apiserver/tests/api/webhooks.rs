@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 use std::sync::atomic::Ordering;
 
 const MUTATING: &str = "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations";
-const VALIDATING: &str = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
+pub const VALIDATING: &str =
+    "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
 
 fn rule(operations: &[&str], resource: &str) -> Value {
     json!({"operations": operations, "apiGroups": ["*"], "apiVersions": ["*"],
@@ -44,7 +45,7 @@ fn mutating(name: &str, server: &HookServer, change: Value) -> Value {
     configuration("MutatingWebhookConfiguration", name, server, change)
 }
 
-fn validating(name: &str, server: &HookServer, change: Value) -> Value {
+pub fn validating(name: &str, server: &HookServer, change: Value) -> Value {
     configuration("ValidatingWebhookConfiguration", name, server, change)
 }
 

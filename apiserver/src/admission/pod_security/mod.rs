@@ -1,8 +1,8 @@
 //! PodSecurity: a namespace's labels say how much its pods may do.
 //!
 //! `enforce` refuses pods, `warn` tells whoever creates one or a workload with a template of one and
-//! is as strict as `enforce` where no label says otherwise; `audit` is for a log that there is not
-//! yet. Whoever makes a namespace stricter is told which of its pods would be refused now.
+//! is as strict as `enforce` where no label says otherwise; `audit` says the same to the audit
+//! log. Whoever makes a namespace stricter is told which of its pods would be refused now.
 
 mod checks;
 
@@ -65,14 +65,27 @@ impl Plugin for PodSecurity {
         let Some(labels) = namespace_labels(&api.storage.view(), &a.namespace) else {
             return Ok(());
         };
-        let pod = match template(a) {
-            Some(path) => a.object.pointer(path),
-            None if a.operation == Operation::Update && !is_significant(&a.object, a.old) => None,
-            None => match Policy::enforce(&labels).fault(&a.object) {
-                Some(why) => return Err(a.forbidden(format!("violates PodSecurity {why}"))),
-                None => Some(&a.object),
-            },
+        let enforced = Policy::enforce(&labels);
+        let (pod, refusal) = match template(a) {
+            Some(path) => (a.object.pointer(path), None),
+            None if a.operation == Operation::Update && !is_significant(&a.object, a.old) => {
+                return Ok(());
+            }
+            None => (Some(&a.object), enforced.fault(&a.object)),
         };
+        if a.cx.audit.are_kept() {
+            let note =
+                |key: &str, text: String| a.cx.audit.annotate(&format!("{PREFIX}{key}"), &text);
+            if template(a).is_none() {
+                note("enforce-policy", enforced.to_string());
+            }
+            if let Some(why) = pod.and_then(|pod| Policy::audit(&labels).fault(pod)) {
+                note("audit-violations", format!("would violate PodSecurity {why}"));
+            }
+        }
+        if let Some(why) = refusal {
+            return Err(a.forbidden(format!("violates PodSecurity {why}")));
+        }
         let why = pod.and_then(|pod| Policy::warn(&labels).fault(pod));
         a.cx.warn(why.map(|why| format!("would violate PodSecurity {why}")));
         Ok(())
@@ -110,6 +123,12 @@ impl Policy {
             Some(word) => Level::parse(word).unwrap_or(Level::Restricted),
         };
         Policy { level, minor: version(labels, "enforce-version").unwrap_or(LATEST) }
+    }
+
+    /// What the audit log is told of.
+    fn audit(labels: &Value) -> Self {
+        let level = label(labels, "audit").and_then(Level::parse).unwrap_or(Level::Privileged);
+        Policy { level, minor: version(labels, "audit-version").unwrap_or(LATEST) }
     }
 
     /// What their makers are warned of. What makes no sense warns of nothing.

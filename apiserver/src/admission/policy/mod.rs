@@ -22,6 +22,8 @@ use serde_json::Value;
 use std::sync::Arc;
 
 const GROUP: &str = "admissionregistration.k8s.io";
+/// The audit annotation for bindings with the action `Audit`.
+const FAILURES: &str = "validation.policy.admission.k8s.io/validation_failure";
 
 /// One of the two plugins.
 pub struct Policies {
@@ -80,7 +82,7 @@ impl Policies {
         let labels = namespace.as_ref().map(|n| &n["metadata"]["labels"]);
         let forms = Forms::default();
         let others = forms.others(api, a.kind);
-        let mut refusals = Vec::new();
+        let (mut refusals, mut audited) = (Vec::new(), Vec::new());
         for policy in policies.iter() {
             let Some(kind) = policy.matches.wants(a, &others, labels)? else { continue };
             let Expressions::Validating(expressions) = &policy.expressions else { continue };
@@ -94,11 +96,15 @@ impl Policies {
                     Ok(params) => {
                         for param in params {
                             let input = Input { params: (&param).into(), ..input.clone() };
-                            act(a, policy, binding, expressions.evaluate(&input), &mut refusals);
+                            let denials = expressions.evaluate(&input);
+                            act(a, policy, binding, denials, &mut refusals, &mut audited);
                         }
                     }
                 }
             }
+        }
+        if !audited.is_empty() {
+            a.cx.audit.annotate(FAILURES, &Value::from(audited).to_string());
         }
         refusals.into_iter().next().map_or(Ok(()), |refusal| {
             let what = "ValidatingAdmissionPolicy";
@@ -206,10 +212,15 @@ fn act(
     binding: &Binding,
     denials: Vec<Denial>,
     refusals: &mut Vec<Refusal>,
+    audited: &mut Vec<Value>,
 ) {
     for denial in denials {
         let acts = |action: &str| binding.actions.iter().any(|a| a == action);
         if acts("Audit") {
+            audited.push(serde_json::json!({
+                "message": denial.message, "policy": policy.name, "binding": binding.name,
+                "validationActions": binding.actions,
+            }));
             let (policy, binding) = (&policy.name, &binding.name);
             tracing::info!(policy, binding, message = denial.message, "a policy was not met");
         }

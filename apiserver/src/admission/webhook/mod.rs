@@ -268,13 +268,15 @@ async fn call(
         return Err(ApiError::bad_request(why));
     }
     match try_call(api, a, (hook, kind), mutating).await {
-        Ok(verdict) if verdict.allowed => {
-            a.cx.warn(verdict.warnings.iter().cloned());
-            Ok(Some(verdict))
-        }
         Ok(verdict) => {
             a.cx.warn(verdict.warnings.iter().cloned());
-            Err(denied(&hook.name, &verdict.status))
+            for (key, value) in &verdict.annotations {
+                a.cx.audit.annotate(&format!("{}/{key}", hook.name), value);
+            }
+            match verdict.allowed {
+                true => Ok(Some(verdict)),
+                false => Err(denied(&hook.name, &verdict.status)),
+            }
         }
         Err(why) if hook.ignores_failure => {
             tracing::warn!(webhook = hook.name, why, "calling a webhook failed, failing open");

@@ -7,6 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use rkube_api::registry::Kind;
 use rkube_api::{ApiError, Reason};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 
 /// What a webhook has answered.
 #[derive(Debug, PartialEq)]
@@ -19,6 +20,8 @@ pub struct Verdict {
     pub patch: Vec<u8>,
     /// For the client.
     pub warnings: Vec<String>,
+    /// For the audit log.
+    pub annotations: BTreeMap<String, String>,
 }
 
 /// The review of a request for a webhook that sees it as `kind`, in a version of reviews.
@@ -37,7 +40,6 @@ pub fn request(
         false => json!({"group": asked.group, "version": asked.version, "kind": asked.kind}),
     };
     let resource = |k: &Kind| json!({"group": k.group, "version": k.version, "resource": k.plural});
-    let identity = a.identity();
     let mut request = json!({
         "uid": uid,
         "kind": seen,
@@ -45,7 +47,7 @@ pub fn request(
         "requestKind": {"group": asked.group, "version": asked.version, "kind": asked.kind},
         "requestResource": resource(a.kind),
         "operation": a.operation.as_str(),
-        "userInfo": {"username": identity.user, "groups": identity.groups},
+        "userInfo": a.identity().user_info(),
         "object": object,
         "oldObject": old,
         "dryRun": a.dry_run,
@@ -99,11 +101,13 @@ pub fn verdict(
         check_patch(&patch, &text(&response["patchType"]), mutating)?;
     }
     let warnings = response["warnings"].as_array().into_iter().flatten();
+    let annotations = response["auditAnnotations"].as_object().into_iter().flatten();
     Ok(Verdict {
         allowed: response["allowed"].as_bool().unwrap_or(false),
         status: response["status"].clone(),
         patch: if mutating { patch } else { Vec::new() },
         warnings: warnings.filter_map(|w| w.as_str().map(str::to_owned)).collect(),
+        annotations: annotations.map(|(key, value)| (key.clone(), text(value))).collect(),
     })
 }
 

@@ -17,6 +17,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::net::TcpListener;
+use tokio::sync::mpsc;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -46,6 +47,12 @@ impl HookServer {
     /// A webhook that never answers.
     pub async fn slow() -> Self {
         Self::with(None, Arc::new(|_| None)).await
+    }
+
+    /// The same, and word of each call.
+    pub async fn holding() -> (Self, mpsc::UnboundedReceiver<()>) {
+        let (call, called) = mpsc::unbounded_channel();
+        (Self::with(None, Arc::new(move |_| call.send(()).ok().and(None))).await, called)
     }
 
     /// Any server, whose clients have to show a certificate of a CA.
@@ -100,6 +107,17 @@ impl HookServer {
     /// A `clientConfig` that leads here.
     pub fn by_url(&self, path: &str) -> Value {
         json!({"url": format!("https://localhost:{}{path}", self.port()), "caBundle": self.ca_bundle()})
+    }
+
+    /// A kubeconfig that leads here.
+    pub fn kubeconfig(&self, user: Value) -> Value {
+        json!({
+            "clusters": [{"name": "c", "cluster": {"server": self.by_url("/")["url"],
+                "certificate-authority-data": self.ca_bundle()}}],
+            "users": [{"name": "u", "user": user}],
+            "contexts": [{"name": "x", "context": {"cluster": "c", "user": "u"}}],
+            "current-context": "x",
+        })
     }
 
     /// The last review.

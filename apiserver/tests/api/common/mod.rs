@@ -282,6 +282,11 @@ impl Events {
     }
 }
 
+/// What must come; a test fails rather than hangs.
+pub async fn soon<T>(work: impl Future<Output = T>) -> T {
+    tokio::time::timeout(Duration::from_secs(60), work).await.expect("it within a minute")
+}
+
 /// A ConfigMap.
 pub fn config_map(name: &str) -> Value {
     serde_json::json!({

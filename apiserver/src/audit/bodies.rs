@@ -1,0 +1,87 @@
+//! Copies of bodies, taken as they pass, and the objects in them as JSON.
+
+use crate::negotiate::{self, Encoding};
+use flate2::read::GzDecoder;
+use http::{HeaderMap, header};
+use rkube_api::schema::{self, protobuf};
+use serde_json::Value;
+use std::io::Read;
+
+/// A larger body is left out of its event.
+const MOST_BYTES: usize = 4 << 20;
+
+/// What has passed of a body.
+pub struct BodyCopy {
+    /// None once it is too much.
+    bytes: Option<Vec<u8>>,
+    encoding: Encoding,
+    gzipped: bool,
+}
+
+impl BodyCopy {
+    /// For the body of a request.
+    pub fn of_request(headers: &HeaderMap) -> Self {
+        let content_type = headers.get(header::CONTENT_TYPE).and_then(|v| v.to_str().ok());
+        let encoding = match negotiate::media_type(content_type) {
+            patch if patch.ends_with("+yaml") => Encoding::Yaml,
+            other => Encoding::of(other).unwrap_or(Encoding::Json),
+        };
+        // The server unpacks no request, whatever that says of itself.
+        BodyCopy { bytes: Some(Vec::new()), encoding, gzipped: false }
+    }
+
+    /// For the body of an answer.
+    pub fn of_response(headers: &HeaderMap) -> Self {
+        let gzipped = headers.get(header::CONTENT_ENCODING).is_some_and(|v| v == "gzip");
+        BodyCopy { gzipped, ..Self::of_request(headers) }
+    }
+
+    /// Takes the next piece.
+    pub fn add(&mut self, piece: &[u8]) {
+        match &mut self.bytes {
+            Some(bytes) if bytes.len() + piece.len() <= MOST_BYTES => {
+                bytes.extend_from_slice(piece)
+            }
+            _ => self.bytes = None,
+        }
+    }
+
+    /// The object or patch; null if nothing has passed, None if it is too large or can't be read.
+    pub fn object(&self) -> Option<Value> {
+        let mut bytes = self.bytes.as_ref()?;
+        if bytes.is_empty() {
+            return Some(Value::Null);
+        }
+        let mut unpacked = Vec::new();
+        if self.gzipped {
+            let mut reader = GzDecoder::new(&bytes[..]).take(MOST_BYTES as u64 + 1);
+            reader.read_to_end(&mut unpacked).ok().filter(|length| *length <= MOST_BYTES)?;
+            bytes = &unpacked;
+        }
+        match self.encoding {
+            Encoding::Json => serde_json::from_slice(bytes).ok(),
+            Encoding::Yaml => rkube_api::yaml::parse_value(str::from_utf8(bytes).ok()?).ok(),
+            Encoding::Protobuf => from_protobuf(bytes),
+        }
+    }
+}
+
+fn from_protobuf(bytes: &[u8]) -> Option<Value> {
+    let (schema, gvk) = (schema::builtin(), protobuf::peek_kind(bytes).ok()?);
+    let id = schema.id_of_kind(&gvk.group, &gvk.version, &gvk.kind);
+    let id = id.or_else(|| schema.id(&format!("meta.v1.{}", gvk.kind)))?;
+    Some(protobuf::decode(schema, id, bytes).ok()?.value)
+}
+
+/// Takes the managed fields out of an object, of the items of a list and of the rows of a table.
+pub fn omit_managed_fields(object: &mut Value) {
+    if let Some(Value::Object(metadata)) = object.get_mut("metadata") {
+        metadata.remove("managedFields");
+    }
+    if let Some(Value::Array(items)) = object.get_mut("items") {
+        items.iter_mut().for_each(omit_managed_fields);
+    }
+    if let Some(Value::Array(rows)) = object.get_mut("rows") {
+        rows.iter_mut().filter_map(|row| row.get_mut("object")).for_each(omit_managed_fields);
+    }
+}

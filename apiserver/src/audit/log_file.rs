@@ -1,0 +1,143 @@
+//! The file of the audit log. A full `audit.log` becomes `audit-2026-01-31T23-59-59.000.log`, as upstream's.
+
+use jiff::civil::DateTime;
+use jiff::tz::Offset;
+use jiff::{SignedDuration, Timestamp};
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+const STAMP: &str = "%Y-%m-%dT%H-%M-%S%.3f";
+
+/// How much of a log is kept; 0 sets no limit.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Rotation {
+    /// The size of one file.
+    pub max_bytes: u64,
+    /// The number of full files.
+    pub max_backups: usize,
+    /// Their age.
+    pub max_days: u32,
+}
+
+/// It is opened for each write, so that others may move or remove it at any time.
+pub struct LogFile {
+    /// None for standard output.
+    path: Option<PathBuf>,
+    rotation: Rotation,
+    /// When old files were last looked for.
+    pruned: Timestamp,
+}
+
+impl LogFile {
+    /// Makes sure that it can be written.
+    pub fn open(path: &Path, rotation: Rotation) -> io::Result<Self> {
+        let path = (path != "-").then(|| std::path::absolute(path)).transpose()?;
+        if let Some(path) = &path {
+            fs::create_dir_all(folder(path))?;
+            open(path)?;
+        }
+        Ok(LogFile { path, rotation, pruned: Timestamp::UNIX_EPOCH })
+    }
+
+    /// Writes whole lines, all of them or none.
+    pub fn append(&mut self, lines: &str, now: Timestamp) -> io::Result<()> {
+        let Some(path) = &self.path else { return io::stdout().write_all(lines.as_bytes()) };
+        let mut file = open(path)?;
+        let mut length = file.metadata()?.len();
+        let most = self.rotation.max_bytes;
+        let is_full = most > 0 && length > 0 && length + lines.len() as u64 > most;
+        if is_full {
+            fs::rename(path, free_name(path, now))?;
+            (file, length) = (open(path)?, 0);
+        }
+        if is_full || now.duration_since(self.pruned).as_hours() != 0 {
+            self.pruned = now;
+            if let Err(error) = prune(path, self.rotation, now) {
+                tracing::warn!(%error, "removing old audit logs failed");
+            }
+        }
+        // Half a line, as a full disk leaves it, would spoil the next one too.
+        file.write_all(lines.as_bytes()).inspect_err(|_| drop(file.set_len(length)))
+    }
+}
+
+fn open(path: &Path) -> io::Result<File> {
+    File::options().append(true).create(true).mode(0o600).open(path)
+}
+
+fn folder(path: &Path) -> &Path {
+    path.parent().unwrap_or(path)
+}
+
+/// What stands before and after the time in the name of a full file.
+fn around_stamp(path: &Path) -> (String, String) {
+    let ending = path.extension().map(|ending| format!(".{}", ending.display()));
+    (format!("{}-", path.file_stem().unwrap_or_default().display()), ending.unwrap_or_default())
+}
+
+fn free_name(path: &Path, mut time: Timestamp) -> PathBuf {
+    let (before, after) = around_stamp(path);
+    loop {
+        let name = path.with_file_name(format!("{before}{}{after}", time.strftime(STAMP)));
+        if !name.exists() {
+            return name;
+        }
+        time += SignedDuration::from_millis(1);
+    }
+}
+
+fn prune(path: &Path, rotation: Rotation, now: Timestamp) -> io::Result<()> {
+    let (before, after) = around_stamp(path);
+    let with_age = |entry: fs::DirEntry| {
+        let name = entry.file_name();
+        let stamp = name.to_str()?.strip_prefix(&before)?.strip_suffix(&after)?;
+        let time = Offset::UTC.to_timestamp(DateTime::strptime(STAMP, stamp).ok()?).ok()?;
+        Some((now.duration_since(time), entry.path()))
+    };
+    let mut full: Vec<_> = fs::read_dir(folder(path))?.flatten().filter_map(with_age).collect();
+    full.sort();
+    for (newer, (age, file)) in full.iter().enumerate() {
+        let too_many = rotation.max_backups > 0 && newer >= rotation.max_backups;
+        let too_old = rotation.max_days > 0 && age.as_hours() / 24 >= i64::from(rotation.max_days);
+        if too_many || too_old {
+            fs::remove_file(file)?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_files_are_kept_by_number_and_age() {
+        let folder = tempfile::tempdir().unwrap();
+        let files = || {
+            let show = |e: fs::DirEntry| {
+                format!("{} {}", e.file_name().display(), fs::read_to_string(e.path()).unwrap())
+            };
+            let mut all: Vec<_> = fs::read_dir(&folder).unwrap().flatten().map(show).collect();
+            all.sort();
+            all
+        };
+        fs::write(folder.path().join("audit-notes.log"), "mine").unwrap();
+        let rotation = Rotation { max_bytes: 2, max_backups: 2, max_days: 1 };
+        let mut log = LogFile::open(&folder.path().join("audit.log"), rotation).unwrap();
+        let now: Timestamp = "2026-01-31T12:00:00Z".parse().unwrap();
+        for text in ["a", "b", "c", "d", "long", "e"] {
+            log.append(text, now).unwrap();
+        }
+        let expected = [
+            "audit-2026-01-31T12-00-00.001.log cd",
+            "audit-2026-01-31T12-00-00.002.log long",
+            "audit-notes.log mine",
+            "audit.log e",
+        ];
+        assert_eq!(files(), expected);
+        log.append("f", now + SignedDuration::from_hours(25)).unwrap();
+        assert_eq!(files(), ["audit-notes.log mine", "audit.log ef"]);
+    }
+}

@@ -1,0 +1,97 @@
+//! The audit log: who asked for what and what came of it, in the form of `audit.k8s.io/v1`.
+//!
+//! The [`policy`] says how much is told of a request. Its [`Record`] gathers that and makes an event at each
+//! stage; the [`outlets`] bring events to a file and to a webhook. Without a policy none of this exists.
+
+mod backlog;
+mod bodies;
+mod log_file;
+mod notes;
+mod outlets;
+mod policy;
+mod record;
+
+pub use log_file::Rotation;
+pub use notes::Notes;
+pub use record::Record;
+
+use crate::authn::Identity;
+use crate::body::RequestBody;
+use crate::diagnostics::Diagnostics;
+use crate::request_info::RequestInfo;
+use crate::settings_file::{self, SettingsError};
+use crate::webhook_client::WebhookClient;
+use crate::webhook_file;
+use http::Request;
+use log_file::LogFile;
+use outlets::Outlets;
+use policy::Policy;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Instant;
+
+/// What is audited, and where to.
+#[derive(Clone, Debug)]
+pub struct AuditConfig {
+    /// A `Policy` of `audit.k8s.io/v1`.
+    pub policy_file: PathBuf,
+    /// The log; `-` is standard output.
+    pub log_path: Option<PathBuf>,
+    /// How much of it is kept.
+    pub rotation: Rotation,
+    /// A kubeconfig that names a webhook for the events.
+    pub webhook_file: Option<PathBuf>,
+}
+
+/// The audit of one server.
+pub struct Audit {
+    policy: Policy,
+    outlets: Arc<Outlets>,
+}
+
+impl Audit {
+    /// Reads the settings and opens the log.
+    pub fn open(config: &AuditConfig) -> Result<Self, SettingsError> {
+        let policy = settings_file::read("audit policy", &config.policy_file, Policy::parse)?;
+        let webhook = |path: &Path| {
+            settings_file::read("audit webhook", path, |text| webhook_file::parse(text, path))
+        };
+        let log = |path: &Path| {
+            let opened = LogFile::open(path, config.rotation);
+            opened.map_err(|e| SettingsError {
+                what: "audit log",
+                path: path.into(),
+                why: e.to_string(),
+            })
+        };
+        let webhook = config.webhook_file.as_deref().map(webhook).transpose()?;
+        let log = config.log_path.as_deref().map(log).transpose()?;
+        Ok(Audit { policy, outlets: Arc::new(Outlets::new(log, webhook)) })
+    }
+
+    /// The record of a request, if the policy wants one. Waits while the log is far behind, so that
+    /// nobody hides a request in a flood of others.
+    pub async fn begin(
+        &self,
+        (id, received): (&str, Instant),
+        user: &Identity,
+        info: &RequestInfo,
+        request: &mut Request<RequestBody>,
+    ) -> Option<Box<Record>> {
+        let treatment = self.policy.treatment(user, info)?;
+        self.outlets.room().await;
+        let event = record::first_event(id, received, user, info, request);
+        Some(Box::new(Record::begin(Arc::clone(&self.outlets), treatment, event, info, request)))
+    }
+
+    /// Delivers events until [`Audit::close`], and then those that are left.
+    pub async fn deliver(&self, client: &WebhookClient, diagnostics: &Diagnostics) {
+        diagnostics.add_metrics(self.outlets.metrics());
+        diagnostics.tasks().finish("audit", || self.outlets.deliver(client)).await;
+    }
+
+    /// Says that the last request is answered.
+    pub fn close(&self) {
+        self.outlets.close();
+    }
+}

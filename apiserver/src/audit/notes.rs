@@ -1,0 +1,52 @@
+//! What those who handle a request add to its audit events.
+
+use parking_lot::Mutex;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Among a request's extensions. The default is that of a request that is not audited, and keeps nothing.
+#[derive(Clone, Default)]
+pub struct Notes(Option<Arc<Mutex<Noted>>>);
+
+#[derive(Default)]
+struct Noted {
+    annotations: BTreeMap<String, String>,
+    name: String,
+}
+
+impl Notes {
+    pub(super) fn kept() -> Self {
+        Notes(Some(Arc::default()))
+    }
+
+    /// Whether it is worth working anything out.
+    pub fn are_kept(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Adds an annotation. The first value of a key stays, so that no webhook rewrites the server's own.
+    pub fn annotate(&self, key: &str, value: &str) {
+        if let Some(noted) = &self.0 {
+            noted.lock().annotations.entry(key.into()).or_insert_with(|| value.into());
+        }
+    }
+
+    /// Says what the object is called, which the path of a create does not.
+    pub fn name(&self, name: &str) {
+        if let Some(noted) = &self.0 {
+            name.clone_into(&mut noted.lock().name);
+        }
+    }
+
+    pub(super) fn write_into(&self, event: &mut Value) {
+        let Some(noted) = &self.0 else { return };
+        let noted = noted.lock();
+        for (key, value) in &noted.annotations {
+            event["annotations"][key] = value.as_str().into();
+        }
+        if event["verb"] == "create" && !noted.name.is_empty() {
+            event["objectRef"]["name"] = noted.name.as_str().into();
+        }
+    }
+}

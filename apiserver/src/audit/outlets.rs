@@ -1,0 +1,146 @@
+//! Where events go. A log that is behind holds new requests up; a webhook that is behind loses events,
+//! since it may well run in this cluster and need the API to come back.
+
+use super::backlog::{Backlog, Line};
+use super::log_file::LogFile;
+use crate::webhook_client::{CallError, Target, WebhookClient};
+use bytes::Bytes;
+use jiff::Timestamp;
+use parking_lot::Mutex;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::registry::Registry;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How long events gather after a call of the webhook, unless a batch is whole before.
+const GATHER: Duration = Duration::from_secs(1);
+const CALL_DEADLINE: Duration = Duration::from_secs(30);
+/// Seconds between the attempts at one batch.
+const PAUSES: [u64; 6] = [1, 2, 4, 8, 15, 30];
+
+/// The log and the webhook, each with what waits for it.
+pub struct Outlets {
+    log: Option<(Arc<Mutex<LogFile>>, Backlog)>,
+    webhook: Option<(Target, Backlog)>,
+    events: Counter,
+    lost: Family<[(&'static str, &'static str); 1], Counter>,
+}
+
+impl Outlets {
+    pub fn new(log: Option<LogFile>, webhook: Option<Target>) -> Self {
+        Outlets {
+            log: log.map(|file| (Arc::new(Mutex::new(file)), Backlog::default())),
+            webhook: webhook.map(|target| (target, Backlog::default())),
+            events: Counter::default(),
+            lost: Family::default(),
+        }
+    }
+
+    /// What is counted, under upstream's names.
+    pub fn metrics(&self) -> Registry {
+        let mut registry = Registry::default();
+        registry.register("apiserver_audit_event", "Audit events made", self.events.clone());
+        registry.register("apiserver_audit_error", "Audit events lost", self.lost.clone());
+        registry
+    }
+
+    /// Waits until the log can take the events of another request.
+    pub async fn room(&self) {
+        if let Some((_, backlog)) = &self.log {
+            backlog.room().await;
+        }
+    }
+
+    pub fn send(&self, line: Line) {
+        self.events.inc();
+        if let Some((_, backlog)) = &self.log {
+            backlog.push(Arc::clone(&line));
+        }
+        match &self.webhook {
+            Some((_, backlog)) if backlog.is_full() => self.lose("webhook", 1, "too many wait"),
+            Some((_, backlog)) => backlog.push(line),
+            None => {}
+        }
+    }
+
+    pub fn close(&self) {
+        self.log.iter().for_each(|(_, backlog)| backlog.close());
+        self.webhook.iter().for_each(|(_, backlog)| backlog.close());
+    }
+
+    /// Ends once they are closed and nothing waits.
+    pub async fn deliver(&self, client: &WebhookClient) {
+        tokio::join!(self.to_log(), self.to_webhook(client));
+    }
+
+    async fn to_log(&self) {
+        let Some((file, backlog)) = &self.log else { return };
+        while let Some(batch) = backlog.next_batch().await {
+            let (file, events) = (Arc::clone(file), batch.len());
+            let write = move || file.lock().append(&(batch.join("\n") + "\n"), Timestamp::now());
+            let written = tokio::task::spawn_blocking(write).await;
+            if let Err(error) = written.unwrap_or_else(|fallen| Err(fallen.into())) {
+                self.lose("log", events, &error.to_string());
+            }
+        }
+    }
+
+    async fn to_webhook(&self, client: &WebhookClient) {
+        let Some((target, backlog)) = &self.webhook else { return };
+        while let Some(batch) = backlog.next_batch().await {
+            let list = Bytes::from(format!(
+                r#"{{"kind":"EventList","apiVersion":"audit.k8s.io/v1","metadata":{{}},"items":[{}]}}"#,
+                batch.join(",")
+            ));
+            let mut pauses = PAUSES.into_iter().map(Duration::from_secs);
+            while let Err(error) = client.fetch(target, Some(&list), CALL_DEADLINE).await {
+                let again = match pauses.next().filter(|_| may_pass(&error)) {
+                    Some(pause) => timeout(pause, backlog.closed()).await.is_err(),
+                    None => false,
+                };
+                if !again {
+                    self.lose("webhook", batch.len(), &error.to_string());
+                    break;
+                }
+            }
+            let _ = timeout(GATHER, backlog.whole_batch()).await;
+        }
+    }
+
+    fn lose(&self, outlet: &'static str, events: usize, why: &str) {
+        self.lost.get_or_create(&[("plugin", outlet)]).inc_by(events as u64);
+        tracing::error!(outlet, why, "audit events are lost");
+    }
+}
+
+/// Whether the same call may go well later.
+fn may_pass(error: &CallError) -> bool {
+    matches!(error, CallError::Failed { .. } | CallError::Status { code: 429 | 500.., .. })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::audit::Rotation;
+    use crate::webhook_client::Credentials;
+    use futures::FutureExt;
+
+    #[tokio::test]
+    async fn a_log_that_is_behind_holds_up_and_a_webhook_loses() {
+        let folder = tempfile::tempdir().unwrap();
+        let log = LogFile::open(&folder.path().join("log"), Rotation::default()).unwrap();
+        let never_called = Target::at("http://localhost", "", Credentials::default()).unwrap();
+        let outlets = Outlets::new(Some(log), Some(never_called));
+        let line = Line::from("x".repeat(1 << 20));
+        (0..18).for_each(|_| outlets.send(Arc::clone(&line)));
+        assert_eq!(outlets.lost.get_or_create(&[("plugin", "webhook")]).get(), 2);
+        let (_, backlog) = outlets.log.as_ref().unwrap();
+        for _ in 0..3 {
+            assert!(outlets.room().now_or_never().is_none());
+            assert_eq!(backlog.next_batch().await.unwrap().len(), 1);
+        }
+        assert!(outlets.room().now_or_never().is_some());
+    }
+}

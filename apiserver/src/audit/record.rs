@@ -1,0 +1,221 @@
+//! The record of one request, and the events that are made of it.
+
+use super::bodies::{BodyCopy, omit_managed_fields};
+use super::notes::Notes;
+use super::outlets::Outlets;
+use super::policy::{Level, Stage, Treatment, is_confidential};
+use crate::authn::{Identity, Peer};
+use crate::body::{Body, RequestBody};
+use crate::request_info::RequestInfo;
+use futures::TryStreamExt;
+use http::{Request, Response, header};
+use http_body_util::BodyExt;
+use jiff::Timestamp;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+/// Marks an event that lacks a body which its level asks for.
+const TRUNCATED: &str = "audit.k8s.io/truncated";
+const LONGEST_AGENT: usize = 1024;
+
+/// Its last event is made when it is dropped: a client that hangs up does not escape the log.
+pub struct Record {
+    outlets: Arc<Outlets>,
+    treatment: Treatment,
+    event: Value,
+    notes: Notes,
+    is_long_running: bool,
+    /// Its bodies are objects of the API, and may be looked into.
+    is_readable: bool,
+    request: Option<Arc<Mutex<BodyCopy>>>,
+    response: Option<BodyCopy>,
+    last_stage: Stage,
+}
+
+impl Record {
+    /// Tells that the request has come, and has it carry the [`Notes`].
+    pub(super) fn begin(
+        outlets: Arc<Outlets>,
+        treatment: Treatment,
+        mut event: Value,
+        info: &RequestInfo,
+        request: &mut Request<RequestBody>,
+    ) -> Self {
+        event["level"] = json!(treatment.level);
+        let is_long_running = info.is_long_running();
+        let is_readable = info.is_resource && !is_long_running && !is_confidential(info);
+        let mut record = Record {
+            request: (is_readable && treatment.level >= Level::Request).then(|| copy_body(request)),
+            response: None,
+            notes: Notes::kept(),
+            last_stage: Stage::ResponseComplete,
+            outlets,
+            treatment,
+            event,
+            is_long_running,
+            is_readable,
+        };
+        request.extensions_mut().insert(record.notes.clone());
+        record.tell(Stage::RequestReceived);
+        record
+    }
+
+    /// The request goes on in somebody else's name.
+    pub fn impersonates(&mut self, other: &Identity) {
+        self.event["impersonatedUser"] = other.user_info();
+    }
+
+    /// Its handler has fallen.
+    pub fn panicked(&mut self) {
+        self.last_stage = Stage::Panic;
+    }
+
+    /// Takes note of the answer. One that comes in pieces keeps the record until it ends.
+    pub fn answered(mut self: Box<Self>, response: Response<Body>) -> Response<Body> {
+        let code = response.status();
+        self.event["responseStatus"] = json!({"metadata": {}, "code": code.as_u16()});
+        if self.is_long_running {
+            self.tell(Stage::ResponseStarted);
+        }
+        let is_wanted = self.treatment.level == Level::RequestResponse || !code.is_success();
+        if self.is_readable && is_wanted {
+            self.response = Some(BodyCopy::of_response(response.headers()));
+        }
+        response.map(|body| match body {
+            Body::Empty => Body::Empty,
+            Body::Full(bytes) => {
+                self.sends(&bytes);
+                Body::Full(bytes)
+            }
+            Body::Stream(pieces) => Body::stream(pieces.inspect_ok(move |piece| self.sends(piece))),
+        })
+    }
+
+    fn sends(&mut self, piece: &[u8]) {
+        if let Some(copy) = &mut self.response {
+            copy.add(piece);
+        }
+    }
+
+    fn tell(&mut self, stage: Stage) {
+        if self.treatment.omit_stages.contains(&stage) {
+            return;
+        }
+        self.event["stage"] = json!(stage);
+        self.event["stageTimestamp"] = micro_time(Timestamp::now()).into();
+        self.notes.write_into(&mut self.event);
+        self.outlets.send(self.event.to_string().into());
+    }
+
+    fn attach(&mut self, field: &str, object: Option<Value>) {
+        match object {
+            None => self.notes.annotate(TRUNCATED, "true"),
+            Some(Value::Null) => {}
+            Some(mut object) => {
+                if self.treatment.omit_managed_fields {
+                    omit_managed_fields(&mut object);
+                }
+                self.event[field] = object;
+            }
+        }
+    }
+
+    fn attach_response(&mut self, object: Option<Value>) {
+        if let Some(status) =
+            object.as_ref().filter(|o| o["kind"] == "Status" && o["apiVersion"] == "v1")
+        {
+            for field in ["status", "message", "reason", "details"] {
+                if let Some(value) = status.get(field) {
+                    self.event["responseStatus"][field] = value.clone();
+                }
+            }
+        }
+        if self.treatment.level == Level::RequestResponse {
+            self.attach("responseObject", object);
+        }
+    }
+}
+
+impl Drop for Record {
+    fn drop(&mut self) {
+        if let Some(copy) = self.request.take() {
+            self.attach("requestObject", copy.lock().object());
+        }
+        if let Some(copy) = self.response.take() {
+            self.attach_response(copy.object());
+        }
+        if self.event.get("responseStatus").is_none() {
+            self.event["responseStatus"] = json!({
+                "metadata": {}, "status": "Failure", "reason": "Timeout", "code": 504,
+                "message": "the client left before the answer; the request may have been carried out",
+            });
+        }
+        self.tell(self.last_stage);
+    }
+}
+
+/// Copies what the handler reads: nothing, if the request is not authorized.
+fn copy_body(request: &mut Request<RequestBody>) -> Arc<Mutex<BodyCopy>> {
+    let copy = Arc::new(Mutex::new(BodyCopy::of_request(request.headers())));
+    let filled = Arc::clone(&copy);
+    let body = std::mem::take(request.body_mut()).map_frame(move |frame| {
+        if let Some(piece) = frame.data_ref() {
+            filled.lock().add(piece);
+        }
+        frame
+    });
+    *request.body_mut() = body.boxed_unsync();
+    copy
+}
+
+/// What is known of a request when it comes.
+pub fn first_event(
+    id: &str,
+    received: Instant,
+    user: &Identity,
+    info: &RequestInfo,
+    request: &Request<RequestBody>,
+) -> Value {
+    let mut event = json!({
+        "kind": "Event", "apiVersion": "audit.k8s.io/v1", "auditID": id, "verb": info.verb,
+        "requestURI": request.uri().path_and_query().map_or("/", |uri| uri.as_str()),
+        "user": if user.is_refused() { json!({}) } else { user.user_info() },
+        "requestReceivedTimestamp": micro_time(Timestamp::now() - received.elapsed()),
+    });
+    if let Some(Peer(peer)) = request.extensions().get() {
+        event["sourceIPs"] = json!(sources(request, peer.ip().to_canonical()));
+    }
+    if let Some(agent) = request.headers().get(header::USER_AGENT) {
+        let agent = &agent.as_bytes()[..agent.len().min(LONGEST_AGENT)];
+        event["userAgent"] = String::from_utf8_lossy(agent).into();
+    }
+    let reference = [
+        ("apiGroup", &info.group),
+        ("apiVersion", &info.version),
+        ("resource", &info.resource),
+        ("subresource", &info.subresource),
+        ("namespace", &info.namespace),
+        ("name", &info.name),
+    ];
+    for (field, text) in reference.into_iter().filter(|(_, text)| !text.is_empty()) {
+        event["objectRef"][field] = text.as_str().into();
+    }
+    event
+}
+
+/// The addresses that a request claims to have come by, and last the one that it did come from.
+fn sources(request: &Request<RequestBody>, peer: IpAddr) -> Vec<IpAddr> {
+    let headers = ["x-forwarded-for", "x-real-ip"].into_iter();
+    let lists = headers.filter_map(|name| request.headers().get(name)?.to_str().ok());
+    let claimed = lists.flat_map(|list| list.split(',')).filter_map(|ip| ip.trim().parse().ok());
+    let mut all: Vec<IpAddr> = claimed.chain([peer]).collect();
+    all.dedup();
+    all
+}
+
+fn micro_time(time: Timestamp) -> String {
+    format!("{time:.6}")
+}

@@ -1,0 +1,71 @@
+//! Files of settings in upstream's formats, read once at the start.
+
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use std::path::{Path, PathBuf};
+
+/// A file that the server was told of can't be used.
+#[derive(Debug, thiserror::Error)]
+#[error("{what} {path}: {why}")]
+pub struct SettingsError {
+    /// What the file is for.
+    pub what: &'static str,
+    /// The file.
+    pub path: PathBuf,
+    /// What is wrong.
+    pub why: String,
+}
+
+/// Reads a file and makes something of its text.
+pub fn read<T>(
+    what: &'static str,
+    path: &Path,
+    parse: impl FnOnce(&str) -> Result<T, String>,
+) -> Result<T, SettingsError> {
+    let parsed = text(path).and_then(|text| parse(&text));
+    parsed.map_err(|why| SettingsError { what, path: path.into(), why })
+}
+
+/// The text of a file, whichever editor wrote it.
+pub fn text(path: &Path) -> Result<String, String> {
+    let bytes = std::fs::read(path).map_err(|e| e.to_string())?;
+    rkube_api::text::decode(bytes).map_err(|e| e.to_string())
+}
+
+/// YAML or JSON of a kind. That is looked at first: of a wrong file it says more than an unknown field.
+pub fn of_kind<T: DeserializeOwned>(
+    text: &str,
+    kind: &str,
+    versions: &[&str],
+) -> Result<T, String> {
+    #[derive(Default, Deserialize)]
+    #[serde(default, rename_all = "camelCase", expecting = "a map with apiVersion and kind")]
+    struct Head {
+        api_version: String,
+        kind: String,
+    }
+    let head: Head = serde_yaml::from_str(text).map_err(|e| e.to_string())?;
+    if head.kind != kind || !versions.contains(&head.api_version.as_str()) {
+        let versions = versions.join(" or ");
+        return Err(format!(
+            "kind {kind} of {versions} is expected, not {:?} of {:?}",
+            head.kind, head.api_version
+        ));
+    }
+    serde_yaml::from_str(text).map_err(|e| e.to_string())
+}
+
+/// `why` as an error, unless something holds.
+pub fn require(holds: bool, why: &str) -> Result<(), String> {
+    if holds { Ok(()) } else { Err(why.into()) }
+}
+
+/// Makes something of each item of a list. An error begins with a field's name, and gets the item's path.
+pub fn each<T, U>(
+    path: &str,
+    items: impl IntoIterator<Item = T>,
+    mut make: impl FnMut(T) -> Result<U, String>,
+) -> Result<Vec<U>, String> {
+    let items = items.into_iter().enumerate();
+    items.map(|(i, item)| make(item).map_err(|why| format!("{path}[{i}].{why}"))).collect()
+}

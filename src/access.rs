@@ -1,0 +1,53 @@
+//! The flags of `rkube server` that say who gets at the API, how much of it, and what is written down.
+
+use clap::{ArgGroup, Args};
+use rkube_apiserver::{ApiServerConfig, AuditConfig, Rotation};
+use std::path::PathBuf;
+
+const AUDIT: &str = "Audit";
+
+/// Users, audit and limits, under kube-apiserver's names where it has them.
+#[derive(Clone, Debug, Args)]
+#[command(group(ArgGroup::new("audit_outlet").multiple(true).requires("audit_policy_file")))]
+pub struct AccessArgs {
+    /// What is audited: a Policy of audit.k8s.io/v1
+    #[arg(long, env = "RKUBE_AUDIT_POLICY_FILE", value_name = "FILE")]
+    #[arg(help_heading = AUDIT, requires = "audit_outlet")]
+    audit_policy_file: Option<PathBuf>,
+    /// Where audit events are written; - is standard output
+    #[arg(long, env = "RKUBE_AUDIT_LOG_PATH", value_name = "FILE")]
+    #[arg(help_heading = AUDIT, group = "audit_outlet")]
+    audit_log_path: Option<PathBuf>,
+    /// The size at which the audit log begins a new file; 0 for never
+    #[arg(long, env = "RKUBE_AUDIT_LOG_MAXSIZE", value_name = "MIB")]
+    #[arg(help_heading = AUDIT, default_value_t = 100)]
+    audit_log_maxsize: u32,
+    /// How many full files are kept; 0 for all
+    #[arg(long, env = "RKUBE_AUDIT_LOG_MAXBACKUP", value_name = "N")]
+    #[arg(help_heading = AUDIT, default_value_t = 10)]
+    audit_log_maxbackup: usize,
+    /// How long full files are kept; 0 for ever
+    #[arg(long, env = "RKUBE_AUDIT_LOG_MAXAGE", value_name = "DAYS")]
+    #[arg(help_heading = AUDIT, default_value_t = 30)]
+    audit_log_maxage: u32,
+    /// A kubeconfig that names a webhook for audit events
+    #[arg(long, env = "RKUBE_AUDIT_WEBHOOK_CONFIG_FILE", value_name = "FILE")]
+    #[arg(help_heading = AUDIT, group = "audit_outlet")]
+    audit_webhook_config_file: Option<PathBuf>,
+}
+
+impl AccessArgs {
+    /// Puts them into the server's settings.
+    pub fn apply(&self, config: &mut ApiServerConfig) {
+        config.audit = self.audit_policy_file.clone().map(|policy_file| AuditConfig {
+            policy_file,
+            log_path: self.audit_log_path.clone(),
+            rotation: Rotation {
+                max_bytes: u64::from(self.audit_log_maxsize) << 20,
+                max_backups: self.audit_log_maxbackup,
+                max_days: self.audit_log_maxage,
+            },
+            webhook_file: self.audit_webhook_config_file.clone(),
+        });
+    }
+}
