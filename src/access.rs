@@ -1,10 +1,13 @@
 //! The flags of `rkube server` that say who gets at the API, how much of it, and what is written down.
 
+use clap::builder::RangedU64ValueParser as Ranged;
 use clap::{ArgGroup, Args};
+use rkube_apiserver::config::Limits;
 use rkube_apiserver::{ApiServerConfig, AuditConfig, Rotation};
 use std::path::PathBuf;
 
 const AUDIT: &str = "Audit";
+const LIMITS: &str = "Limits";
 
 /// Users, audit and limits, under kube-apiserver's names where it has them.
 #[derive(Clone, Debug, Args)]
@@ -34,11 +37,37 @@ pub struct AccessArgs {
     #[arg(long, env = "RKUBE_AUDIT_WEBHOOK_CONFIG_FILE", value_name = "FILE")]
     #[arg(help_heading = AUDIT, group = "audit_outlet")]
     audit_webhook_config_file: Option<PathBuf>,
+    /// Requests that are worked on at a time, reads and writes together; one user gets half at most
+    #[arg(long, env = "RKUBE_MAX_REQUESTS_INFLIGHT", value_name = "N")]
+    #[arg(help_heading = LIMITS, default_value_t = Limits::DEFAULT.requests_in_flight)]
+    #[arg(value_parser = Ranged::<usize>::from(1..=1_000_000))]
+    max_requests_inflight: usize,
+    /// Requests that one user may have here, those that wait included; more get 429
+    #[arg(long, env = "RKUBE_MAX_REQUESTS_PER_USER", value_name = "N")]
+    #[arg(help_heading = LIMITS, default_value_t = Limits::DEFAULT.requests_per_user)]
+    #[arg(value_parser = Ranged::<usize>::from(1..=1_000_000))]
+    max_requests_per_user: usize,
+    /// The largest body of a request
+    #[arg(long, env = "RKUBE_MAX_REQUEST_BODY_BYTES", value_name = "BYTES")]
+    #[arg(help_heading = LIMITS, default_value_t = Limits::DEFAULT.body_bytes)]
+    #[arg(value_parser = Ranged::<usize>::from(64 << 10..=64 << 20))]
+    max_request_body_bytes: usize,
+    /// Requests and watches at a time on one connection of HTTP/2
+    #[arg(long, env = "RKUBE_HTTP2_MAX_STREAMS_PER_CONNECTION", value_name = "N")]
+    #[arg(help_heading = LIMITS, default_value_t = Limits::DEFAULT.streams)]
+    #[arg(value_parser = Ranged::<u32>::from(1..=1_000_000))]
+    http2_max_streams_per_connection: u32,
 }
 
 impl AccessArgs {
     /// Puts them into the server's settings.
     pub fn apply(&self, config: &mut ApiServerConfig) {
+        config.limits = Limits {
+            body_bytes: self.max_request_body_bytes,
+            requests_in_flight: self.max_requests_inflight,
+            requests_per_user: self.max_requests_per_user,
+            streams: self.http2_max_streams_per_connection,
+        };
         config.audit = self.audit_policy_file.clone().map(|policy_file| AuditConfig {
             policy_file,
             log_path: self.audit_log_path.clone(),

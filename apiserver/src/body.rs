@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-/// The largest body of a request: 3 MiB, as upstream.
+/// The largest body of a request unless the server is told otherwise: 3 MiB, as upstream.
 pub const MAX_REQUEST_BYTES: usize = 3 * 1024 * 1024;
 
 /// How much of a body that is too large is read and thrown away.
@@ -83,13 +83,21 @@ impl HttpBody for Body {
     }
 }
 
+/// Reads the body of a request that is not about objects.
+///
+/// # Errors
+/// As [`read_up_to`] with [`MAX_REQUEST_BYTES`].
+pub async fn read(body: RequestBody) -> Result<Bytes, ApiError> {
+    read_up_to(body, MAX_REQUEST_BYTES).await
+}
+
 /// Reads a request's body.
 ///
 /// # Errors
-/// 413 above [`MAX_REQUEST_BYTES`], 400 if the connection breaks.
-pub async fn read(mut body: RequestBody) -> Result<Bytes, ApiError> {
-    if body.size_hint().lower() > MAX_REQUEST_BYTES as u64 {
-        return Err(refuse(body).await);
+/// 413 above `most` bytes, 400 if the connection breaks.
+pub async fn read_up_to(mut body: RequestBody, most: usize) -> Result<Bytes, ApiError> {
+    if body.size_hint().lower() > most as u64 {
+        return Err(refuse(body, most).await);
     }
     let mut first: Option<Bytes> = None;
     let mut rest = Vec::new();
@@ -101,13 +109,13 @@ pub async fn read(mut body: RequestBody) -> Result<Bytes, ApiError> {
         if rest.is_empty() {
             rest.extend_from_slice(first.as_deref().unwrap_or_default());
         }
-        if rest.len() + data.len() > MAX_REQUEST_BYTES {
-            return Err(refuse(body).await);
+        if rest.len() + data.len() > most {
+            return Err(refuse(body, most).await);
         }
         rest.extend_from_slice(&data);
     }
     let bytes = if rest.is_empty() { first.unwrap_or_default() } else { rest.into() };
-    if bytes.len() > MAX_REQUEST_BYTES { Err(too_large()) } else { Ok(bytes) }
+    if bytes.len() > most { Err(too_large(most)) } else { Ok(bytes) }
 }
 
 /// The next piece of a body.
@@ -180,15 +188,15 @@ async fn discard(mut body: RequestBody, most: usize) {
 
 /// Lets the client finish before it is refused: many lose the answer if the stream is reset while
 /// they still write.
-async fn refuse(body: RequestBody) -> ApiError {
+async fn refuse(body: RequestBody, most: usize) -> ApiError {
     discard(body, MAX_DRAINED_BYTES).await;
-    too_large()
+    too_large(most)
 }
 
-fn too_large() -> ApiError {
+fn too_large(most: usize) -> ApiError {
     ApiError::new(
         Reason::RequestEntityTooLarge,
-        format!("Request entity too large: limit is {MAX_REQUEST_BYTES}"),
+        format!("Request entity too large: limit is {most}"),
     )
 }
 

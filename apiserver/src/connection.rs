@@ -33,8 +33,6 @@ const LINGER: Duration = Duration::from_secs(1);
 /// idle connection ends then: later than clients let go of theirs (90 s in Go and hyper), or a
 /// request would now and then meet a connection that is being closed.
 const HEAD_DEADLINE: Duration = Duration::from_secs(120);
-/// As upstream: enough for a client's watches over one connection.
-const MAX_STREAMS: u32 = 250;
 const MAX_HEADER_BYTES: u32 = 64 * 1024;
 
 /// Accepts until `shutdown`; each connection is served by a task of `tracker`.
@@ -91,7 +89,7 @@ async fn serve_one(
         request.extensions_mut().insert(Arc::clone(visit));
         handle(Arc::clone(&api), visitor.identity(UnixTime::now()), request)
     });
-    let builder = builder();
+    let builder = builder(api.config.limits.streams);
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
     tokio::pin!(connection);
     let result = tokio::select! {
@@ -137,7 +135,7 @@ async fn linger(mut stream: TcpStream) {
     while stream.read(&mut unread).await.is_ok_and(|n| n > 0) {}
 }
 
-fn builder() -> auto::Builder<TokioExecutor> {
+fn builder(streams: u32) -> auto::Builder<TokioExecutor> {
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder
         .http1()
@@ -146,7 +144,7 @@ fn builder() -> auto::Builder<TokioExecutor> {
         .keep_alive(true)
         .http2()
         .timer(TokioTimer::new())
-        .max_concurrent_streams(MAX_STREAMS)
+        .max_concurrent_streams(streams)
         .max_header_list_size(MAX_HEADER_BYTES)
         .keep_alive_interval(Duration::from_secs(30))
         .keep_alive_timeout(Duration::from_secs(20));

@@ -10,6 +10,7 @@ use crate::config::ApiServerConfig;
 use crate::contact::Contact;
 use crate::diagnostics::Diagnostics;
 use crate::dial::Dialer;
+use crate::fairness::Fairness;
 use crate::health::CaughtUp;
 use crate::kubelets::Kubelets;
 use crate::metrics::Metrics;
@@ -58,6 +59,8 @@ pub struct Core {
     pub webhooks: WebhookClient,
     /// The audit log, if there is one.
     pub audit: Option<Audit>,
+    /// Whose requests are due.
+    pub fairness: Fairness,
     /// What is counted.
     pub metrics: Metrics,
     /// Components of the same process.

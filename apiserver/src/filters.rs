@@ -1,22 +1,25 @@
 //! What every request goes through: who asks, in whose name, what is counted and told of it.
 //!
-//! The order: authenticate, begin the audit record, impersonate, then authorization and the handler
-//! ([`routes`]).
+//! The order: authenticate, begin the audit record, impersonate, wait until it is due ([`fairness`]), then
+//! authorization and the handler ([`routes`]).
 
 use crate::audit::Record;
-use crate::authn::{Identity, unauthorized};
+use crate::authn::{Identity, Peer, unauthorized};
 use crate::body::{Body, RequestBody};
 use crate::core::Core;
 use crate::metrics::{Flight, FlightLabels, KindLabels, LatencyLabels, RequestLabels};
 use crate::negotiate::PLAIN;
 use crate::query::Query;
 use crate::request_info::{self, RequestInfo};
-use crate::{authenticate, ids, impersonate, join, member_requests, pretty, response, routes};
+use crate::{
+    authenticate, fairness, ids, impersonate, join, member_requests, pretty, response, routes,
+};
 use futures::FutureExt;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use rkube_api::ApiError;
 use rkube_process::door::Visit;
 use std::panic::AssertUnwindSafe;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tracing::Instrument;
@@ -47,6 +50,7 @@ pub async fn handle(
         name = info.name,
         revision = tracing::field::Empty,
     );
+    let is_remote = request.extensions().get::<Peer>().is_some();
     let mut record = None;
     let work = async {
         let recognized = recognize(api, &mut identity, &info, &mut request).await;
@@ -60,7 +64,12 @@ pub async fn handle(
         if !joins(&info) {
             act_as_wished(api, &mut identity, &mut request, record.as_deref_mut()).await?;
         }
-        Ok(routes::route(api, &identity, info.clone(), query, request).await)
+        let answer = pin!(routes::route(api, &identity, info.clone(), query, request));
+        // Strangers are the door's affair: as one user they could shut out probes and nodes that join.
+        match is_remote && identity.is_authenticated() && !info.is_long_running() {
+            true => api.fairness.serve(&identity.user, answer).await,
+            false => Ok(answer.await),
+        }
     };
     let outcome = AssertUnwindSafe(work.instrument(span)).catch_unwind().await;
     let outcome = outcome.unwrap_or_else(|_| {
@@ -81,6 +90,9 @@ pub async fn handle(
     headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-cache, private"));
     if let Ok(value) = HeaderValue::from_str(&audit_id) {
         headers.insert("audit-id", value);
+    }
+    if is_remote {
+        fairness::announce(headers);
     }
     if method == Method::HEAD {
         *response.body_mut() = Body::Empty;

@@ -31,6 +31,7 @@ mod core;
 mod diagnostics;
 mod dial;
 mod discovery;
+mod fairness;
 mod filters;
 mod forward;
 pub mod fuzzing;

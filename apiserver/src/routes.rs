@@ -11,7 +11,9 @@ use crate::metrics::KindLabels;
 use crate::negotiate::{self, PLAIN};
 use crate::query::Query;
 use crate::request_info::RequestInfo;
-use crate::{aggregation, gzip, join, member_requests, response, rest, service_account, snapshot};
+use crate::{
+    aggregation, fairness, gzip, join, member_requests, response, rest, service_account, snapshot,
+};
 use http::{Method, Request, Response, StatusCode, header};
 use jiff::Timestamp;
 use rkube_api::{ApiError, Reason, version};
@@ -52,6 +54,7 @@ pub async fn route(
         return plain_error(&refusal);
     }
     if let Some(remote) = aggregation::behind(api, &info.path) {
+        fairness::give_up_seat();
         return Box::pin(aggregation::hand_on(api, identity, &remote, request)).await;
     }
     if !info.is_resource {

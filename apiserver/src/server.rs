@@ -12,6 +12,7 @@ use crate::contact::Contact;
 use crate::core::Core;
 use crate::diagnostics::Diagnostics;
 use crate::dial::Dialer;
+use crate::fairness::Fairness;
 use crate::health::CaughtUp;
 use crate::ids::HexId;
 use crate::join::{self, NewToken};
@@ -93,6 +94,7 @@ impl ApiServer {
             webhooks: WebhookClient::new(dialer.clone()),
             dialer,
             audit,
+            fairness: Fairness::new(&config),
             metrics: Metrics::new(),
             diagnostics: Diagnostics::default(),
             stopping: CancellationToken::new(),
@@ -104,6 +106,7 @@ impl ApiServer {
             pki,
             config,
         });
+        core.diagnostics.add_metrics(core.fairness.metrics());
         let leads = leader::term_of(&leadership.borrow());
         if let Some(term) = leads {
             // The only member of its cluster, most likely: nobody else would make them.

@@ -6,6 +6,7 @@
 //! Connections are kept, by HTTP/2 where the webhook speaks it, and shared by all calls to one place.
 
 use crate::dial::{self, Dialer, Stream};
+use crate::fairness;
 use crate::key_files::Pair;
 use crate::settings_file::require;
 use base64::Engine;
@@ -240,6 +241,7 @@ impl WebhookClient {
         body: Option<&Bytes>,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
+        fairness::give_up_seat();
         let method = if body.is_some() { "Post" } else { "Get" };
         let failed =
             |why| CallError::Failed { method, url: target.url(body.and(Some(timeout))), why };

@@ -10,6 +10,7 @@ mod api;
 mod connection;
 mod cri;
 mod dns;
+mod fairness;
 mod ingress;
 mod kv;
 mod load;
@@ -99,6 +100,7 @@ const GROUPS: &[Group] = &[
     group("list", false, || show(api::list())),
     group("watch", false, || show(api::watch())),
     group("api", false, || show(requests::all())),
+    group("fairness", false, || show(fairness::floods())),
     group("scale", false, || show(scale::hollow())),
     group("workloads", false, || show(workloads::thousand_pods())),
     group("workloads-ended", false, || show(workloads::finished_jobs())),

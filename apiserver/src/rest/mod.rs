@@ -70,7 +70,7 @@ async fn serve(
         }
         // What is not kept has no rows.
         negotiate::accepted_whole(cx.header(header::ACCEPT))?;
-        let body = body::read(body).await?;
+        let body = body::read_up_to(body, api.config.limits.body_bytes).await?;
         return match entry.plural {
             "bindings" => Box::pin(binding::create(api, cx, None, &body)).await,
             _ => review::create(api, cx, entry, &body).await,
@@ -98,7 +98,7 @@ async fn write(
     kind: &Arc<Kind>,
     body: RequestBody,
 ) -> Result<Response<Body>, ApiError> {
-    let body = body::read(body).await?;
+    let body = body::read_up_to(body, api.config.limits.body_bytes).await?;
     match cx.info.verb {
         "create" => create::create(api, cx, kind, &body).await,
         "update" => update::put(api, cx, kind, Target::Main, &body).await,
@@ -189,7 +189,7 @@ async fn subresource(
         }
         (_, "scale", "get") => scale::get(api, cx, kind).await,
         (resource, sub, verb) => {
-            let body = body::read(body).await?;
+            let body = body::read_up_to(body, api.config.limits.body_bytes).await?;
             match (resource, sub, verb) {
                 (_, "status", "update") => update::put(api, cx, kind, Target::Status, &body).await,
                 (_, "status", "patch") => patch::patch(api, cx, kind, Target::Status, &body).await,

@@ -20,6 +20,7 @@ mod gateways;
 mod jobs;
 mod joining;
 mod kubectl;
+mod limits;
 mod local;
 mod membership;
 mod objects;

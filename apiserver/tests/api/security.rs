@@ -20,6 +20,7 @@
 //! | Heads without end | src/connection.rs `MAX_HEADER_BYTES`, hyper | heads_have_an_end |
 //! | Streams reset at once, frames without end (2023-44487, 2024-24786) | h2 | floods_of_frames_end_the_connection |
 //! | Connections that say nothing, too many | src/connection.rs `HANDSHAKE_DEADLINE`, permits | silent_connections_give_up_their_place, connections_have_a_limit |
+//! | One user's flood | src/fairness | its own, limits.rs |
 //! | Old TLS | rustls | old_tls_is_refused |
 //! | Wrong, expired, stolen certificates | src/tls.rs | certificates.rs |
 //! | Expensive expressions and patterns | api/src/cel/cost.rs, regex' own limit | definitions.rs, cel_policies.rs, expensive_patterns_are_refused |

@@ -1,0 +1,179 @@
+//! Who may be in flight. A user gets another seat only while more are free than he has: one alone gets half
+//! of them, two a third each, and there are some left for whoever comes next. His first he always gets, so
+//! that nobody is locked out.
+
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use tokio::sync::oneshot;
+
+/// Numbers requests in the order in which they came.
+type Ticket = u64;
+
+/// The seats of one server.
+pub struct Seats {
+    all: usize,
+    /// The most requests of one user, with a seat or without.
+    per_user: usize,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// Those who have a request here.
+    users: HashMap<Arc<str>, User>,
+    taken: usize,
+    waiting: usize,
+    last_ticket: Ticket,
+}
+
+#[derive(Default)]
+struct User {
+    present: usize,
+    seated: BTreeSet<Ticket>,
+    waiting: BTreeMap<Ticket, oneshot::Sender<()>>,
+}
+
+/// A request that was let in.
+pub struct Arrival {
+    pub place: Place,
+    /// Tells when it has a seat, unless it has one at once.
+    pub call: Option<oneshot::Receiver<()>>,
+    /// How many its user has here now.
+    pub present: usize,
+}
+
+/// A request's seat or its place in the queue, until this is dropped.
+pub struct Place {
+    seats: Arc<Seats>,
+    user: Arc<str>,
+    ticket: Ticket,
+}
+
+impl Seats {
+    pub fn new(all: usize, per_user: usize) -> Arc<Self> {
+        Arc::new(Seats { all, per_user, state: Mutex::default() })
+    }
+
+    /// None if the user has too many here already.
+    pub fn arrive(self: &Arc<Self>, name: &str) -> Option<Arrival> {
+        let name = Arc::<str>::from(name);
+        let state = &mut *self.state.lock();
+        let user = state.users.entry(Arc::clone(&name)).or_default();
+        if user.present >= self.per_user {
+            return None;
+        }
+        user.present += 1;
+        state.last_ticket += 1;
+        let ticket = state.last_ticket;
+        let call = if self.has_one_for(user, state.taken) {
+            user.seated.insert(ticket);
+            state.taken += 1;
+            None
+        } else {
+            let (caller, call) = oneshot::channel();
+            user.waiting.insert(ticket, caller);
+            state.waiting += 1;
+            Some(call)
+        };
+        let place = Place { seats: Arc::clone(self), user: name, ticket };
+        Some(Arrival { place, call, present: user.present })
+    }
+
+    fn has_one_for(&self, user: &User, taken: usize) -> bool {
+        user.seated.is_empty() || user.seated.len() + taken < self.all
+    }
+
+    /// Seats those who wait: first of the user who has the fewest, and his oldest.
+    fn call_next(&self, state: &mut State) {
+        while state.waiting > 0 {
+            let users = state.users.values_mut();
+            let due = users
+                .filter(|user| !user.waiting.is_empty() && self.has_one_for(user, state.taken));
+            let next =
+                due.min_by_key(|user| (user.seated.len(), user.waiting.keys().next().copied()));
+            let Some(user) = next else { return };
+            let Some((ticket, caller)) = user.waiting.pop_first() else { return };
+            user.seated.insert(ticket);
+            state.taken += 1;
+            state.waiting -= 1;
+            // One that no longer listens is about to drop its place.
+            let _ = caller.send(());
+        }
+    }
+}
+
+impl Place {
+    /// The request goes on without a seat; it still counts as one of its user's.
+    pub fn give_up_seat(&self) {
+        self.vacate(&mut self.seats.state.lock());
+    }
+
+    fn vacate(&self, state: &mut State) {
+        let Some(user) = state.users.get_mut(&self.user) else { return };
+        if user.seated.remove(&self.ticket) {
+            state.taken -= 1;
+            self.seats.call_next(state);
+        } else if user.waiting.remove(&self.ticket).is_some() {
+            state.waiting -= 1;
+        }
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let mut state = self.seats.state.lock();
+        self.vacate(&mut state);
+        let Some(user) = state.users.get_mut(&self.user) else { return };
+        user.present -= 1;
+        if user.present == 0 {
+            state.users.remove(&self.user);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn is_seated(arrival: &Arrival) -> bool {
+        arrival.call.as_ref().is_none_or(|call| !call.is_empty())
+    }
+
+    #[test]
+    fn floods_share_the_seats_and_leave_some() {
+        let seats = Seats::new(12, 20);
+        let flood = |user| std::iter::from_fn(|| seats.arrive(user)).collect::<Vec<_>>();
+        let seated = |all: &[Arrival]| all.iter().take_while(|a| is_seated(a)).count();
+        let (mut first, second) = (flood("first"), flood("second"));
+        assert_eq!((first.len(), seated(&first), seated(&second)), (20, 6, 3));
+        first.drain(..6);
+        assert_eq!((seated(&first), seated(&second)), (4, 4));
+        assert_eq!(seated(&flood("third")), 2);
+    }
+
+    proptest! {
+        #[test]
+        fn nobody_waits_in_vain_and_no_seat_is_lost(
+            steps in prop::collection::vec((0..4, 0..60usize), 0..80),
+        ) {
+            let (seats, mut here) = (Seats::new(5, 8), Vec::<Arrival>::new());
+            for (step, n) in steps {
+                match (step, n.checked_rem(here.len())) {
+                    (0, Some(at)) => drop(here.remove(at)),
+                    (1, Some(at)) if is_seated(&here[at]) => here[at].place.give_up_seat(),
+                    _ => here.extend(seats.arrive(["a", "b", "c"][n % 3])),
+                }
+                let state = seats.state.lock();
+                for user in state.users.values() {
+                    prop_assert!(user.seated.len() <= 3);
+                    prop_assert!(user.waiting.is_empty() || !seats.has_one_for(user, state.taken));
+                }
+            }
+            drop(here);
+            let state = seats.state.lock();
+            prop_assert_eq!((state.users.len(), state.taken, state.waiting), (0, 0, 0));
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! Who may compute. The runtime serves tasks in order, so a request would stand behind all of a flood's.
+//! Those wait at their user's [`Gate`] instead, and the runtime sees only a few of them at a time.
+//!
+//! A turn lasts one poll. None is held while a request waits for the disk, its client or a webhook, so
+//! writes still share their syncs, and turns can't deadlock. Who asks little, or alone, passes no gate.
+
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::{Duration, Instant};
+use tokio::sync::Semaphore;
+
+/// A user presses who has more than so many requests here at once,
+const AT_ONCE: usize = 4;
+/// or who is by more than `BURST` ahead of one request every `PACE`.
+const PACE: Duration = Duration::from_millis(2);
+const BURST: Duration = Duration::from_millis(100);
+/// So long after a request its user counts as being around.
+const AROUND: Duration = Duration::from_secs(2);
+
+/// The users who are around, and their gates.
+pub struct Turns {
+    /// How many threads a gate lets compute.
+    width: usize,
+    state: Mutex<State>,
+}
+
+struct State {
+    users: HashMap<String, User>,
+    swept: Instant,
+}
+
+struct User {
+    seen: Instant,
+    /// When he would have made all his requests at `PACE`.
+    due: Instant,
+    turns: Arc<Semaphore>,
+}
+
+/// Where a request takes its turns, if it has to.
+pub struct Gate(Option<Arc<Semaphore>>);
+
+impl Turns {
+    pub fn new(width: usize, now: Instant) -> Self {
+        Turns { width, state: Mutex::new(State { users: HashMap::new(), swept: now }) }
+    }
+
+    /// For a new request of a user who has so many here.
+    pub fn gate(&self, name: &str, present: usize, now: Instant) -> Gate {
+        let mut state = self.state.lock();
+        if now > state.swept + AROUND / 2 {
+            state
+                .users
+                .retain(|_, user| now < user.seen + AROUND || Arc::strong_count(&user.turns) > 1);
+            state.swept = now;
+        }
+        let has_company = state.users.len() > 1;
+        let Some(user) = state.users.get_mut(name) else {
+            let turns = Arc::new(Semaphore::new(self.width));
+            state.users.insert(name.into(), User { seen: now, due: now, turns });
+            return Gate(None);
+        };
+        user.seen = now;
+        user.due = (user.due + PACE).clamp(now, now + 2 * BURST);
+        let presses = present > AT_ONCE || user.due > now + BURST;
+        Gate((presses && has_company).then(|| Arc::clone(&user.turns)))
+    }
+}
+
+impl Gate {
+    /// Does the work, each poll of it in a turn.
+    pub async fn pass<F: Future + Unpin>(&self, mut work: F) -> F::Output {
+        let Some(turns) = &self.0 else { return work.await };
+        loop {
+            let turn = turns.acquire().await;
+            // With the turn in hand: others' requests go first, and the flood's own line up behind it.
+            tokio::task::yield_now().await;
+            if let Poll::Ready(output) = futures::poll!(&mut work) {
+                return output;
+            }
+            drop(turn);
+            // The work has the waker.
+            futures::pending!();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::pin::pin;
+    use tokio::sync::Barrier;
+    use tokio::task::JoinSet;
+
+    #[test]
+    fn only_who_presses_in_company_takes_turns() {
+        let start = Instant::now();
+        let turns = Turns::new(1, start);
+        let is_gated = |user, present, millis| {
+            turns.gate(user, present, start + Duration::from_millis(millis)).0.is_some()
+        };
+        assert!((0..10_000).all(|_| !is_gated("flood", 64, 0)), "alone");
+        assert!((0..10).all(|_| !is_gated("jane", 1, 0)), "asks little");
+        assert!(is_gated("flood", 1, 0), "asks often");
+        assert!(!is_gated("flood", 1, 500), "has calmed down");
+        assert!(is_gated("flood", 64, 1900), "asks much at once");
+        assert!(!is_gated("flood", 64, 3000), "alone again");
+    }
+
+    /// On one thread, where the order is certain.
+    #[tokio::test]
+    async fn a_request_overtakes_the_flood_that_came_before_it() {
+        let (turns, order) = (Arc::new(Semaphore::new(1)), Arc::new(Mutex::new(Vec::new())));
+        let flood = (0..50).map(|_| ("flood", Gate(Some(Arc::clone(&turns)))));
+        let requests = flood.chain([("jane", Gate(None))]).map(|(user, gate)| {
+            let order = Arc::clone(&order);
+            async move { gate.pass(pin!(async { order.lock().push(user) })).await }
+        });
+        requests.collect::<JoinSet<_>>().join_all().await;
+        let order = order.lock();
+        assert!(order.len() == 51 && order[..2].contains(&"jane"), "{order:?}");
+    }
+
+    #[tokio::test]
+    async fn who_waits_holds_no_turn() {
+        let (gate, both) = (Gate(Some(Arc::new(Semaphore::new(1)))), Barrier::new(2));
+        let meet = || gate.pass(Box::pin(both.wait()));
+        let met = futures::future::join(meet(), meet());
+        tokio::time::timeout(Duration::from_secs(60), met).await.unwrap();
+    }
+}

@@ -1,0 +1,57 @@
+//! What one user may take of a server, and what is left for the others.
+
+use crate::common::hooks::HookServer;
+use crate::common::{Harness, MAPS, config_map, soon};
+use crate::webhooks::{VALIDATING, validating};
+use http_body_util::Empty;
+use rkube_apiserver::Identity;
+use serde_json::json;
+use tokio::task::JoinSet;
+use tower::ServiceExt;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_user_with_too_many_requests_is_refused_and_nobody_else() {
+    let harness = Harness::with(|config| {
+        config.limits.requests_in_flight = 1;
+        config.limits.requests_per_user = 2;
+    })
+    .await;
+    let (admin, jane) = (harness.admin(), harness.user("jane", Some("system:masters")));
+    let (hook, mut called) = HookServer::holding().await;
+    admin
+        .post(VALIDATING, &validating("a", &hook, json!({"timeoutSeconds": 30})))
+        .await
+        .expect(201);
+    let mut held = JoinSet::new();
+    for name in ["a", "b"] {
+        // The second time as a webhook would that calls back: the only seat must be free.
+        jane.get(MAPS).await.expect(200);
+        let jane = jane.clone();
+        held.spawn(async move { jane.post(MAPS, &config_map(name)).await });
+        soon(called.recv()).await;
+    }
+    let refused = jane.get(MAPS).await;
+    assert_eq!(refused.headers["retry-after"], "1");
+    assert!(refused.headers.contains_key("x-kubernetes-pf-flowschema-uid"));
+    refused.refused(429, "TooManyRequests");
+
+    let counted = "apiserver_flowcontrol_rejected_requests_total{reason=\"queue-full\"} 1";
+    assert!(admin.get("/metrics").await.text().contains(counted));
+    jane.watch(&format!("{MAPS}?watch=1"), "*/*").await;
+    let request = http::Request::get(MAPS).body(Empty::new()).unwrap();
+    let within = harness.server.local(Identity::component("jane")).oneshot(request).await;
+    assert_eq!(within.unwrap().status(), 200);
+
+    drop(hook);
+    held.join_all().await;
+    jane.get(MAPS).await.expect(200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_body_may_be_as_large_as_the_server_was_told() {
+    let limit = config_map("a").to_string().len();
+    let harness = Harness::with(|config| config.limits.body_bytes = limit).await;
+    harness.admin().post(MAPS, &config_map("a")).await.expect(201);
+    let refused = harness.admin().post(MAPS, &config_map("ab")).await;
+    assert!(refused.refused(413, "RequestEntityTooLarge").ends_with(&format!("limit is {limit}")));
+}

@@ -1,0 +1,68 @@
+//! What one user's flood does to another: the 99th percentile of a calm user's gets beside it, over that on
+//! an idle server. The flood's generator needs a core too, and on a small machine the figure shows that.
+
+use crate::connection::{Connection, Credentials};
+use crate::process::{Server, block_on, load};
+use crate::{Figure, Target};
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use std::time::{Duration, Instant};
+
+/// The figure's name, what the load generator does on 64 connections, and how often.
+const FLOODS: [(&str, &str, &str); 3] = [
+    ("p99 beside a flood of gets", "get", "200000"),
+    ("p99 beside a flood of creates", "create", "40000"),
+    ("p99 beside a flood of lists", "list", "3000"),
+];
+const PAUSE: Duration = Duration::from_millis(4);
+
+/// One figure for each sort of flood.
+pub fn floods() -> Vec<Figure> {
+    let (server, _) = Server::start();
+    let kubeconfig = server.kubeconfig();
+    load(&kubeconfig, &["pods", "1000"]);
+    let credentials = Credentials::read(&kubeconfig).expect("a kubeconfig");
+    let figures = block_on(async {
+        let mut connection = credentials.connect().await;
+        let mut figures = Vec::new();
+        for (name, what, total) in FLOODS {
+            let idle = p99(&mut connection, |asked| asked == 1000).await;
+            let kubeconfig = kubeconfig.clone();
+            let flood = std::thread::spawn(move || {
+                load(&kubeconfig, &["requests", what, "64", total, "run"])
+            });
+            let beside = p99(&mut connection, |_| flood.is_finished()).await;
+            let flood = flood.join().expect("the flood's figures");
+            figures.push(Figure {
+                name,
+                value: beside / idle,
+                unit: "times",
+                target: Target::Below(2.0),
+                note: format!(
+                    "{beside:.2} ms, idle {idle:.2} ms; the flood: {:.0}/s, p99 {:.2} ms",
+                    flood[0], flood[1]
+                ),
+            });
+        }
+        figures
+    });
+    server.stop();
+    figures
+}
+
+/// In milliseconds, of as many gets as it takes until `is_enough`.
+async fn p99(connection: &mut Connection, is_enough: impl Fn(usize) -> bool) -> f64 {
+    let calm = [("impersonate-user", "calm"), ("impersonate-group", "system:masters")];
+    let mut times = Vec::new();
+    while times.is_empty() || !is_enough(times.len()) {
+        tokio::time::sleep(PAUSE).await;
+        let asked = Instant::now();
+        let answer = connection.send("GET", "/api/v1/namespaces/default", &calm, Bytes::new());
+        let answer = answer.await.expect("an answer");
+        assert_eq!(answer.status(), 200);
+        answer.into_body().collect().await.expect("a body");
+        times.push(asked.elapsed().as_secs_f64() * 1e3);
+    }
+    times.sort_by(f64::total_cmp);
+    times[(times.len() - 1) * 99 / 100]
+}
