@@ -3,9 +3,12 @@
 use clap::builder::RangedU64ValueParser as Ranged;
 use clap::{ArgGroup, Args};
 use rkube_apiserver::config::Limits;
-use rkube_apiserver::{ApiServerConfig, AuditConfig, Rotation};
+use rkube_apiserver::{ApiServerConfig, AuditConfig, Rotation, TokenWebhookConfig};
+use rkube_kubectl::duration::parse_flag;
 use std::path::PathBuf;
+use std::time::Duration;
 
+const USERS: &str = "Users";
 const AUDIT: &str = "Audit";
 const LIMITS: &str = "Limits";
 
@@ -13,6 +16,21 @@ const LIMITS: &str = "Limits";
 #[derive(Clone, Debug, Args)]
 #[command(group(ArgGroup::new("audit_outlet").multiple(true).requires("audit_policy_file")))]
 pub struct AccessArgs {
+    /// Issuers of OpenID Connect whose users are believed: an AuthenticationConfiguration
+    #[arg(long, env = "RKUBE_AUTHENTICATION_CONFIG", value_name = "FILE", help_heading = USERS)]
+    authentication_config: Option<PathBuf>,
+    /// A kubeconfig that names a webhook which is asked about unknown bearer tokens
+    #[arg(long, env = "RKUBE_AUTHENTICATION_TOKEN_WEBHOOK_CONFIG_FILE", value_name = "FILE")]
+    #[arg(help_heading = USERS)]
+    authentication_token_webhook_config_file: Option<PathBuf>,
+    /// The version of the TokenReviews that it is sent
+    #[arg(long, env = "RKUBE_AUTHENTICATION_TOKEN_WEBHOOK_VERSION", value_name = "VERSION")]
+    #[arg(help_heading = USERS, default_value = "v1beta1", value_parser = ["v1", "v1beta1"])]
+    authentication_token_webhook_version: String,
+    /// How long its answers are remembered
+    #[arg(long, env = "RKUBE_AUTHENTICATION_TOKEN_WEBHOOK_CACHE_TTL", value_name = "DURATION")]
+    #[arg(help_heading = USERS, default_value = "2m", value_parser = parse_flag)]
+    authentication_token_webhook_cache_ttl: Duration,
     /// What is audited: a Policy of audit.k8s.io/v1
     #[arg(long, env = "RKUBE_AUDIT_POLICY_FILE", value_name = "FILE")]
     #[arg(help_heading = AUDIT, requires = "audit_outlet")]
@@ -62,6 +80,13 @@ pub struct AccessArgs {
 impl AccessArgs {
     /// Puts them into the server's settings.
     pub fn apply(&self, config: &mut ApiServerConfig) {
+        config.users.authentication_file = self.authentication_config.clone();
+        let webhook = self.authentication_token_webhook_config_file.clone();
+        config.users.token_webhook = webhook.map(|file| TokenWebhookConfig {
+            file,
+            version: self.authentication_token_webhook_version.clone(),
+            cache_ttl: self.authentication_token_webhook_cache_ttl,
+        });
         config.limits = Limits {
             body_bytes: self.max_request_body_bytes,
             requests_in_flight: self.max_requests_inflight,

@@ -75,6 +75,10 @@ pub async fn by_token(
         let view = api.storage.fresh_view().await?;
         return Ok(identify(token, &claims, &own[0], audiences, &view, now));
     }
+    // A token for joining is shown to no webhook, with the CA's hash behind it or without.
+    if !token.split(':').next().is_some_and(join_token::looks_like_token) {
+        return Ok(Box::pin(api.users.identify(&api.webhooks, token, audiences, &own[0])).await);
+    }
     let view = match join_token::looks_like_token(token) && audiences.contains(&own[0]) {
         true => api.storage.fresh_view().await?,
         false => return Ok(Err("invalid bearer token".into())),

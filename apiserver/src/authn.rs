@@ -3,7 +3,7 @@
 //! A client is known by its certificate: the common name is the user, the organizations are the
 //! groups. The chain is verified once a connection (see `tls`), the end of its validity is compared
 //! with the clock at every request. Who shows none may show a bearer token: one of a service account
-//! (see `service_account`), or a bootstrap token.
+//! (see `service_account`), a bootstrap token, or one that somebody else vouches for (see `users`).
 
 use jiff::Timestamp;
 use rkube_api::{ApiError, Reason};

@@ -27,6 +27,9 @@ pub fn spawn(
     });
     keep.task("served-kinds", async |api| served::follow(&api.served, &api.storage).await);
     keep.task("admin-kubeconfig", async |api| tell_the_admin(&api).await);
+    if api.users.has_issuers() {
+        keep.task("issuers", async |api| api.users.follow_keys(&api.webhooks).await);
+    }
     keep.task("forgetting", async |api| {
         loop {
             tokio::time::sleep(FORGET_EVERY).await;

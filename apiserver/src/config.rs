@@ -2,6 +2,7 @@
 
 use crate::audit::AuditConfig;
 use crate::body::MAX_REQUEST_BYTES;
+use crate::users::UsersConfig;
 use ipnet::IpNet;
 use rkube_api::family::{Dual, nth};
 use std::net::IpAddr;
@@ -57,6 +58,8 @@ pub struct ApiServerConfig {
     pub max_connections: usize,
     /// What requests may take.
     pub limits: Limits,
+    /// Who else vouches for users.
+    pub users: UsersConfig,
     /// What is audited, if anything.
     pub audit: Option<AuditConfig>,
 }
@@ -111,6 +114,7 @@ impl ApiServerConfig {
             shutdown_grace: Duration::from_secs(10),
             max_connections: 10_000,
             limits: Limits::DEFAULT,
+            users: UsersConfig::default(),
             audit: None,
         }
     }

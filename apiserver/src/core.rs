@@ -22,6 +22,7 @@ use crate::served::Served;
 use crate::service_account::TokenKey;
 use crate::storage::Storage;
 use crate::usage::Usages;
+use crate::users::Users;
 use crate::webhook_client::WebhookClient;
 use rkube_api::ApiError;
 use rkube_api::registry::{Kind, Registry};
@@ -61,6 +62,8 @@ pub struct Core {
     pub audit: Option<Audit>,
     /// Whose requests are due.
     pub fairness: Fairness,
+    /// Who else vouches for users.
+    pub users: Users,
     /// What is counted.
     pub metrics: Metrics,
     /// Components of the same process.

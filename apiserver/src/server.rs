@@ -27,6 +27,7 @@ use crate::service_account::TokenKey;
 use crate::start_error::StartError;
 use crate::storage::Storage;
 use crate::usage::Usages;
+use crate::users::Users;
 use crate::webhook_client::WebhookClient;
 use crate::{
     LocalService, background, connection, leader, member_requests, rbac, snapshot, store_setup, tls,
@@ -69,6 +70,7 @@ impl ApiServer {
     }
 
     async fn open(config: ApiServerConfig) -> Result<Arc<Self>, StartError> {
+        let users = Users::open(&config.users)?;
         let audit = config.audit.as_ref().map(Audit::open).transpose()?;
         // The store's lock comes first: a second server must not touch the first one's files.
         let settings = store_setup::settings(&config)?;
@@ -95,6 +97,7 @@ impl ApiServer {
             dialer,
             audit,
             fairness: Fairness::new(&config),
+            users,
             metrics: Metrics::new(),
             diagnostics: Diagnostics::default(),
             stopping: CancellationToken::new(),

@@ -34,5 +34,6 @@ mod security;
 mod stateful_sets;
 mod tokens;
 mod usage;
+mod users;
 mod watches;
 mod webhooks;

@@ -36,6 +36,7 @@
 //! | Smuggling and claims of clients at an Ingress | kubelet/ingress/src/headers.rs, hyper | rkube-ingress: no_request_hides_in_another, what_concerns_one_connection_stays_there_and_claims_are_dropped |
 //! | Ingresses that lead to the node's own programs (2021-25742's kind) | kubelet/ingress/src/upstream.rs | rkube-ingress: nothing_leads_to_the_node_itself |
 //! | Tokens: other audiences, other keys, `alg: none`, what they are bound to is gone | src/service_account | tokens.rs |
+//! | The same of an issuer's tokens; addresses that nobody verified | src/users | users.rs |
 //! | Guessed join tokens | src/join.rs, 128 bits, compared in constant time | access.rs joining_takes_a_token |
 //! | Webhooks that lock themselves out | src/admission/webhook/mod.rs | webhooks_are_not_asked_about_webhooks |
 //! | Ephemeral containers past the pod rules (2023-2727) | src/admission/pod_security | policies.rs |

@@ -27,7 +27,7 @@ type Handler = Arc<dyn Fn(Request<Bytes>) -> Option<Response<Full<Bytes>>> + Sen
 /// A server that ends when dropped.
 pub struct HookServer {
     address: std::net::SocketAddr,
-    ca_pem: String,
+    pub ca_pem: String,
     seen: Arc<Mutex<Vec<Value>>>,
     /// Connections that were made to it.
     pub connections: Arc<AtomicUsize>,
@@ -53,6 +53,13 @@ impl HookServer {
     pub async fn holding() -> (Self, mpsc::UnboundedReceiver<()>) {
         let (call, called) = mpsc::unbounded_channel();
         (Self::with(None, Arc::new(move |_| call.send(()).ok().and(None))).await, called)
+    }
+
+    /// Any server, for any client.
+    pub async fn public(
+        handler: impl Fn(Request<Bytes>) -> Response<Full<Bytes>> + Send + Sync + 'static,
+    ) -> Self {
+        Self::with(None, Arc::new(move |request| Some(handler(request)))).await
     }
 
     /// Any server, whose clients have to show a certificate of a CA.

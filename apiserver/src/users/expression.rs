@@ -1,0 +1,79 @@
+//! Expressions in CEL over a token's `claims`, or over the `user` that was made of them.
+
+use rkube_api::cel::ast::{Expr, ExprKind};
+use rkube_api::cel::{self, Activation, Budget, Env, ObjectTable, Program, Type};
+use serde_json::Value;
+use std::sync::Arc;
+
+const CLAIMS: &str = "claims";
+const USER: &str = "user";
+const USER_INFO: &str = "kubernetes.UserInfo";
+
+/// A compiled expression with one variable.
+pub struct Expression {
+    variable: &'static str,
+    program: Program,
+}
+
+impl Expression {
+    /// One that gives one of these types.
+    pub fn of_claims(source: &str, results: &[Type]) -> Result<Self, String> {
+        let env = Env::default().with(CLAIMS, Type::map(Type::String, Type::Dyn));
+        Self::compile(&env, CLAIMS, source, results)
+    }
+
+    /// A condition.
+    pub fn of_user(source: &str) -> Result<Self, String> {
+        let fields = [
+            ("username".into(), Type::String),
+            ("uid".into(), Type::String),
+            ("groups".into(), Type::list(Type::String)),
+            ("extra".into(), Type::map(Type::String, Type::list(Type::String))),
+        ];
+        let types = ObjectTable([(USER_INFO.into(), fields.into())].into());
+        let env = Env::new(Arc::new(types)).with(USER, Type::object(USER_INFO));
+        Self::compile(&env, USER, source, &[Type::Bool])
+    }
+
+    fn compile(
+        env: &Env,
+        variable: &'static str,
+        source: &str,
+        results: &[Type],
+    ) -> Result<Self, String> {
+        let program = Program::compile(env, source).map_err(|error| error.text)?;
+        match program.result_type() {
+            result if *result == Type::Dyn || results.contains(result) => {
+                Ok(Expression { variable, program })
+            }
+            result => Err(format!("must evaluate to {}, not {result}", results[0])),
+        }
+    }
+
+    /// Its value for a value of its variable.
+    pub fn evaluate(&self, input: &Value) -> Result<Value, String> {
+        let activation = Activation::default().with(self.variable, input.into());
+        let value = self.program.evaluate(&activation, &mut Budget::new(cel::PER_CALL_LIMIT));
+        let source = &self.program.source;
+        let value = value.map_err(|error| format!("{source}: {error}"))?;
+        value.to_json().ok_or_else(|| format!("{source}: gives a {}", value.type_of()))
+    }
+}
+
+/// Whether an expression reads a claim: as `claims.a`, `claims.?a` or `claims["a"]`.
+pub fn reads_claim(source: &str, claim: &str) -> bool {
+    let Ok(tree) = cel::parser::parse(source) else { return false };
+    let is_claims = |e: &Expr| matches!(&e.kind, ExprKind::Ident(name) if name == CLAIMS);
+    let is_name = |e: &Expr| matches!(&e.kind, ExprKind::Literal(cel::Value::String(name)) if **name == *claim);
+    let mut reads = false;
+    tree.walk(&mut |e| {
+        reads |= match &e.kind {
+            ExprKind::Select { operand, field, .. } => is_claims(operand) && field == claim,
+            ExprKind::Call { args, .. } => {
+                matches!(&args[..], [a, b] if is_claims(a) && is_name(b))
+            }
+            _ => false,
+        }
+    });
+    reads
+}
