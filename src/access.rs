@@ -68,7 +68,7 @@ pub struct AccessArgs {
     /// The largest body of a request
     #[arg(long, env = "RKUBE_MAX_REQUEST_BODY_BYTES", value_name = "BYTES")]
     #[arg(help_heading = LIMITS, default_value_t = Limits::DEFAULT.body_bytes)]
-    #[arg(value_parser = Ranged::<usize>::from(64 << 10..=64 << 20))]
+    #[arg(value_parser = Ranged::<usize>::from(64 << 10..=8 << 20))]
     max_request_body_bytes: usize,
     /// Requests and watches at a time on one connection of HTTP/2
     #[arg(long, env = "RKUBE_HTTP2_MAX_STREAMS_PER_CONNECTION", value_name = "N")]

@@ -38,6 +38,8 @@ impl LogFile {
             fs::create_dir_all(folder(path))?;
             open(path)?;
         }
+        // What is renamed is the file, never a link to it such as /dev/stdout.
+        let path = path.map(|path| path.canonicalize().unwrap_or(path));
         Ok(LogFile { path, rotation, pruned: Timestamp::UNIX_EPOCH })
     }
 
