@@ -11,9 +11,8 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 
-/// A user presses who has more than so many requests here at once,
-const AT_ONCE: usize = 4;
-/// or who is by more than `BURST` ahead of one request every `PACE`.
+/// A user presses who has more requests here than his gate is wide, or who is by more than `BURST` ahead of
+/// one request every `PACE`.
 const PACE: Duration = Duration::from_millis(2);
 const BURST: Duration = Duration::from_millis(100);
 /// So long after a request its user counts as being around.
@@ -63,7 +62,7 @@ impl Turns {
         };
         user.seen = now;
         user.due = (user.due + PACE).clamp(now, now + 2 * BURST);
-        let presses = present > AT_ONCE || user.due > now + BURST;
+        let presses = present > self.width || user.due > now + BURST;
         Gate((presses && has_company).then(|| Arc::clone(&user.turns)))
     }
 }
@@ -104,7 +103,7 @@ mod tests {
         assert!((0..10).all(|_| !is_gated("jane", 1, 0)), "asks little");
         assert!(is_gated("flood", 1, 0), "asks often");
         assert!(!is_gated("flood", 1, 500), "has calmed down");
-        assert!(is_gated("flood", 64, 1900), "asks much at once");
+        assert!(is_gated("flood", 2, 1900), "asks much at once");
         assert!(!is_gated("flood", 64, 3000), "alone again");
     }
 
