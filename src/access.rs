@@ -2,8 +2,7 @@
 
 use clap::builder::RangedU64ValueParser as Ranged;
 use clap::{ArgGroup, Args};
-use rkube_apiserver::config::Limits;
-use rkube_apiserver::{ApiServerConfig, AuditConfig, Rotation, TokenWebhookConfig};
+use rkube_apiserver::{ApiServerConfig, AuditConfig, Limits, Rotation, TokenWebhookConfig};
 use rkube_kubectl::duration::parse_flag;
 use std::path::PathBuf;
 use std::time::Duration;

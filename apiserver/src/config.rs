@@ -1,8 +1,6 @@
 //! What an API server is told at its start.
 
-use crate::audit::AuditConfig;
-use crate::body::MAX_REQUEST_BYTES;
-use crate::users::UsersConfig;
+use crate::access_config::{AuditConfig, Limits, UsersConfig};
 use ipnet::IpNet;
 use rkube_api::family::{Dual, nth};
 use std::net::IpAddr;
@@ -62,29 +60,6 @@ pub struct ApiServerConfig {
     pub users: UsersConfig,
     /// What is audited, if anything.
     pub audit: Option<AuditConfig>,
-}
-
-/// What requests may take of one server.
-#[derive(Clone, Copy, Debug)]
-pub struct Limits {
-    /// The size of a body.
-    pub body_bytes: usize,
-    /// Requests that are worked on at a time.
-    pub requests_in_flight: usize,
-    /// Requests of one user, whether they are worked on or wait.
-    pub requests_per_user: usize,
-    /// Streams of one connection of HTTP/2.
-    pub streams: u32,
-}
-
-impl Limits {
-    /// Upstream's 400 reads and 200 writes in flight are one number here.
-    pub const DEFAULT: Self = Limits {
-        body_bytes: MAX_REQUEST_BYTES,
-        requests_in_flight: 600,
-        requests_per_user: 2000,
-        streams: 250,
-    };
 }
 
 impl ApiServerConfig {

@@ -7,13 +7,12 @@ use crate::audit::Record;
 use crate::authn::{Identity, Peer, unauthorized};
 use crate::body::{Body, RequestBody};
 use crate::core::Core;
+use crate::fairness;
 use crate::metrics::{Flight, FlightLabels, KindLabels, LatencyLabels, RequestLabels};
 use crate::negotiate::PLAIN;
 use crate::query::Query;
 use crate::request_info::{self, RequestInfo};
-use crate::{
-    authenticate, fairness, ids, impersonate, join, member_requests, pretty, response, routes,
-};
+use crate::{authenticate, ids, impersonate, join, member_requests, pretty, response, routes};
 use futures::FutureExt;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use rkube_api::ApiError;

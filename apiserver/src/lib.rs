@@ -5,6 +5,7 @@
 //! of its own: what it knows stands in the store, in the files of the PKI, or is counted in
 //! metrics.
 
+mod access_config;
 mod address_range;
 mod admission;
 mod aggregation;
@@ -88,7 +89,7 @@ mod versions;
 pub mod webhook_client;
 mod webhook_file;
 
-pub use audit::{AuditConfig, Rotation};
+pub use access_config::{AuditConfig, Limits, Rotation, TokenWebhookConfig, UsersConfig};
 pub use authn::Identity;
 pub use config::ApiServerConfig;
 pub use context::LEADER_TERM;
@@ -98,4 +99,3 @@ pub use local::LocalService;
 pub use peers::{PeerStatus, PeerStatuses};
 pub use server::ApiServer;
 pub use start_error::StartError;
-pub use users::{TokenWebhookConfig, UsersConfig};

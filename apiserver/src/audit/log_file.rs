@@ -1,5 +1,6 @@
 //! The file of the audit log. A full `audit.log` becomes `audit-2026-01-31T23-59-59.000.log`, as upstream's.
 
+use crate::access_config::Rotation;
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
 use jiff::{SignedDuration, Timestamp};
@@ -9,17 +10,6 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 const STAMP: &str = "%Y-%m-%dT%H-%M-%S%.3f";
-
-/// How much of a log is kept; 0 sets no limit.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Rotation {
-    /// The size of one file.
-    pub max_bytes: u64,
-    /// The number of full files.
-    pub max_backups: usize,
-    /// Their age.
-    pub max_days: u32,
-}
 
 /// It is opened for each write, so that others may move or remove it at any time.
 pub struct LogFile {

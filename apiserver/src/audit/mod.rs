@@ -11,10 +11,10 @@ mod outlets;
 mod policy;
 mod record;
 
-pub use log_file::Rotation;
 pub use notes::Notes;
 pub use record::Record;
 
+use crate::access_config::AuditConfig;
 use crate::authn::Identity;
 use crate::body::RequestBody;
 use crate::diagnostics::Diagnostics;
@@ -26,22 +26,9 @@ use http::Request;
 use log_file::LogFile;
 use outlets::Outlets;
 use policy::Policy;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
-
-/// What is audited, and where to.
-#[derive(Clone, Debug)]
-pub struct AuditConfig {
-    /// A `Policy` of `audit.k8s.io/v1`.
-    pub policy_file: PathBuf,
-    /// The log; `-` is standard output.
-    pub log_path: Option<PathBuf>,
-    /// How much of it is kept.
-    pub rotation: Rotation,
-    /// A kubeconfig that names a webhook for the events.
-    pub webhook_file: Option<PathBuf>,
-}
 
 /// The audit of one server.
 pub struct Audit {

@@ -123,7 +123,7 @@ fn may_pass(error: &CallError) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::audit::Rotation;
+    use crate::access_config::Rotation;
     use crate::webhook_client::Credentials;
     use futures::FutureExt;
 

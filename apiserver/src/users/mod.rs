@@ -7,25 +7,15 @@ mod jwt;
 mod mapping;
 mod token_webhook;
 
-pub use token_webhook::TokenWebhookConfig;
-
+use crate::access_config::{TokenWebhookConfig, UsersConfig};
 use crate::authn::{AUTHENTICATED, Identity, UNAUTHENTICATED};
 use crate::settings_file::{self, SettingsError, require};
 use crate::webhook_client::WebhookClient;
 use crate::webhook_file;
 use issuer::Issuer;
 use jwt::Jwt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use token_webhook::TokenWebhook;
-
-/// Who vouches for users.
-#[derive(Clone, Debug, Default)]
-pub struct UsersConfig {
-    /// An `AuthenticationConfiguration` of `apiserver.config.k8s.io`.
-    pub authentication_file: Option<PathBuf>,
-    /// Who is asked about all other tokens.
-    pub token_webhook: Option<TokenWebhookConfig>,
-}
 
 /// Those who vouch.
 pub struct Users {

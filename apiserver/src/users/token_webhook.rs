@@ -1,5 +1,6 @@
 //! The webhook that is sent a TokenReview of each token that nobody else knows.
 
+use crate::access_config::TokenWebhookConfig;
 use crate::authn::Identity;
 use crate::settings_file::require;
 use crate::webhook_client::{Target, WebhookClient};
@@ -9,7 +10,6 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::collections::HashMap;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{OnceCell, Semaphore};
@@ -18,17 +18,6 @@ const DEADLINE: Duration = Duration::from_secs(10);
 /// Any stranger can have the webhook called, and an answer remembered.
 const MOST_CALLS: usize = 64;
 const MOST_REMEMBERED: usize = 4096;
-
-/// How the webhook is asked.
-#[derive(Clone, Debug)]
-pub struct TokenWebhookConfig {
-    /// A kubeconfig that names it.
-    pub file: PathBuf,
-    /// Of `authentication.k8s.io`: `v1` or `v1beta1`.
-    pub version: String,
-    /// How long an answer is remembered.
-    pub cache_ttl: Duration,
-}
 
 /// The user and the audiences that the webhook names, or why it refuses.
 type Verdict = Result<(Identity, Vec<String>), String>;
