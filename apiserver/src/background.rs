@@ -32,12 +32,22 @@ pub fn spawn(
         api.settings.follow(&api.storage, api.config.election_timeout).await;
     });
     keep.task("admin-kubeconfig", async |api| tell_the_admin(&api).await);
+    if api.users.has_issuers() {
+        keep.task("issuers", async |api| api.users.follow_keys(&api.webhooks).await);
+    }
     keep.task("forgetting", async |api| {
         loop {
             tokio::time::sleep(FORGET_EVERY).await;
             api.openapi.forget_unused();
             api.aggregation.forget_old();
             api.usages.forget_old();
+        }
+    });
+    // Outlasts the others: requests that end while the server stops have events too.
+    let audited = Arc::clone(api);
+    tasks.spawn(async move {
+        if let Some(audit) = &audited.audit {
+            audit.deliver(&audited.webhooks, &audited.diagnostics).await;
         }
     });
     let (api, stopping) = (Arc::clone(api), api.stopping.clone());

@@ -1,5 +1,6 @@
 //! What an API server is told at its start.
 
+use crate::access_config::{AuditConfig, Limits, UsersConfig};
 use ipnet::IpNet;
 use rkube_api::family::{Dual, nth};
 use std::net::IpAddr;
@@ -55,6 +56,12 @@ pub struct ApiServerConfig {
     pub shutdown_grace: Duration,
     /// Connections served at a time; more wait in the listen queue.
     pub max_connections: usize,
+    /// What requests may take.
+    pub limits: Limits,
+    /// Who else vouches for users.
+    pub users: UsersConfig,
+    /// What is audited, if anything.
+    pub audit: Option<AuditConfig>,
 }
 
 impl ApiServerConfig {
@@ -84,6 +91,9 @@ impl ApiServerConfig {
             event_ttl: Duration::from_secs(3600),
             shutdown_grace: Duration::from_secs(10),
             max_connections: 10_000,
+            limits: Limits::DEFAULT,
+            users: UsersConfig::default(),
+            audit: None,
         }
     }
 

@@ -3,12 +3,14 @@
 
 use crate::admission::Chain;
 use crate::aggregation::Aggregation;
+use crate::audit::Audit;
 use crate::authn::Identity;
 use crate::authz::{self, Attributes};
 use crate::config::ApiServerConfig;
 use crate::contact::Contact;
 use crate::diagnostics::Diagnostics;
 use crate::dial::Dialer;
+use crate::fairness::Fairness;
 use crate::health::CaughtUp;
 use crate::kubelets::Kubelets;
 use crate::metrics::Metrics;
@@ -21,6 +23,7 @@ use crate::service_account::TokenKey;
 use crate::settings::Settings;
 use crate::storage::Storage;
 use crate::usage::Usages;
+use crate::users::Users;
 use crate::webhook_client::WebhookClient;
 use rkube_api::ApiError;
 use rkube_api::registry::{Kind, Registry};
@@ -58,6 +61,12 @@ pub struct Core {
     pub aggregation: Aggregation,
     /// Connections to webhooks.
     pub webhooks: WebhookClient,
+    /// The audit log, if there is one.
+    pub audit: Option<Audit>,
+    /// Whose requests are due.
+    pub fairness: Fairness,
+    /// Who else vouches for users.
+    pub users: Users,
     /// What is counted.
     pub metrics: Metrics,
     /// Components of the same process.

@@ -1,12 +1,13 @@
 //! What every request goes through: who asks, in whose name, what is counted and told of it.
 //!
-//! The order: authenticate, impersonate, authorize, then the handler ([`routes`]). OIDC belongs beside
-//! bearer tokens in [`recognize`], audit around all of [`handle`], priority and fairness between
-//! impersonation and authorization.
+//! The order: authenticate, begin the audit record, impersonate, wait until it is due ([`fairness`]), then
+//! authorization and the handler ([`routes`]).
 
-use crate::authn::{Identity, unauthorized};
+use crate::audit::Record;
+use crate::authn::{Identity, Peer, unauthorized};
 use crate::body::{Body, RequestBody};
 use crate::core::Core;
+use crate::fairness;
 use crate::metrics::{Flight, FlightLabels, KindLabels, LatencyLabels, RequestLabels};
 use crate::negotiate::PLAIN;
 use crate::query::Query;
@@ -17,6 +18,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use rkube_api::ApiError;
 use rkube_process::door::Visit;
 use std::panic::AssertUnwindSafe;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tracing::Instrument;
@@ -33,33 +35,53 @@ pub async fn handle(
     let query = Query::parse(request.uri().query().unwrap_or(""));
     let indents = pretty::is_wanted(&query, request.headers());
     let parsed = request_info::parse(&method, request.uri().path(), &query);
-    let (info, mut response) = match parsed {
-        Ok(info) => {
-            let _flight = fly(api, &method, &info);
-            let span = tracing::debug_span!(
-                "request",
-                audit_id,
-                verb = info.verb,
-                resource = info.resource,
-                namespace = info.namespace,
-                name = info.name,
-                revision = tracing::field::Empty,
-            );
-            let work = async {
-                match recognize(api, &mut identity, &info, &mut request).await {
-                    Ok(()) => routes::route(api, &identity, info.clone(), query, request).await,
-                    Err(error) => response::error(&error, PLAIN),
-                }
-            };
-            let response =
-                AssertUnwindSafe(work.instrument(span)).catch_unwind().await.unwrap_or_else(|_| {
-                    tracing::error!(path = info.path, "a handler panicked");
-                    response::error(&ApiError::internal("a handler panicked"), PLAIN)
-                });
-            (info, response)
-        }
-        Err(error) => (RequestInfo::default(), response::error(&error, PLAIN)),
+    let (info, malformed) = match parsed {
+        Ok(info) => (info, None),
+        Err(error) => (RequestInfo::default(), Some(error)),
     };
+    let _flight = fly(api, &method, &info);
+    let span = tracing::debug_span!(
+        "request",
+        audit_id,
+        verb = info.verb,
+        resource = info.resource,
+        namespace = info.namespace,
+        name = info.name,
+        revision = tracing::field::Empty,
+    );
+    let is_remote = request.extensions().get::<Peer>().is_some();
+    let mut record = None;
+    let work = async {
+        let recognized = recognize(api, &mut identity, &info, &mut request).await;
+        if recognized.is_err() {
+            identity = Identity::refused();
+        }
+        if let Some(audit) = &api.audit {
+            record = audit.begin((&audit_id, started), &identity, &info, &mut request).await;
+        }
+        malformed.map_or(recognized, Err)?;
+        if !joins(&info) {
+            act_as_wished(api, &mut identity, &mut request, record.as_deref_mut()).await?;
+        }
+        let answer = pin!(routes::route(api, &identity, info.clone(), query, request));
+        // Strangers are the door's affair: as one user they could shut out probes and nodes that join.
+        match is_remote && identity.is_authenticated() && !info.is_long_running() {
+            true => api.fairness.serve(&identity.user, answer).await,
+            false => Ok(answer.await),
+        }
+    };
+    let outcome = AssertUnwindSafe(work.instrument(span)).catch_unwind().await;
+    let outcome = outcome.unwrap_or_else(|_| {
+        tracing::error!(path = info.path, "a handler panicked");
+        if let Some(record) = &mut record {
+            record.panicked();
+        }
+        Err(ApiError::internal("a handler panicked"))
+    });
+    let mut response = outcome.unwrap_or_else(|error| response::error(&error, PLAIN));
+    if let Some(record) = record {
+        response = record.answered(response);
+    }
     if indents && info.verb != "watch" {
         pretty::indent(&mut response);
     }
@@ -67,6 +89,9 @@ pub async fn handle(
     headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-cache, private"));
     if let Ok(value) = HeaderValue::from_str(&audit_id) {
         headers.insert("audit-id", value);
+    }
+    if is_remote {
+        fairness::announce(headers);
     }
     if method == Method::HEAD {
         *response.body_mut() = Body::Empty;
@@ -127,7 +152,12 @@ fn account(
     );
 }
 
-/// Finds out who asks, beyond what the connection says: by a bearer token, or as whom he may act.
+/// Who joins shows a token that is good for that and looked at there.
+fn joins(info: &RequestInfo) -> bool {
+    info.path == join::PATH || info.path == member_requests::PATH
+}
+
+/// Finds out who asks, beyond what the connection says: by a bearer token.
 async fn recognize(
     api: &Core,
     identity: &mut Identity,
@@ -138,8 +168,7 @@ async fn recognize(
     if identity.is_refused() {
         return Err(unauthorized());
     }
-    // Who joins shows a token that is good for that and looked at there.
-    if info.path == join::PATH || info.path == member_requests::PATH {
+    if joins(info) {
         return Ok(());
     }
     // Taken out in any case: nobody further on needs it, a kubelet or another server least of all.
@@ -158,6 +187,16 @@ async fn recognize(
             visit.is_known();
         }
     }
+    Ok(())
+}
+
+/// Goes on in somebody else's name, if the request asks for that and may.
+async fn act_as_wished(
+    api: &Core,
+    identity: &mut Identity,
+    request: &mut Request<RequestBody>,
+    record: Option<&mut Record>,
+) -> Result<(), ApiError> {
     let Some(wish) = impersonate::Wish::take(request.headers_mut())? else { return Ok(()) };
     if !identity.is_authenticated() {
         return Err(unauthorized());
@@ -167,6 +206,9 @@ async fn recognize(
     }
     let other = wish.granted();
     tracing::info!(user = identity.user, acts_as = other.user, "impersonation");
+    if let Some(record) = record {
+        record.impersonates(&other);
+    }
     *identity = other;
     Ok(())
 }

@@ -5,10 +5,12 @@
 //! of its own: what it knows stands in the store, in the files of the PKI, or is counted in
 //! metrics.
 
+mod access_config;
 mod address_range;
 mod admission;
 mod aggregation;
 mod any_certificate;
+mod audit;
 mod authenticate;
 pub mod authn;
 mod authority;
@@ -30,6 +32,7 @@ mod core;
 mod diagnostics;
 mod dial;
 mod discovery;
+mod fairness;
 mod filters;
 mod forward;
 pub mod fuzzing;
@@ -74,6 +77,7 @@ mod served;
 mod server;
 mod service_account;
 pub mod settings;
+mod settings_file;
 mod snapshot;
 pub mod snapshot_file;
 mod socket;
@@ -83,9 +87,12 @@ pub mod store_setup;
 mod tls;
 mod translation;
 mod usage;
+mod users;
 mod versions;
 pub mod webhook_client;
+mod webhook_file;
 
+pub use access_config::{AuditConfig, Limits, Rotation, TokenWebhookConfig, UsersConfig};
 pub use authn::Identity;
 pub use config::ApiServerConfig;
 pub use context::LEADER_TERM;

@@ -5,12 +5,14 @@
 
 use crate::admission::{self, Chain};
 use crate::aggregation::Aggregation;
+use crate::audit::Audit;
 use crate::authn::Identity;
 use crate::config::ApiServerConfig;
 use crate::contact::Contact;
 use crate::core::Core;
 use crate::diagnostics::Diagnostics;
 use crate::dial::Dialer;
+use crate::fairness::Fairness;
 use crate::health::CaughtUp;
 use crate::ids::HexId;
 use crate::join::{self, NewToken};
@@ -26,6 +28,7 @@ use crate::settings::Settings;
 use crate::start_error::StartError;
 use crate::storage::Storage;
 use crate::usage::Usages;
+use crate::users::Users;
 use crate::webhook_client::WebhookClient;
 use crate::{
     LocalService, background, connection, leader, member_requests, rbac, snapshot, store_setup, tls,
@@ -68,6 +71,8 @@ impl ApiServer {
     }
 
     async fn open(config: ApiServerConfig) -> Result<Arc<Self>, StartError> {
+        let users = Users::open(&config.users)?;
+        let audit = config.audit.as_ref().map(Audit::open).transpose()?;
         // The store's lock comes first: a second server must not touch the first one's files.
         let settings = store_setup::settings(&config)?;
         let storage = Storage::open(settings).await.map_err(StartError::Store)?;
@@ -92,6 +97,9 @@ impl ApiServer {
             aggregation: Aggregation::default(),
             webhooks: WebhookClient::new(dialer.clone()),
             dialer,
+            audit,
+            fairness: Fairness::new(&config),
+            users,
             metrics: Metrics::new(),
             diagnostics: Diagnostics::default(),
             stopping: CancellationToken::new(),
@@ -103,6 +111,7 @@ impl ApiServer {
             pki,
             config,
         });
+        core.diagnostics.add_metrics(core.fairness.metrics());
         let leads = leader::term_of(&leadership.borrow());
         if let Some(term) = leads {
             // The only member of its cluster, most likely: nobody else would make them.
@@ -217,6 +226,7 @@ impl ApiServer {
 
     async fn close(&self) {
         self.core.stopping.cancel();
+        self.core.audit.iter().for_each(Audit::close);
         self.tasks.close();
         if tokio::time::timeout(self.core.config.shutdown_grace, self.tasks.wait()).await.is_err() {
             tracing::warn!(tasks = self.tasks.len(), "background tasks did not end");

@@ -20,6 +20,7 @@
 //! | Heads without end | src/connection.rs `MAX_HEADER_BYTES`, hyper | heads_have_an_end |
 //! | Streams reset at once, frames without end (2023-44487, 2024-24786) | h2 | floods_of_frames_end_the_connection |
 //! | Connections that say nothing, too many | src/connection.rs `HANDSHAKE_DEADLINE`, permits | silent_connections_give_up_their_place, connections_have_a_limit |
+//! | One user's flood | src/fairness | its own, limits.rs |
 //! | Old TLS | rustls | old_tls_is_refused |
 //! | Wrong, expired, stolen certificates | src/tls.rs | certificates.rs |
 //! | Expensive expressions and patterns | api/src/cel/cost.rs, regex' own limit | definitions.rs, cel_policies.rs, expensive_patterns_are_refused |
@@ -35,10 +36,12 @@
 //! | Smuggling and claims of clients at an Ingress | kubelet/ingress/src/headers.rs, hyper | rkube-ingress: no_request_hides_in_another, what_concerns_one_connection_stays_there_and_claims_are_dropped |
 //! | Ingresses that lead to the node's own programs (2021-25742's kind) | kubelet/ingress/src/upstream.rs | rkube-ingress: nothing_leads_to_the_node_itself |
 //! | Tokens: other audiences, other keys, `alg: none`, what they are bound to is gone | src/service_account | tokens.rs |
+//! | The same of an issuer's tokens; addresses that nobody verified | src/users | users.rs |
 //! | Guessed join tokens | src/join.rs, 128 bits, compared in constant time | access.rs joining_takes_a_token |
 //! | Webhooks that lock themselves out | src/admission/webhook/mod.rs | webhooks_are_not_asked_about_webhooks |
 //! | Ephemeral containers past the pod rules (2023-2727) | src/admission/pod_security | policies.rs |
 //! | Secrets in logs (2019-11250, 2020-8563) | nothing logs bodies or headers | scenario secrets |
+//! | Credentials in the audit log | src/audit/policy.rs `is_confidential` | audit.rs no_policy_gets_credentials_into_the_log |
 //! | Secrets on disk | store: sealed envelopes; files 0600 | store tests, pki.rs |
 //! | Profiling, debug pages (2019-11248) | there are none | access.rs strangers_see_health_and_version_only |
 //!

@@ -17,6 +17,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::net::TcpListener;
+use tokio::sync::mpsc;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -26,7 +27,7 @@ type Handler = Arc<dyn Fn(Request<Bytes>) -> Option<Response<Full<Bytes>>> + Sen
 /// A server that ends when dropped.
 pub struct HookServer {
     address: std::net::SocketAddr,
-    ca_pem: String,
+    pub ca_pem: String,
     seen: Arc<Mutex<Vec<Value>>>,
     /// Connections that were made to it.
     pub connections: Arc<AtomicUsize>,
@@ -46,6 +47,19 @@ impl HookServer {
     /// A webhook that never answers.
     pub async fn slow() -> Self {
         Self::with(None, Arc::new(|_| None)).await
+    }
+
+    /// The same, and word of each call.
+    pub async fn holding() -> (Self, mpsc::UnboundedReceiver<()>) {
+        let (call, called) = mpsc::unbounded_channel();
+        (Self::with(None, Arc::new(move |_| call.send(()).ok().and(None))).await, called)
+    }
+
+    /// Any server, for any client.
+    pub async fn public(
+        handler: impl Fn(Request<Bytes>) -> Response<Full<Bytes>> + Send + Sync + 'static,
+    ) -> Self {
+        Self::with(None, Arc::new(move |request| Some(handler(request)))).await
     }
 
     /// Any server, whose clients have to show a certificate of a CA.
@@ -100,6 +114,17 @@ impl HookServer {
     /// A `clientConfig` that leads here.
     pub fn by_url(&self, path: &str) -> Value {
         json!({"url": format!("https://localhost:{}{path}", self.port()), "caBundle": self.ca_bundle()})
+    }
+
+    /// A kubeconfig that leads here.
+    pub fn kubeconfig(&self, user: Value) -> Value {
+        json!({
+            "clusters": [{"name": "c", "cluster": {"server": self.by_url("/")["url"],
+                "certificate-authority-data": self.ca_bundle()}}],
+            "users": [{"name": "u", "user": user}],
+            "contexts": [{"name": "x", "context": {"cluster": "c", "user": "u"}}],
+            "current-context": "x",
+        })
     }
 
     /// The last review.
