@@ -10,10 +10,12 @@ use crate::fairness;
 use crate::health::{self, CATCH_UP, Check, DISK};
 use crate::metrics::KindLabels;
 use crate::negotiate::{self, PLAIN};
-use crate::node_renewal;
 use crate::query::Query;
 use crate::request_info::RequestInfo;
-use crate::{aggregation, gzip, join, member_requests, response, rest, service_account, snapshot};
+use crate::{
+    aggregation, gzip, join, member_requests, node_renewal, response, rest, service_account,
+    snapshot,
+};
 use http::{Method, Request, Response, StatusCode, header};
 use jiff::Timestamp;
 use rkube_api::{ApiError, Reason, version};

@@ -24,6 +24,7 @@ use tokio::net::TcpStream;
 const FOLDER: &str = "/etc/rkube";
 const CONFIG_FILE: &str = "/etc/rkube/config.yaml";
 const PATIENCE: Duration = Duration::from_secs(180);
+const ANSWER: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(250);
 
 /// The service, as its configuration describes it.
@@ -205,7 +206,7 @@ impl Service {
 
     async fn check_ready(&self) -> Result<()> {
         if self.server.is_some() {
-            client::ready(&self.kubeconfig()).await?;
+            tokio::time::timeout(ANSWER, client::ready(&self.kubeconfig())).await??;
         }
         if self.has_node() {
             // It listens once it has joined and has a container runtime.

@@ -23,7 +23,8 @@ pub struct Machine {
 impl Machine {
     pub fn start() -> Self {
         let dir = tempfile::Builder::new().prefix("rkube-machine-").tempdir().unwrap();
-        let network = "for dir in kubelet cni; do mount --mkdir -t tmpfs own /var/lib/$dir || exit; done
+        let network =
+            "for dir in kubelet cni; do mount --mkdir -t tmpfs own /var/lib/$dir || exit; done
             ip link set lo up && ip link add eth9 type bridge && \
             ip addr add 10.9.0.1/24 dev eth9 && ip link set eth9 up && \
             iptables -P FORWARD DROP && iptables -A INPUT -i lo -j ACCEPT && echo ready && cat";

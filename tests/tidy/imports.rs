@@ -250,7 +250,8 @@ impl Module {
 
 /// The paths of a `use`, each with the name that it is given.
 fn leaves(tree: &[TokenTree], before: &[String], found: &mut Vec<(Vec<String>, Option<String>)>) {
-    for part in tree.split(|token| matches!(token, TokenTree::Punct(p) if p.as_char() == ',')) {
+    let parts = tree.split(|token| matches!(token, TokenTree::Punct(p) if p.as_char() == ','));
+    for part in parts.filter(|part| !part.is_empty()) {
         let (mut path, mut alias) = (before.to_vec(), None);
         let mut tokens = part.iter();
         while let Some(token) = tokens.next() {

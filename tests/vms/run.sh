@@ -11,7 +11,7 @@ if [ "${1:?play, ssh or test}" = ssh ]; then
     exec nsenter --net --target "$(pgrep -of "pidfile $work/")" ssh -F "$work/ssh" "${@:2}"
 fi
 # The machines reach nothing but each other, and end with this process.
-[ $$ = 1 ] || exec flock --nonblock --verbose "$image" unshare --net --pid --fork --kill-child "$0" "$@"
+[ $$ = 1 ] || exec flock "$image" unshare --net --pid --fork --kill-child "$0" "$@"
 . "$root/tests/vms/machines.sh"
 rm -rf "$work"
 mkdir -p "$work"
@@ -27,7 +27,7 @@ follow() {
         say "$line"
         token=$(grep -os '[a-z0-9.]*:sha256:[0-9a-f]*' "$work/printed" | tail -1) || true
         line=${line//TOKEN/$token}
-        on "${line%%\$*}" "set -o pipefail; ${line#*\$ }" </dev/null | tee -a "$work/printed"
+        on "${line%%\$*}" "set -o pipefail; export DEBIAN_FRONTEND=noninteractive; ${line#*\$ }" </dev/null | tee -a "$work/printed"
     done 3< <(grep '^[abc]\$ ' "$root/docs/$1.md")
 }
 

@@ -13,7 +13,7 @@ END
 within 180 on a 'rkubectl get pod greedy | grep OOMKilled'
 
 say "a setting that the service can't start with is told at once"
-on c '! rkube install server --bind-address 192.0.2.1 2>said && grep 192.0.2.1:6443 said'
+on c '! rkube install server --bind-address 192.168.77.99 2>said && grep 192.168.77.99:6443 said'
 on c 'rkube install server --bind-address 0.0.0.0'
 
 before=$(containers)
@@ -41,3 +41,23 @@ for machine in a b c; do
     say "$machine is as it was"
     inventory $machine | diff "$work/$machine.before" -
 done
+
+say "from the tar, and a node by the command that the server prints"
+for machine in a b; do on $machine 'tar -xz --strip-components=1' <"$(ls "$root"/target/package/*.tar.gz)"; done
+invitation=$(on a bin/rkube install server | grep -o 'rkube install agent.*')
+on b "bin/$invitation"
+within 120 on a rkube image load --nodes b web.tar
+on a rkubectl apply -f - <<'END'
+apiVersion: v1
+kind: Pod
+metadata: {name: polite}
+spec:
+  nodeName: b
+  containers:
+    - {name: c, image: "web:1", command: [sh, -c, "trap 'sleep 3; exit 42' TERM; while sleep 1; do :; done"]}
+END
+on a rkubectl wait --for=condition=Ready pod/polite --timeout=3m
+
+say "a shutdown gives pods their grace"
+on b systemd-run --on-active=1 --timer-property=AccuracySec=1 systemctl poweroff
+within 240 on a "rkubectl get pod polite -o jsonpath='{.status.reason} {..terminated.exitCode}' | grep 'Terminated 42'"
