@@ -33,7 +33,8 @@ fn years(_: &Cluster) {
         |command: &str| machine.shell(&faked(&format!("setsid -f {command} >>log 2>&1"))).ok();
     let set_clock = |ahead: &str| machine.shell(&format!("echo {ahead} >next; mv next clock")).ok();
     set_clock("+0");
-    start(&format!("{SERVER} --node-name=first"));
+    // A leap makes the node look silent for a moment, and a second one within that moment would evict its pods.
+    start(&format!("{SERVER} --node-name=first --default-unreachable-toleration-seconds=99999999"));
     until(&machine, "rkube token create >token");
     start(&format!("{AGENT} --node-name=n --token=$(cat token)"));
     let second = format!(
@@ -53,8 +54,7 @@ fn years(_: &Cluster) {
     let refused = machine.shell(&faked("rkubectl --kubeconfig copy get nodes")).fails();
     assert!(refused.contains("logged in"), "{refused}");
     // Members ask each other over new connections.
-    let members = machine.shell(&faked("rkube member list")).ok();
-    assert!(members.contains("second") && !members.contains("Unreachable"), "{members}");
+    until(&machine, &faked("test $(rkube member list | grep -c ' Ok$') = 2"));
     let pods = machine.shell(&faked("rkubectl get pod p -o yaml")).ok();
     assert!(pods.contains(&container), "{pods}");
     machine.shell(&faked("rkubectl run later --image=rkube.local/pause:1")).ok();

@@ -89,10 +89,10 @@ fn lose_and_restore(dir: &Path, place: &str) {
     let so_far = made();
     until("four more are made", || made() >= so_far + 4);
     until("two of them stay", || run(format!("list {place}")).lines().count() == 3);
-    assert!(
-        printed(lost.rkubectl(&["get", "--raw", "/metrics"]))
-            .contains("\nrkube_backup_timestamp_seconds 1")
-    );
+    let metrics = printed(lost.rkubectl(&["get", "--raw", "/metrics"]));
+    let newest =
+        metrics.lines().find_map(|line| line.strip_prefix("rkube_backup_timestamp_seconds "));
+    assert!(newest.is_some_and(|seconds| seconds != "0"), "{newest:?}");
     drop(lost);
 
     let list = run(format!("list {place}"));
