@@ -22,15 +22,17 @@ fn until(machine: &Machine, script: &str) {
 
 fn years(_: &Cluster) {
     let machine = Machine::start();
-    // The file `clock` says by how much all that is started so is ahead.
-    let faked = |script: &str| {
+    // The file `clock` says by how much a command is ahead. Only the program itself gets the library, which
+    // shares a semaphore with its children and takes it along when it ends, as `setsid` would at once.
+    let faked = |command: &str| {
         format!(
-            "export FAKETIME_TIMESTAMP_FILE=$PWD/clock FAKETIME_NO_CACHE=1 DONT_FAKE_MONOTONIC=1 NO_FAKE_STAT=1 \
-         LD_PRELOAD=$(ls /usr/lib/*/faketime/libfaketimeMT.so.1); {script}"
+            "env FAKETIME_TIMESTAMP_FILE=$PWD/clock FAKETIME_NO_CACHE=1 DONT_FAKE_MONOTONIC=1 NO_FAKE_STAT=1 \
+             LD_PRELOAD=$(ls /usr/lib/*/faketime/libfaketimeMT.so.1) {command}"
         )
     };
+    machine.shell("mount -t tmpfs own /dev/shm").ok();
     let start =
-        |command: &str| machine.shell(&faked(&format!("setsid -f {command} >>log 2>&1"))).ok();
+        |command: &str| machine.shell(&format!("setsid -f {} >>log 2>&1", faked(command))).ok();
     let set_clock = |ahead: &str| machine.shell(&format!("echo {ahead} >next; mv next clock")).ok();
     set_clock("+0");
     // A leap makes the node look silent for a moment, and a second one within that moment would evict its pods.
@@ -54,7 +56,7 @@ fn years(_: &Cluster) {
     let refused = machine.shell(&faked("rkubectl --kubeconfig copy get nodes")).fails();
     assert!(refused.contains("logged in"), "{refused}");
     // Members ask each other over new connections.
-    until(&machine, &faked("test $(rkube member list | grep -c ' Ok$') = 2"));
+    until(&machine, &faked("rkube member list | grep -c ' Ok$' | grep -x 2"));
     let pods = machine.shell(&faked("rkubectl get pod p -o yaml")).ok();
     assert!(pods.contains(&container), "{pods}");
     machine.shell(&faked("rkubectl run later --image=rkube.local/pause:1")).ok();
