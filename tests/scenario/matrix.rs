@@ -148,8 +148,9 @@ fn plain(text: &str, namespace: &str) -> String {
         (r"\d{4}-\d\d-\d\dT[\d:.]+Z", "TIME"),
         (r"\d+\.\d+\.\d+\.\d+", "ADDRESS"),
         (r#"(resourceVersion"?: )"\d+""#, "${1}REVISION"),
-        (r"\b(\d{1,3}[smhd]){1,2}\b", "AGE"),
+        // Before ages, since a name may end in "2m45s".
         (r"web-[0-9a-z]{8,10}(-[0-9a-z]{5})?\b", "web-HASH"),
+        (r"\b(\d{1,3}[smhd]){1,2}\b", "AGE"),
         (r"[ \t]+", " "),
         (r"( 443:)\d+", "${1}PORT"),
     ] {
