@@ -68,8 +68,7 @@ pub fn config(config: &ApiServerConfig, identity: Identity) -> Result<PeerConfig
     for was in &former {
         let (name, file) = (peer_name(was.identity()), format!("peer-{}", was.cluster_id));
         let pair = pki::peer_in(config, &file, &name, SystemTime::now())?;
-        let (chain, key) = pair.own.pair().der()?;
-        tls = tls.answering_to(name, chain, key)?;
+        tls = tls.answering_to(name, pair.own);
     }
     let address = MemberRequest::of(config).peer_address;
     let former_clusters = former.iter().map(|former| former.cluster_id.0).collect();

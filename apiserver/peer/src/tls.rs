@@ -80,22 +80,11 @@ impl PeerTls {
     }
 
     /// Answers whoever calls it by this name ([`crate::peer_name`]) with this certificate, too.
-    ///
-    /// # Errors
-    /// If the certificate is unusable.
-    pub fn answering_to(
-        mut self,
-        name: String,
-        chain: Vec<CertificateDer<'static>>,
-        key: PrivateKeyDer<'static>,
-    ) -> Result<Self, TlsError> {
-        let provider = self.server.crypto_provider();
-        let shown = CertifiedKey::from_der(chain, key, provider)
-            .map_err(bad("taking the certificate of a former member"))?;
+    pub fn answering_to(mut self, name: String, shown: Arc<dyn ResolvesServerCert>) -> Self {
         let otherwise = Arc::clone(&self.server.cert_resolver);
-        let resolver = OtherName { name, shown: Arc::new(shown), otherwise };
+        let resolver = OtherName { name, shown, otherwise };
         Arc::make_mut(&mut self.server).cert_resolver = Arc::new(resolver);
-        Ok(self)
+        self
     }
 }
 
@@ -103,14 +92,14 @@ impl PeerTls {
 #[derive(Debug)]
 struct OtherName {
     name: String,
-    shown: Arc<CertifiedKey>,
+    shown: Arc<dyn ResolvesServerCert>,
     otherwise: Arc<dyn ResolvesServerCert>,
 }
 
 impl ResolvesServerCert for OtherName {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         match hello.server_name() == Some(&self.name) {
-            true => Some(Arc::clone(&self.shown)),
+            true => self.shown.resolve(hello),
             false => self.otherwise.resolve(hello),
         }
     }
