@@ -103,14 +103,40 @@ async fn register(context: &Context, socket: &Path) -> Result<(), String> {
 
 async fn install(context: &Context, socket: &Path, info: &PluginInfo) -> Result<(), Failure> {
     let endpoint = if info.endpoint.is_empty() { socket } else { Path::new(&info.endpoint) };
-    match info.r#type.as_str() {
-        "CSIPlugin" => csi::install(&context.csi, socket, endpoint, info).await,
-        "DevicePlugin" => {
+    match Kind::parse(&info.r#type).map_err(Failure::Theirs)? {
+        Kind::Storage => csi::install(&context.csi, socket, endpoint, info).await,
+        Kind::Devices => {
             let versions = &info.supported_versions;
             context.devices.register(&info.name, versions, endpoint).map_err(Failure::Theirs)
         }
-        other => Err(Failure::Theirs(format!(
-            "plugins of type {other:?} are not supported: CSIPlugin and DevicePlugin are"
-        ))),
+    }
+}
+
+/// What a plugin is for.
+enum Kind {
+    Storage,
+    Devices,
+}
+
+impl Kind {
+    fn parse(name: &str) -> Result<Self, String> {
+        match name {
+            "CSIPlugin" => Ok(Kind::Storage),
+            "DevicePlugin" => Ok(Kind::Devices),
+            other => Err(format!(
+                "plugins of type {other:?} are not supported: CSIPlugin and DevicePlugin are"
+            )),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn another_type_is_refused_by_its_name() {
+        let why = "plugins of type \"DRAPlugin\" are not supported: CSIPlugin and DevicePlugin are";
+        assert_eq!(Kind::parse("DRAPlugin").err().as_deref(), Some(why));
     }
 }

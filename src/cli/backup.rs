@@ -14,6 +14,7 @@ pub struct BackupSchedule {
         long,
         env = "RKUBE_BACKUP_TO",
         value_name = "PLACE",
+        value_hint = clap::ValueHint::AnyPath,
         requires = "backup_passphrase_file"
     )]
     pub backup_to: Option<String>,

@@ -60,9 +60,7 @@ impl Config {
 
 /// As JSON, which is YAML. Paths become absolute: the service runs elsewhere.
 fn value(arg: &Arg, matches: &ArgMatches) -> Result<Value> {
-    let names = arg.get_value_names().unwrap_or_default();
-    let is_path = arg.get_value_hint() == clap::ValueHint::AnyPath
-        || names.iter().any(|name| name == "PLACE");
+    let is_path = arg.get_value_hint() == clap::ValueHint::AnyPath;
     let mut values = Vec::new();
     for raw in matches.get_raw(arg.get_id().as_str()).into_iter().flatten() {
         let text = raw.to_string_lossy();
@@ -140,6 +138,16 @@ mod tests {
                 let said = config(role, line, typed).cli().unwrap();
                 assert_eq!(format!("{said:?}"), format!("{:?}", usual.cli().unwrap()), "{line}");
             }
+        }
+    }
+
+    #[test]
+    fn a_folder_for_backups_is_a_path_and_a_bucket_is_none() {
+        let here = std::env::current_dir().unwrap().join("here").display().to_string();
+        for (place, kept) in [("here", &*here), ("https://s3.example/b", "https://s3.example/b")] {
+            let typed = format!("--backup-passphrase-file /p --backup-to {place}");
+            let text = config(Role::Server, "", &typed).text().unwrap();
+            assert_eq!(set(&text)[1], format!("backup-to: {kept:?}"));
         }
     }
 }

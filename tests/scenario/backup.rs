@@ -1,10 +1,11 @@
 //! Backups on a schedule and by hand, and a cluster from one.
 
 use crate::ports::free_port;
+use crate::run::eventually;
 use crate::server::{self, Server, within};
 use std::path::Path;
 use std::process::{Command, Output};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 pub const TESTS: &[(&str, fn())] = &[("in_a_folder", in_a_folder)];
 
@@ -40,11 +41,7 @@ pub fn in_a_bucket() {
 }
 
 fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    let began = Instant::now();
-    while !condition() {
-        assert!(began.elapsed() < PATIENCE, "never: {what}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    eventually(what, PATIENCE.as_secs(), || condition().then_some(()));
 }
 
 fn backup(dir: &Path, args: &str) -> Command {

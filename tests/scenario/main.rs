@@ -13,6 +13,9 @@ mod matrix;
 mod pattern;
 #[path = "../common/ports.rs"]
 mod ports;
+#[allow(dead_code, reason = "the end-to-end tests use more of it")]
+#[path = "../common/run.rs"]
+mod run;
 mod script;
 mod secrets;
 mod server;
