@@ -75,6 +75,7 @@ Maintainer: The rkube project
 Installed-Size: $(du -sk "$root/usr" | cut -f1)
 Depends: containerd | containerd.io, runc | containerd.io, containernetworking-plugins, nftables, iproute2
 Recommends: iptables, e2fsprogs, ca-certificates
+Suggests: bash-completion
 Section: admin
 Priority: optional
 Description: $summary

@@ -52,6 +52,10 @@ pub fn main(args: Vec<OsString>) -> ExitCode {
 
 async fn run_line(args: Vec<OsString>) -> u8 {
     let io = Io::process();
+    if args.get(1).is_some_and(|verb| verb == "__complete") {
+        cmd::completion::complete(&args[2..], &io).await;
+        return 0;
+    }
     if let Some(e) = cli::unknown_verb(&args).then(|| cmd::plugin::become_plugin(&args)).flatten() {
         io.note(format!("error: {e}"));
         return 1;

@@ -8,6 +8,7 @@
 mod backup;
 mod bad_input;
 mod clients;
+mod completion;
 mod curl;
 mod matrix;
 mod pattern;
@@ -33,6 +34,7 @@ fn main() -> ExitCode {
         ("backup", backup::TESTS),
         ("bad_input", bad_input::TESTS),
         ("clients", clients::TESTS),
+        ("completion", completion::TESTS),
         ("secrets", secrets::TESTS),
         ("wire", wire::TESTS),
     ];

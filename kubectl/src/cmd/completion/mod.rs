@@ -1,0 +1,97 @@
+//! `completion` and `options`, and `__complete`, which the shells' scripts call at each Tab.
+
+mod candidates;
+mod line;
+mod wanted;
+
+use crate::cli;
+use crate::context::Context;
+use crate::error::{Error, Result};
+use crate::io::Io;
+use line::Line;
+use std::ffi::OsString;
+use wanted::Wanted;
+
+/// How long a Tab waits for an answer, unless the line has a `--request-timeout`.
+const REQUEST_TIMEOUT: &str = "2s";
+
+// Cobra's directives to the shell.
+const NO_SPACE: u8 = 2;
+const NO_FILES: u8 = 4;
+
+/// Output shell completion code.
+#[derive(clap::Args, Debug)]
+#[command(after_help = "For this session, or in the shell's start-up file:
+  bash  source <(rkubectl completion bash)
+  zsh   source <(rkubectl completion zsh)    # after compinit
+  fish  rkubectl completion fish | source
+
+For an alias k in bash: complete -F _rkubectl k")]
+pub struct CompletionArgs {
+    /// bash, zsh or fish
+    shell: Option<String>,
+}
+
+pub fn run(ctx: &Context, args: &CompletionArgs) -> Result<()> {
+    let script = match args.shell.as_deref() {
+        None => {
+            return Err(Error::Plain(
+                "error: Shell not specified.\nSee 'rkubectl completion -h' for help and examples"
+                    .into(),
+            ));
+        }
+        Some("bash") => include_str!("rkubectl.bash"),
+        Some("zsh") => include_str!("rkubectl.zsh"),
+        Some("fish") => include_str!("rkubectl.fish"),
+        Some(other) => {
+            return Err(Error::Plain(format!(
+                "error: Unsupported shell type {other:?}.\nSee 'rkubectl completion -h' for help and examples"
+            )));
+        }
+    };
+    ctx.io.print(script);
+    Ok(())
+}
+
+/// Prints what the last of the words may become, as kubectl does: one candidate a line, its
+/// description after a tab, and at the end `:DIRECTIVE`. What fails gives no candidates.
+pub async fn complete(words: &[OsString], io: &Io) {
+    let words: Vec<String> = words.iter().map(|w| w.to_string_lossy().into_owned()).collect();
+    let mut root = cli::command();
+    root.build();
+    let line = Line::read(&root, &words);
+    let wanted = wanted::at(&line);
+    let mut found = Vec::new();
+    if let Some(mut flags) = line.global_flags() {
+        flags.request_timeout.get_or_insert_with(|| REQUEST_TIMEOUT.into());
+        // Warnings would land in the line that is being typed.
+        let (unseen, ..) = Io::memory("");
+        let ctx = Context::new(flags, unseen);
+        for source in &wanted {
+            found.extend(candidates::of(&ctx, &line, source).await.unwrap_or_default());
+        }
+    }
+    // Some kinds allow any name, also one that would steer the terminal.
+    found.retain(|c| c.word.starts_with(line.partial) && !c.word.contains(char::is_control));
+    found.sort();
+    found.dedup();
+    for candidate in &found {
+        let tab = if candidate.help.is_empty() { "" } else { "\t" };
+        io.line(format!("{}{tab}{}", candidate.word, candidate.help));
+    }
+    let unfinished = matches!(&found[..], [only] if only.word.ends_with(['/', '=', ':']));
+    let space = if unfinished { NO_SPACE } else { 0 };
+    let files = if wanted.contains(&Wanted::Files) { 0 } else { NO_FILES };
+    io.line(format!(":{}", space | files));
+}
+
+pub fn options(ctx: &Context) -> Result<()> {
+    ctx.io.line("The following options can be passed to any command:\n");
+    for arg in cli::command().get_arguments().filter(|a| a.is_global_set() && !a.is_hide_set()) {
+        let short = arg.get_short().map_or("    ".to_owned(), |c| format!("-{c}, "));
+        let long = arg.get_long().unwrap_or("");
+        let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
+        ctx.io.line(format!("    {short}--{long}:\n\t{help}\n"));
+    }
+    Ok(())
+}

@@ -1,0 +1,159 @@
+//! What belongs at the cursor. Pure.
+
+use super::line::Line;
+use clap::Arg;
+
+const ROLLED_OUT: &[&str] = &["daemonset", "deployment", "statefulset"];
+const SCALED: &[&str] = &["deployment", "replicaset", "replicationcontroller", "statefulset"];
+const EXPOSED: &[&str] = &["deployment", "pod", "replicaset", "replicationcontroller", "service"];
+const WITH_PODS: &[&str] = &[
+    "daemonsets/",
+    "deployments/",
+    "jobs/",
+    "pods/",
+    "replicasets/",
+    "replicationcontrollers/",
+    "services/",
+    "statefulsets/",
+];
+const FORMATS: &[&str] =
+    &["custom-columns=", "go-template=", "json", "jsonpath=", "name", "wide", "yaml"];
+
+/// A source of candidates. `before` and `after` stand around each of them.
+#[derive(Debug, PartialEq)]
+pub enum Wanted<'a> {
+    Verbs,
+    Flags,
+    /// Those that clap knows of the open flag.
+    Values,
+    /// Left to the shell.
+    Files,
+    Words(&'static [&'static str]),
+    /// The names in a section of the kubeconfig.
+    Entries(&'static str),
+    Kinds {
+        before: &'a str,
+        after: &'a str,
+    },
+    Names {
+        kind: &'a str,
+        before: &'a str,
+        after: &'a str,
+    },
+    Containers {
+        kind: &'a str,
+        name: &'a str,
+        after: &'a str,
+    },
+}
+
+use Wanted::{Containers, Entries, Files, Flags, Kinds, Names, Values, Verbs, Words};
+
+/// What the word at the cursor may be.
+pub fn at<'a>(line: &Line<'a>) -> Vec<Wanted<'a>> {
+    match line.open_flag {
+        _ if line.escaped => vec![],
+        Some(flag) => value(line, flag).into_iter().collect(),
+        None if line.partial.starts_with('-') => vec![Flags],
+        None if line.command.has_subcommands() && line.args.is_empty() => vec![Verbs],
+        None => argument(line),
+    }
+}
+
+fn value<'a>(line: &Line<'a>, flag: &Arg) -> Option<Wanted<'a>> {
+    Some(match (&line.verbs[..], flag.get_long()?) {
+        (_, "namespace") => names("namespaces"),
+        (_, "context") => Entries("contexts"),
+        (_, "cluster") => Entries("clusters"),
+        (_, "user") => Entries("users"),
+        (_, "clusterrole") => names("clusterroles"),
+        (_, "role") => names("roles"),
+        (["cp"], "container") => {
+            let (name, _) = line.args.iter().find_map(|arg| arg.split_once(':'))?;
+            Containers { kind: "pods", name, after: "" }
+        }
+        (_, "container") | (["set", _], "containers") | (["debug"], "target") => {
+            containers(line, "")?
+        }
+        (["events"], "for") => slashed(line).unwrap_or(Kinds { before: "", after: "/" }),
+        (["create", "job"], "from") => Names { kind: "cronjobs", before: "cronjob/", after: "" },
+        (_, "dry-run") => Words(&["client", "none", "server"]),
+        (_, "output") if flag.get_value_names().is_some_and(|n| n == ["FORMAT"]) => Words(FORMATS),
+        _ if !flag.get_possible_values().is_empty() => Values,
+        _ => Files,
+    })
+}
+
+fn argument<'a>(line: &Line<'a>) -> Vec<Wanted<'a>> {
+    // The last of `pods,services`.
+    let listed = line.partial.trim_end_matches(|c| c != ',');
+    let any_kind = Kinds { before: listed, after: "" };
+    let one = match (&line.verbs[..], &line.args[..]) {
+        (["logs" | "exec" | "attach" | "port-forward"], []) => return pod(line, WITH_PODS),
+        (["debug"], []) => return pod(line, &["nodes/", "pods/"]),
+        (["cp"], _) if line.partial.contains(':') => None,
+        (["cp"], _) if line.partial.contains('/') => Some(Files),
+        (["cp"], [] | [_]) => return vec![Names { kind: "pods", before: "", after: ":" }, Files],
+        (["logs"], [_]) => containers(line, ""),
+        (["set", "image"], _) => containers(line, "=").or(objects(line, any_kind)),
+        (["get" | "describe" | "delete" | "edit" | "patch" | "label" | "annotate"], _)
+        | (["wait" | "why"] | ["set", _], _)
+        | (["apply", "edit-last-applied" | "view-last-applied"], _) => objects(line, any_kind),
+        (["rollout", _], _) => objects(line, Words(ROLLED_OUT)),
+        (["scale" | "autoscale"], _) => objects(line, Words(SCALED)),
+        (["expose"], _) => objects(line, Words(EXPOSED)),
+        (["taint"], _) => objects(line, Words(&["node"])),
+        (["explain"], []) | (["auth", "can-i"], [_]) => Some(any_kind),
+        (["cordon" | "uncordon" | "drain"], _) | (["top", "node"], []) => Some(names("nodes")),
+        (["top", "pod"], []) => Some(names("pods")),
+        (["certificate", _], _) => Some(names("certificatesigningrequests")),
+        (["create", "token"], []) => Some(names("serviceaccounts")),
+        (["config", "use-context" | "set-context" | "get-contexts"], [])
+        | (["config", "rename-context" | "delete-context"], []) => Some(Entries("contexts")),
+        (["config", "set-cluster" | "delete-cluster"], []) => Some(Entries("clusters")),
+        (["config", "set-credentials" | "delete-user"], []) => Some(Entries("users")),
+        (["completion"], []) => Some(Words(&["bash", "fish", "zsh"])),
+        // Without a verb of ours, they are a plugin's arguments.
+        (["kustomize"] | [], _) => Some(Files),
+        _ => None,
+    };
+    one.into_iter().collect()
+}
+
+fn names(kind: &str) -> Wanted<'_> {
+    Names { kind, before: "", after: "" }
+}
+
+/// The names after `KIND/`.
+fn slashed<'a>(line: &Line<'a>) -> Option<Wanted<'a>> {
+    let (kind, _) = line.partial.split_once('/')?;
+    Some(Names { kind, before: &line.partial[..=kind.len()], after: "" })
+}
+
+/// `KIND NAME…` or `KIND/NAME…`, which don't mix.
+fn objects<'a>(line: &Line<'a>, kinds: Wanted<'a>) -> Option<Wanted<'a>> {
+    match line.args.first() {
+        _ if line.partial.contains('=') => None,
+        None => slashed(line).or(Some(kinds)),
+        Some(first) if first.contains('/') => {
+            slashed(line).or(Some(Kinds { before: "", after: "/" }))
+        }
+        Some(kind) => Some(names(kind)),
+    }
+}
+
+/// `POD` or `KIND/NAME`.
+fn pod<'a>(line: &Line<'a>, kinds: &'static [&'static str]) -> Vec<Wanted<'a>> {
+    slashed(line).map_or_else(|| vec![names("pods"), Words(kinds)], |names| vec![names])
+}
+
+/// The containers of the first object that the line names.
+fn containers<'a>(line: &Line<'a>, after: &'a str) -> Option<Wanted<'a>> {
+    let first = *line.args.first()?;
+    let (kind, name) = match first.split_once('/') {
+        Some(both) => both,
+        None if line.verbs.starts_with(&["set"]) => (first, *line.args.get(1)?),
+        None => ("pods", first),
+    };
+    Some(Containers { kind, name, after })
+}
