@@ -14,7 +14,7 @@ TEST_NEEDED := chromium-headless-shell:chromium-headless-shell certutil:libnss3-
 # What the figures are put beside.
 BENCH_NEEDED := etcd:etcd-server haproxy:haproxy wrk:wrk
 
-.PHONY: up build packages images clients test lint newest e2e soak soak-members soak-nodes soak-shop vm \
+.PHONY: up build packages images clients test lint audit newest e2e soak soak-members soak-nodes soak-shop vm \
 	package vms test-vms vms-image test-s3 test-upgrade properties mutants cargo-mutants fuzz bench clean
 
 ## A cluster of three nodes on this machine, until Ctrl-C
@@ -72,6 +72,15 @@ properties:
 lint:
 	cargo fmt --all --check
 	cargo clippy --workspace --all-targets -- -D warnings
+
+## Licences, sources and security advisories of all crates, by deny.toml
+# Advisories come last and apart: without their database they fail, and the others have been told.
+audit: export PATH := $(PATH):$(CURDIR)/target/cargo-deny/bin
+audit:
+	@cargo deny --version 2>/dev/null || micromamba create -qy -p $(CURDIR)/target/cargo-deny -c conda-forge cargo-deny \
+		|| { echo 'cargo-deny is missing: cargo install --locked cargo-deny' >&2; exit 1; }
+	cargo deny --locked --workspace check licenses sources
+	cargo deny --locked --workspace check advisories $(AUDIT_FLAGS)
 
 ## The newest crates that Cargo.toml allows, which `cargo install` takes without --locked: in a copy
 ## of the tree, so that Cargo.lock stays as it is. The scenarios start a server and use it
