@@ -99,6 +99,14 @@ pub fn check_key(file: &Path) -> Result<(), StoreError> {
     source.find(&RealDisk, Path::new("")).map(drop)
 }
 
+/// Makes a new key, with which the next open encrypts log and snapshots anew. The member may be running.
+///
+/// # Errors
+/// If the directory has no key of its own, or can't be written.
+pub fn add_key(dir: &Path) -> Result<(), StoreError> {
+    KeySource { file: None, random: random_bytes() }.add(&RealDisk, dir)
+}
+
 /// Creates a new cluster of one member from a snapshot file, in a directory without one; `gone` are
 /// objects that it does without. A crash may leave it incomplete, so the caller should use a temporary
 /// directory and rename it.

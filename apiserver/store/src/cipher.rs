@@ -2,9 +2,10 @@
 //!
 //! A nonce is 16 random bytes, new at each open, and a counter, so none is used twice with a key. A
 //! key on another disk protects the data if this one is stolen. One beside the data only makes a
-//! disk quick to wipe: to erase the key is enough.
+//! disk quick to wipe: to erase the key is enough. A second line in the file is the key before, see
+//! [`crate::rekey`].
 
-use crate::disk::Disk;
+use crate::disk::{self, Disk};
 use crate::error::StoreError;
 use chacha20poly1305::aead::{AeadInPlace, KeyInit};
 use chacha20poly1305::{Key, Tag, XChaCha20Poly1305, XNonce};
@@ -43,41 +44,64 @@ impl KeySource {
         let file = match disk.open(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 return match self.file {
-                    None => Ok(Found { path, cipher: None }),
+                    None => Ok(Found { path, cipher: None, former: None }),
                     Some(_) => Err(key_error(&path, "the file is missing")),
                 };
             }
             opened => opened.map_err(|source| StoreError::io("open", &path, source))?,
         };
         let text = file.read(0).map_err(|source| StoreError::io("read", &path, source))?;
-        let key = parse(&text).ok_or_else(|| {
+        let (key, former) = parse(&text).ok_or_else(|| {
             key_error(&path, "the file does not hold 32 bytes as 64 hexadecimal digits")
         })?;
-        Ok(Found { path, cipher: Some(self.cipher(&key)) })
+        Ok(Found {
+            path,
+            cipher: Some(self.cipher(&key)),
+            former: former.map(|key| self.cipher(&key)),
+        })
     }
 
     /// Creates the key; on return it is durable.
     pub(crate) fn make(&self, disk: &dyn Disk, dir: &Path) -> Result<Arc<Cipher>, StoreError> {
-        let path = self.path(dir);
-        let temporary = path.with_extension("tmp");
-        let io = |operation| {
-            let path = temporary.clone();
-            move |source| StoreError::io(operation, path, source)
-        };
-        let (key, _) = self.random.split_at(KEY_BYTES);
-        let text: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
-        let file = disk.create(&temporary, 0).map_err(io("create"))?;
-        file.write(format!("{text}\n").as_bytes(), 0).map_err(io("write"))?;
-        file.sync().map_err(io("sync"))?;
-        disk.rename(&temporary, &path).map_err(io("rename"))?;
-        disk.sync_dir(dir).map_err(|source| StoreError::io("sync directory", dir, source))?;
-        Ok(self.cipher(key))
+        let new = self.cipher(&self.random[..KEY_BYTES]);
+        self.write(disk, dir, &[&new])?;
+        Ok(new)
+    }
+
+    /// Puts a new key before the present one, unless that was done.
+    pub(crate) fn add(&self, disk: &dyn Disk, dir: &Path) -> Result<(), StoreError> {
+        match self.find(disk, dir)? {
+            Found { former: Some(_), .. } => Ok(()),
+            Found { cipher: Some(present), .. } => {
+                self.write(disk, dir, &[&self.cipher(&self.random[..KEY_BYTES]), &present])
+            }
+            Found { path, .. } => Err(key_error(&path, "the file is missing")),
+        }
+    }
+
+    /// Erases the former key, which nothing needs any more. The user's file is left to the user.
+    pub(crate) fn keep_only(
+        &self,
+        disk: &dyn Disk,
+        dir: &Path,
+        cipher: &Cipher,
+    ) -> Result<(), StoreError> {
+        let Some(file) = &self.file else { return self.write(disk, dir, &[cipher]) };
+        tracing::warn!(file = %file.display(), "all is encrypted with the first key: remove the second");
+        Ok(())
+    }
+
+    fn write(&self, disk: &dyn Disk, dir: &Path, ciphers: &[&Cipher]) -> Result<(), StoreError> {
+        let text: String = ciphers.iter().map(|cipher| format!("{:x}\n", cipher.key)).collect();
+        disk::replace(disk, &self.path(dir), text.as_bytes())?;
+        disk::sync_dir(disk, dir)
     }
 
     fn cipher(&self, key: &[u8]) -> Arc<Cipher> {
         let mut prefix = [0; PREFIX];
         prefix.copy_from_slice(&self.random[KEY_BYTES..]);
         Arc::new(Cipher {
+            key: *Key::from_slice(key),
             aead: XChaCha20Poly1305::new(Key::from_slice(key)),
             prefix,
             sealed: AtomicU64::new(0),
@@ -89,6 +113,8 @@ impl KeySource {
 pub(crate) struct Found {
     pub(crate) path: PathBuf,
     pub(crate) cipher: Option<Arc<Cipher>>,
+    /// That of the second line.
+    pub(crate) former: Option<Arc<Cipher>>,
 }
 
 impl Found {
@@ -108,9 +134,17 @@ fn key_error(file: &Path, reason: &str) -> StoreError {
     StoreError::Key { file: file.to_owned(), reason: reason.to_owned() }
 }
 
-fn parse(text: &[u8]) -> Option<[u8; KEY_BYTES]> {
+/// The key, and the former one.
+fn parse(text: &[u8]) -> Option<([u8; KEY_BYTES], Option<[u8; KEY_BYTES]>)> {
     let text = rkube_api::text::decode(text.to_vec()).ok()?;
-    let text = text.trim_end();
+    match text.split_whitespace().map(parse_key).collect::<Option<Vec<_>>>()?[..] {
+        [key] => Some((key, None)),
+        [key, former] => Some((key, Some(former))),
+        _ => None,
+    }
+}
+
+fn parse_key(text: &str) -> Option<[u8; KEY_BYTES]> {
     let mut key = [0; KEY_BYTES];
     if text.len() != 2 * KEY_BYTES || !text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
         return None;
@@ -123,6 +157,7 @@ fn parse(text: &[u8]) -> Option<[u8; KEY_BYTES]> {
 
 /// Encrypts and decrypts. All writers with one key must share it, for the nonces' counter.
 pub(crate) struct Cipher {
+    key: Key,
     aead: XChaCha20Poly1305,
     prefix: [u8; PREFIX],
     sealed: AtomicU64,
@@ -230,7 +265,7 @@ pub(crate) mod tests {
         let text = format!("\u{feff}{digits}\r\n");
         let wide = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         for file in [text.into_bytes(), wide] {
-            assert_eq!(parse(&file), Some([0x0f; KEY_BYTES]));
+            assert_eq!(parse(&file), Some(([0x0f; KEY_BYTES], None)));
         }
     }
 

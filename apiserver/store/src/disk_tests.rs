@@ -263,3 +263,27 @@ fn a_month_of_leases_takes_no_more_room_than_a_day() {
     let last = again.core.entries.back().map_or(again.snapshot_index, |entry| entry.index);
     assert_eq!(last, BATCHES + 1);
 }
+
+#[test]
+fn a_new_key_loses_nothing_wherever_the_power_fails() {
+    let (disk, key) = (image(), Path::new(DIR).join("key"));
+    let (expected, old) = (found(&open(&disk.copy(), 20 << 10).unwrap()), disk.content(&key));
+    source(8).add(&disk, Path::new(DIR)).unwrap();
+    source(9).add(&disk, Path::new(DIR)).unwrap();
+    disk.record();
+    assert_eq!(found(&open(&disk, 20 << 10).unwrap()), expected);
+    let moments = disk.recorded();
+    assert!(moments.len() >= 8, "{}", moments.len());
+    for moment in moments {
+        for kept in 0..16 {
+            let disk = moment.after_loss(|part| kept >> (part % 4) & 1 == 1);
+            // The second time without the former key.
+            for _ in 0..2 {
+                assert_eq!(found(&open(&disk, 20 << 10).unwrap()), expected);
+                assert_eq!(disk.content(&key), format!("{}\n", "08".repeat(32)).into_bytes());
+            }
+        }
+    }
+    crate::disk::replace(&disk, &key, &old).unwrap();
+    assert!(matches!(open(&disk, 20 << 10), Err(StoreError::Key { .. })));
+}

@@ -10,6 +10,7 @@ use crate::core::CoreConfig;
 use crate::disk::Disk;
 use crate::error::StoreError;
 use crate::member::Identity;
+use crate::rekey;
 use crate::snapshot::{self, Snapshot};
 use crate::splitmix;
 use crate::state::State;
@@ -92,6 +93,7 @@ pub(crate) fn open(disk: Arc<dyn Disk>, config: OpenConfig<'_>) -> Result<Opened
     let dirs = Dirs::of(config.dir);
     make_dirs(&*disk, config.dir, &dirs)?;
     let key = config.key.find(&*disk, config.dir)?;
+    rekey::run(&*disk, [&dirs.wal, &dirs.snap], &key)?;
     let mut log = wal::scan(&*disk, &dirs.wal, &key)?;
     let snapshot = snapshot::load(&*disk, &dirs.snap, &key, &mut Interner::default())?;
     let (start, identity) = check(&config, &log.recovered, snapshot.as_ref())?;
@@ -113,6 +115,9 @@ pub(crate) fn open(disk: Arc<dyn Disk>, config: OpenConfig<'_>) -> Result<Opened
     }
     snapshot::remove_unfinished(&*disk, &dirs.snap)?;
     snapshot::remove_older(&*disk, &dirs.snap, snapshot_index)?;
+    if key.former.is_some() {
+        config.key.keep_only(&*disk, config.dir, &cipher)?;
+    }
     let core = core_config(&config, identity, recovered, snapshot);
     Ok(Opened { wal, core, snapshot_index, cipher })
 }

@@ -37,6 +37,7 @@ mod memlog;
 pub mod metrics;
 pub mod object;
 mod receive_thread;
+mod rekey;
 mod replica;
 mod root;
 mod roster;
@@ -58,8 +59,8 @@ mod wal;
 mod watch;
 
 pub use admin::{
-    LogEnd, REVISIONS_SKIPPED, SnapshotInfo, SnapshotStream, check_key, existing, inspect_snapshot,
-    log_end, recover, restore,
+    LogEnd, REVISIONS_SKIPPED, SnapshotInfo, SnapshotStream, add_key, check_key, existing,
+    inspect_snapshot, log_end, recover, restore,
 };
 pub use command::{Command, Outcome, Precondition, Write};
 pub use config::StoreConfig;

@@ -7,6 +7,7 @@ pub(crate) mod sim;
 
 pub(crate) use real::{RealDisk, is_short_of_descriptors};
 
+use crate::error::StoreError;
 use std::io::Result;
 use std::path::Path;
 
@@ -37,4 +38,29 @@ pub(crate) trait DiskFile: Send {
     /// Makes content and length durable. After an error nothing may be assumed of the file and
     /// the call must not be repeated.
     fn sync(&self) -> Result<()>;
+}
+
+/// Makes the names in the directory durable.
+pub(crate) fn sync_dir(disk: &dyn Disk, dir: &Path) -> std::result::Result<(), StoreError> {
+    disk.sync_dir(dir).map_err(|source| StoreError::io("sync directory", dir, source))
+}
+
+/// Writes a file so that a crash leaves the old one or the new one; the new one after [`sync_dir`].
+pub(crate) fn replace(
+    disk: &dyn Disk,
+    path: &Path,
+    bytes: &[u8],
+) -> std::result::Result<(), StoreError> {
+    let temporary = path.with_extension("tmp");
+    let attempt = || {
+        let file = disk.create(&temporary, 0)?;
+        file.write(bytes, 0)?;
+        file.sync()?;
+        disk.rename(&temporary, path)
+    };
+    attempt().map_err(|source| {
+        // On a full disk it would keep the room that it got.
+        let _ = disk.remove(&temporary);
+        StoreError::io("write", &temporary, source)
+    })
 }

@@ -15,7 +15,7 @@ pub(crate) use recover::{LogConfig, Recovered, identity, is_same_member, scan};
 
 use crate::cipher::{Cipher, SEAL};
 use crate::codec::{put_bytes, put_u64};
-use crate::disk::{Disk, DiskFile, is_short_of_descriptors};
+use crate::disk::{Disk, DiskFile, is_short_of_descriptors, sync_dir};
 use crate::error::StoreError;
 use crate::member::Identity;
 use protobuf::Message;
@@ -367,8 +367,4 @@ fn create_segment(
     file.sync().map_err(|source| StoreError::io("sync", &path, source))?;
     sync_dir(disk, dir)?;
     Ok(file)
-}
-
-fn sync_dir(disk: &dyn Disk, dir: &Path) -> Result<(), StoreError> {
-    disk.sync_dir(dir).map_err(|source| StoreError::io("sync directory", dir, source))
 }

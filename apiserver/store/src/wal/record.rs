@@ -38,7 +38,7 @@ pub(crate) struct Record<'a> {
     pub(crate) kind: u8,
     pub(crate) durable: u32,
     pub(crate) file: u64,
-    sealed: bool,
+    pub(crate) sealed: bool,
     head: &'a [u8],
     payload: &'a [u8],
 }

@@ -7,11 +7,11 @@ use super::record::{
 };
 use super::{
     FullSegment, KIND_CLOSED, KIND_CONF_STATE, KIND_ENTRY, KIND_HARD_STATE, KIND_RESET,
-    KIND_SEGMENT, Position, Wal, create_segment, segment_path, sync_dir,
+    KIND_SEGMENT, Position, Wal, create_segment, segment_path,
 };
 use crate::cipher::{self, Cipher, SEAL};
 use crate::codec::{CodecError, Reader};
-use crate::disk::{Disk, DiskFile};
+use crate::disk::{Disk, DiskFile, sync_dir};
 use crate::error::StoreError;
 use crate::member::Identity;
 use bytes::Bytes;

@@ -1,0 +1,59 @@
+//! Log and snapshots encrypted anew, at an open that finds two keys in the key file.
+//!
+//! Records keep their length and place, and files are replaced one by one. The former key goes only once the
+//! store has opened without it, so after a crash the next open does the rest. What can't be read is left as it
+//! is, for the open to judge.
+
+use crate::cipher::{Cipher, Found, SEAL};
+use crate::disk::{self, Disk};
+use crate::error::StoreError;
+use crate::wal::record::{Record, read_record, write_record};
+use std::path::Path;
+
+/// Encrypts with the key what these directories hold under the former one, if there is one.
+pub(crate) fn run(disk: &dyn Disk, dirs: [&Path; 2], key: &Found) -> Result<(), StoreError> {
+    let (Some(new), Some(former)) = (&key.cipher, &key.former) else { return Ok(()) };
+    // An editor may have written the new key a moment ago.
+    let synced = disk.open(&key.path).and_then(|file| file.sync());
+    synced.map_err(|source| StoreError::io("sync", &key.path, source))?;
+    let folder = key.path.parent().filter(|folder| !folder.as_os_str().is_empty());
+    disk::sync_dir(disk, folder.unwrap_or(Path::new(".")))?;
+    for dir in dirs {
+        let names = disk.list(dir).map_err(|source| StoreError::io("list", dir, source))?;
+        for name in names.iter().filter(|name| name.ends_with(".log") || name.ends_with(".snap")) {
+            file(disk, &dir.join(name), former, new)?;
+        }
+        disk::sync_dir(disk, dir)?;
+    }
+    tracing::info!("log and snapshots are encrypted with the new key");
+    Ok(())
+}
+
+fn file(disk: &dyn Disk, path: &Path, former: &Cipher, new: &Cipher) -> Result<(), StoreError> {
+    let read = disk.open(path).and_then(|file| file.read(0));
+    let mut bytes = read.map_err(|source| StoreError::io("read", path, source))?;
+    let (mut at, mut is_changed) = (0, false);
+    while let Ok((found, length)) = read_record(&bytes[at..]) {
+        if let Some(anew) = record(&found, former, new) {
+            bytes[at..at + length].copy_from_slice(&anew);
+            is_changed = true;
+        }
+        at += length;
+    }
+    if is_changed { disk::replace(disk, path, &bytes) } else { Ok(()) }
+}
+
+/// The record under the new key; None if it has nothing of the former one.
+fn record(record: &Record<'_>, former: &Cipher, new: &Cipher) -> Option<Vec<u8>> {
+    let mut payload = record.open(Some(former)).ok()?.into_owned();
+    if !record.sealed {
+        // The head of a log file ends with a check of its key.
+        let check = payload.last_chunk_mut::<SEAL>();
+        check.filter(|check| former.is_same_key(&check[..]))?.copy_from_slice(&new.check());
+    }
+    let (mut out, place) = (Vec::new(), (record.file, record.durable));
+    write_record(&mut out, record.sealed.then_some(new), record.kind, place, |out| {
+        out.extend(payload)
+    });
+    Some(out)
+}
