@@ -36,7 +36,7 @@ pub fn beside_server(
         let tasks = server.diagnostics().node_tasks();
         let run = async || {
             let node = Node::new(&node, &data_dir, vec![url.clone()])?;
-            let token = match node.has_joined(server.ca_pem())? {
+            let token = match node.has_joined(&server.ca_pem())? {
                 true => None,
                 false => tokio::select! {
                     token = own_token(&server) => Some(token),

@@ -3,9 +3,11 @@
 
 mod backup;
 mod machine;
+mod rotate;
 
 pub use backup::{BackupCommand, BackupSchedule};
 pub use machine::{ImageCommand, InstallArgs, Role};
+pub use rotate::{RotateArgs, RotateCommand};
 
 use crate::access::AccessArgs;
 use crate::cluster_network::ClusterNetwork;
@@ -89,6 +91,9 @@ pub enum Command {
     /// State and keys in an encrypted file, in a folder or an S3 bucket
     #[command(subcommand)]
     Backup(BackupCommand),
+    /// Replace the certificate authority, the key of tokens or that of a member's files
+    #[command(subcommand)]
+    Rotate(RotateCommand),
     /// Images on the nodes, without a registry
     #[command(subcommand)]
     Image(ImageCommand),

@@ -11,7 +11,7 @@ use rkube_apiserver::settings;
 use rkube_client::Endpoints;
 use rkube_node::token;
 use serde_json::json;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// A client that speaks as the administrator of a kubeconfig.
 pub async fn from_kubeconfig(path: &Path) -> Result<Client> {
@@ -41,6 +41,36 @@ pub async fn of_members(path: &Path, server: Option<&str>) -> Result<Client> {
     };
     let endpoints = Endpoints::new(config, &urls);
     Ok(endpoints.with_context(|| format!("using {}", path.display()))?.client())
+}
+
+/// A client that outlives the certificates of its kubeconfig, which a member writes anew in time.
+pub struct Lasting {
+    path: PathBuf,
+    seen: Vec<u8>,
+    endpoints: Endpoints,
+}
+
+impl Lasting {
+    pub async fn new(path: PathBuf) -> Result<Self> {
+        let (config, _) = read(&path).await?;
+        let url = config.cluster_url.to_string();
+        Ok(Lasting { path, seen: Vec::new(), endpoints: Endpoints::new(config, &[url])? })
+    }
+
+    pub fn client(&self) -> Client {
+        self.endpoints.client()
+    }
+
+    /// Goes by what the file says now, if it can be read.
+    pub async fn refresh(&mut self) {
+        if let Ok(text) = std::fs::read(&self.path)
+            && text != self.seen
+            && let Ok((config, _)) = read(&self.path).await
+        {
+            self.endpoints.reconnect(config);
+            self.seen = text;
+        }
+    }
 }
 
 /// What a kubeconfig says of its current context, and the members that it names beside its server.

@@ -22,6 +22,7 @@ mod peers;
 mod recover;
 mod repeats;
 mod revoke;
+mod rotate;
 mod scheduler_file;
 mod server;
 mod shutdown;
@@ -92,6 +93,7 @@ async fn dispatch(cli: Cli) -> Result<()> {
         Command::Stop { all } => install::stop(all).await,
         Command::Uninstall { delete_data } => install::uninstall(delete_data).await,
         Command::Backup(command) => backup::run(command).await,
+        Command::Rotate(command) => rotate::run(command).await,
         Command::Image(command) => image::run(command).await,
         Command::Completion { shell } => help::completion(shell),
         Command::ManPages { dir } => help::man_pages(&dir),

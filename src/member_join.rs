@@ -8,6 +8,7 @@ use crate::cli::PeerArgs;
 use anyhow::{Context, Result, bail, ensure};
 use rkube_apiserver::member_file::MemberFile;
 use rkube_apiserver::member_requests::{self, MemberAnswer, MemberRequest};
+use rkube_apiserver::shared_keys::SharedKeys;
 use rkube_apiserver::store_setup::{check_key, member_in};
 use rkube_apiserver::{ApiServerConfig, HexId, pki};
 use rkube_node::token::{self, Token};
@@ -22,7 +23,10 @@ pub async fn ensure_member(args: &PeerArgs, config: &ApiServerConfig) -> Result<
         ensure!(args.token.is_none(), "--token goes with --join URL");
         return Ok(());
     };
-    check_ca(config, token.as_ref())?;
+    // The token that it joined with may name a CA that was replaced since.
+    if member.is_none() || SharedKeys::rotated(&config.pki_dir())?.is_none() {
+        check_ca(config, token.as_ref())?;
+    }
     if let Some(member) = member {
         tracing::info!(
             dir = %config.data_dir.display(), member = %HexId(member.member_id),

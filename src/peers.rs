@@ -61,9 +61,10 @@ fn told(status: rkube_peer::PeerStatus) -> PeerStatus {
 /// What a member shows to others and takes for good.
 pub fn config(config: &ApiServerConfig, identity: Identity) -> Result<PeerConfig> {
     let pair = pki::peer(config, &peer_name(identity), SystemTime::now())?;
-    let ca = CertificateDer::from_pem_slice(pair.ca.as_bytes())
+    let cas = CertificateDer::pem_slice_iter(pair.bundle.as_bytes())
+        .collect::<Result<Vec<_>, _>>()
         .map_err(|e| anyhow::anyhow!("the cluster's CA: {e:?}"))?;
-    let mut tls = PeerTls::showing(&ca, pair.own)?;
+    let mut tls = PeerTls::showing(&cas, pair.own)?;
     let former = Former::load(&config.store_dir())?;
     for was in &former {
         let (name, file) = (peer_name(was.identity()), format!("peer-{}", was.cluster_id));
@@ -101,17 +102,39 @@ pub async fn start(
         Some(_) => {
             let tasks = server.diagnostics().tasks().clone();
             let config = PeerConfig { tasks, ..config(own, store.identity())? };
+            let tls = config.tls.clone();
             let peers = Peers::new(config, store.clone(), store.runtime().clone());
             store.connect(Box::new(peers.transport()));
             server.ask_peers_by(Arc::new(Others(peers.clone())));
-            Some(peers)
+            Some((peers, tls))
         }
         None => None,
     };
+    let server = Arc::clone(server);
     Ok(async move {
-        if let (Some(peers), Some(listener)) = (peers, listener) {
+        if let (Some((peers, tls)), Some(listener)) = (peers, listener) {
             tracing::info!(%address, "other members are served");
-            peers.serve(listener, stop).await;
+            tokio::select! {
+                () = peers.serve(listener, stop) => {}
+                () = follow_keys(&server, &tls) => {}
+            }
         }
     })
+}
+
+/// Has the links go by the keys that the server goes by.
+async fn follow_keys(server: &ApiServer, tls: &PeerTls) {
+    loop {
+        let changed = server.authority().changed();
+        match config(server.config(), server.store().identity()) {
+            Ok(next) => {
+                tls.replace(&next.tls);
+                changed.await;
+            }
+            Err(error) => {
+                tracing::warn!("taking new keys for the links between members: {error:#}");
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+        }
+    }
 }

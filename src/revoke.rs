@@ -28,7 +28,7 @@ pub async fn run(admin: &AdminArgs, name: &str) -> Result<()> {
     );
     if member::peer_addresses(&client).await?.contains_key(name) {
         eprintln!(
-            "A member has that name too. It has the cluster's keys, against which this does not help."
+            "A member has that name too. It has the cluster's keys: remove it, and see `rkube rotate`."
         );
     }
     Ok(())

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail, ensure};
 use http_body_util::BodyExt;
 use kube::client::Body;
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
-use rkube_apiserver::member_file::SharedKeys;
+use rkube_apiserver::shared_keys::SharedKeys;
 use rkube_apiserver::snapshot_file::{self, Summary};
 use rkube_apiserver::store_setup::{self, REVISIONS_SKIPPED};
 use rkube_apiserver::{ApiServerConfig, HexId};
@@ -235,9 +235,10 @@ impl Staged {
         drop(out);
         let info = store_setup::member_info(config);
         // Nodes that have to join again find their names free, and not taken by who they were.
-        let gone = (!nodes_stay).then(store_setup::heartbeats);
+        let mut gone = Vec::from_iter((!nodes_stay).then(store_setup::heartbeats));
+        gone.push(rkube_apiserver::rotation::records());
         let key = config.encryption_key.clone();
-        let identity = store_setup::restore(&state, &self.0, &info, key, gone.as_slice())
+        let identity = store_setup::restore(&state, &self.0, &info, key, &gone)
             .context("restoring the snapshot")?;
         std::fs::remove_file(&state)?;
         copy_keys(&config.pki_dir(), &self.0.join("pki"))?;

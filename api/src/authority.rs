@@ -1,10 +1,29 @@
 //! What only the holder of the cluster's keys can do, for controllers that don't hold them.
 
 use crate::ApiError;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+use std::pin::Pin;
 
 /// The ConfigMap by which pods of every namespace know the API server.
 pub const ROOT_CA: &str = "kube-root-ca.crt";
+
+/// The annotation of the Service `kubernetes` that names the CAs once they were rotated, and of a Node that names
+/// those it believes: their hashes as in join tokens, parted by commas, that of the one that signs first.
+pub const CA_HASHES: &str = "rkube.dev/ca-hashes";
+
+/// The annotation in which a node names its public key.
+pub const NODE_KEY: &str = "rkube.dev/public-key";
+
+/// What [`CA_HASHES`] says of these certificates in PEM.
+pub fn ca_hashes(bundle: &str) -> String {
+    let hash = |der| Sha256::digest(der).iter().map(|byte| format!("{byte:02x}")).collect();
+    let hashes: Vec<String> =
+        CertificateDer::pem_slice_iter(bundle.as_bytes()).map_while(Result::ok).map(hash).collect();
+    hashes.join(",")
+}
 
 /// What [`ROOT_CA`] is made as, with the certificate in PEM.
 pub fn root_ca(certificate: &str) -> Value {
@@ -42,8 +61,14 @@ pub enum Due {
 
 /// The cluster's keys.
 pub trait Authority: Send + Sync {
-    /// The certificate by which everybody knows the API server, PEM.
+    /// The certificates by which everybody knows the API server, PEM.
     fn certificate(&self) -> String;
+
+    /// Ends at the first change of the keys after this call.
+    fn changed(&self) -> Pin<Box<dyn Future<Output = ()> + Send>>;
+
+    /// Whether this is a token of the key that signs now.
+    fn is_current(&self, token: &str) -> bool;
 
     /// A token without an end, good as long as its account and this Secret of the account's namespace.
     ///

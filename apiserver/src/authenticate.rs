@@ -63,9 +63,10 @@ pub async fn by_token(
     token: &str,
     audiences: &[String],
 ) -> Result<Result<(Identity, Vec<String>), String>, ApiError> {
-    let own = [api.tokens.issuer().to_owned()];
+    let keys = api.keys.now();
+    let own = [keys.token_key.issuer().to_owned()];
     let audiences = if audiences.is_empty() { &own[..] } else { audiences };
-    if let Some(claims) = api.tokens.verify(token) {
+    if let Some(claims) = keys.verify(token) {
         let now = Timestamp::now().as_second();
         let known = identify(token, &claims, &own[0], audiences, &api.storage.view(), now);
         if known.is_ok() {

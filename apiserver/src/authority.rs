@@ -4,6 +4,7 @@ use crate::authn::service_account_user;
 use crate::certificates::due;
 use crate::core::Core;
 use crate::service_account::claims::{Claims, LEGACY_ISSUER, Named};
+use futures::future::BoxFuture;
 use jiff::Timestamp;
 use rkube_api::ApiError;
 use rkube_api::authority::{Account, Authority, Due};
@@ -11,7 +12,15 @@ use serde_json::Value;
 
 impl Authority for Core {
     fn certificate(&self) -> String {
-        self.pki.ca_pem().to_owned()
+        self.pki().bundle()
+    }
+
+    fn changed(&self) -> BoxFuture<'static, ()> {
+        Box::pin(self.keys.changed())
+    }
+
+    fn is_current(&self, token: &str) -> bool {
+        self.keys.now().token_key.verify(token).is_some()
     }
 
     fn token(&self, account: &Account, secret: &str) -> Result<String, ApiError> {
@@ -24,7 +33,7 @@ impl Authority for Core {
             secret: Some(Named { name: secret.into(), uid: String::new() }),
             ..Claims::default()
         };
-        self.tokens.sign(&claims.to_value(0))
+        self.keys.now().token_key.sign(&claims.to_value(0))
     }
 
     fn look(&self, request: &Value) -> Due {
@@ -32,6 +41,6 @@ impl Authority for Core {
     }
 
     fn sign(&self, request: &Value) -> Result<String, ApiError> {
-        due::certificate(&self.pki, request, Timestamp::now().as_second())
+        due::certificate(&self.pki(), request, Timestamp::now().as_second())
     }
 }

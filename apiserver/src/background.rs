@@ -1,7 +1,7 @@
 //! What a server does beside answering, from its start to its end, whether it leads or not.
 
 use crate::core::Core;
-use crate::{leader, served};
+use crate::{leader, rotation, served};
 use rkube_store::Leadership;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,6 +31,7 @@ pub fn spawn(
     keep.task("settings", async |api| {
         api.settings.follow(&api.storage, api.config.election_timeout).await;
     });
+    keep.task("keys", async |api| rotation::follow(&api).await);
     keep.task("admin-kubeconfig", async |api| tell_the_admin(&api).await);
     if api.users.has_issuers() {
         keep.task("issuers", async |api| api.users.follow_keys(&api.webhooks).await);
@@ -92,14 +93,18 @@ async fn tell_the_admin(api: &Core) {
         let own = api.storage.identity().member_id;
         let others = members.iter().filter(|m| m.id != own && !m.info.api_url.is_empty());
         let others: Vec<String> = others.map(|m| m.info.api_url.clone()).collect();
-        let news = Some((others.clone(), api.pki.admin.pair().certificate));
+        let (rotated, keys) = (api.keys.changed(), api.keys.now());
+        let news = Some((others.clone(), keys.generation, keys.pki.admin.pair().certificate));
         if news != told {
-            match api.pki.write_admin_kubeconfig(&api.config, &others) {
+            match keys.pki.write_admin_kubeconfig(&api.config, &others) {
                 Ok(()) => told = news,
                 Err(error) => tracing::warn!(%error, "writing the admin's kubeconfig failed"),
             }
         }
-        let _ =
-            tokio::time::timeout(CHECK_CLOCK_EVERY, api.storage.members_changed(&members)).await;
+        tokio::select! {
+            () = rotated => {}
+            () = api.storage.members_changed(&members) => {}
+            () = tokio::time::sleep(CHECK_CLOCK_EVERY) => {}
+        }
     }
 }

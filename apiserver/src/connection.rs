@@ -7,7 +7,6 @@ use crate::authn::{Caller, Identity, Peer};
 use crate::body::{self, Body};
 use crate::core::Core;
 use crate::filters;
-use crate::tls::ServerTls;
 use http::{Request, Response, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Incoming};
@@ -33,21 +32,22 @@ const LINGER: Duration = Duration::from_secs(1);
 /// idle connection ends then: later than clients let go of theirs (90 s in Go and hyper), or a
 /// request would now and then meet a connection that is being closed.
 const HEAD_DEADLINE: Duration = Duration::from_secs(120);
+/// How long requests may go on once a key is no longer believed.
+const DISTRUST_GRACE: Duration = Duration::from_secs(2);
 const MAX_HEADER_BYTES: u32 = 64 * 1024;
 
 /// Accepts until `shutdown`; each connection is served by a task of `tracker`.
 pub async fn accept(
     api: &Arc<Core>,
     door: &Door,
-    tls: &ServerTls,
     shutdown: &CancellationToken,
     tracker: &TaskTracker,
 ) {
     while let Some((stream, peer, visit)) = shutdown.run_until_cancelled(door.next()).await {
-        let (api, tls, shutdown) = (Arc::clone(api), tls.clone(), shutdown.clone());
+        let (api, shutdown) = (Arc::clone(api), shutdown.clone());
         tracker.spawn(async move {
             tokio::select! {
-                () = serve_one(api, tls, stream, peer, &visit, shutdown) => {}
+                () = serve_one(api, stream, peer, &visit, shutdown) => {}
                 () = visit.is_over() => debug!(%peer, "the connection of a stranger is closed"),
             }
         });
@@ -56,14 +56,14 @@ pub async fn accept(
 
 async fn serve_one(
     api: Arc<Core>,
-    tls: ServerTls,
     stream: TcpStream,
     peer: SocketAddr,
     visit: &Arc<Visit>,
     shutdown: CancellationToken,
 ) {
     let _ = stream.set_nodelay(true);
-    let handshake = TlsAcceptor::from(Arc::clone(&tls.config)).accept(stream).into_fallible();
+    let keys = api.keys.now();
+    let handshake = TlsAcceptor::from(Arc::clone(&keys.tls.config)).accept(stream).into_fallible();
     let stream = match tokio::time::timeout(HANDSHAKE_DEADLINE, handshake).await {
         Ok(Ok(stream)) => stream,
         Ok(Err((error, stream))) => {
@@ -77,7 +77,7 @@ async fn serve_one(
         }
     };
     let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
-    let mut caller = tls.caller(shown, UnixTime::now());
+    let mut caller = keys.tls.caller(shown, UnixTime::now());
     if let Some(Err(refusal)) = caller.node().map(|name| api.settings.check_node(name)) {
         caller = Caller::Refused(refusal.message);
     }
@@ -95,10 +95,17 @@ async fn serve_one(
     let builder = builder(api.config.limits.streams);
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
     tokio::pin!(connection);
+    // A token of its own, or each poll of each connection would take one lock.
+    let distrusted = keys.distrusted.child_token();
     let result = tokio::select! {
         result = connection.as_mut() => result,
         // Its watches end with the connection.
         () = api.settings.revocation(visitor.caller.node()) => Ok(()),
+        // Whatever it was let in by, its client has to show it again.
+        () = distrusted.cancelled() => {
+            connection.as_mut().graceful_shutdown();
+            tokio::time::timeout(DISTRUST_GRACE, connection).await.unwrap_or(Ok(()))
+        }
         () = shutdown.cancelled() => {
             connection.as_mut().graceful_shutdown();
             connection.await

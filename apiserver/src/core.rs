@@ -12,6 +12,7 @@ use crate::diagnostics::Diagnostics;
 use crate::dial::Dialer;
 use crate::fairness::Fairness;
 use crate::health::CaughtUp;
+use crate::keyring::Keyring;
 use crate::kubelets::Kubelets;
 use crate::metrics::Metrics;
 use crate::openapi::OpenApi;
@@ -19,7 +20,6 @@ use crate::peers::PeerStatuses;
 use crate::pki::Pki;
 use crate::rbac;
 use crate::served::Served;
-use crate::service_account::TokenKey;
 use crate::settings::Settings;
 use crate::storage::Storage;
 use crate::usage::Usages;
@@ -36,7 +36,7 @@ pub struct Core {
     /// The settings.
     pub config: ApiServerConfig,
     /// The keys and certificates.
-    pub pki: Pki,
+    pub keys: Keyring,
     /// What all members go by.
     pub settings: Settings,
     /// The way to kubelets.
@@ -45,8 +45,6 @@ pub struct Core {
     pub usages: Usages,
     /// The way to what stands behind Services.
     pub dialer: Dialer,
-    /// The key of service accounts' tokens.
-    pub tokens: TokenKey,
     /// Roles and bindings, made ready.
     pub rbac: rbac::Authorizer,
     /// The store.
@@ -86,6 +84,11 @@ pub struct Core {
 }
 
 impl Core {
+    /// The present CAs and certificates.
+    pub fn pki(&self) -> Arc<Pki> {
+        Arc::clone(&self.keys.now().pki)
+    }
+
     /// A kind that is compiled in, by group, version and plural.
     ///
     /// # Errors

@@ -136,7 +136,7 @@ pub async fn create_token(api: &Arc<Core>, new: &NewToken) -> Result<String, Api
     let identity = Identity::component("rkube-token");
     let cx = Cx::new(info, identity, Query::default(), HeaderMap::new(), now)?;
     create_value(api, &cx, kind, object, false, false).await?;
-    let hash = api.pki.ca_hash().map_err(ApiError::internal)?;
+    let hash = api.pki().ca_hash().map_err(ApiError::internal)?;
     Ok(format!("{id}.{secret}:sha256:{hash}"))
 }
 
@@ -176,14 +176,14 @@ async fn join(api: &Arc<Core>, request: Request<RequestBody>) -> Result<Value, A
         .map_err(|e| ApiError::bad_request(format!("decoding the join request: {e}")))?;
     check_name(&asked.node_name)?;
     check_claim(api, &grant, Claim { name: &asked.node_name, addresses: &asked.addresses })?;
-    let certificate = api
-        .pki
+    let pki = api.pki();
+    let certificate = pki
         .sign_node(&asked.csr, &asked.node_name, &asked.addresses, SystemTime::now())
         .map_err(|e| ApiError::bad_request(e.to_string()))?;
     tracing::info!(node = asked.node_name, "a node joined");
     let config = &api.config;
     Ok(json!({
-        "certificate": certificate, "ca": api.pki.ca_pem(),
+        "certificate": certificate, "ca": pki.bundle(),
         "clusterCIDR": config.cluster_cidr, "serviceCIDR": config.service_cidr,
         "clusterDNS": config.cluster_dns(), "clusterDomain": config.cluster_domain,
         "clusterID": cluster_id(api),

@@ -2,6 +2,8 @@
 
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
@@ -35,7 +37,7 @@ pub fn crypto(what: impl Into<String>) -> impl FnOnce(rcgen::Error) -> PkiError 
 }
 
 /// A certificate and its key, as PEM.
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pair {
     /// The certificate.
     pub certificate: String,
@@ -114,4 +116,22 @@ pub fn write_file(path: &Path, bytes: &[u8], secret: bool) -> Result<(), PkiErro
         let _ = std::fs::remove_file(&beside);
         PkiError::File { action: "writing", path: path.into(), source }
     })
+}
+
+/// What a JSON file holds; None if there is none.
+pub fn read_json<T: DeserializeOwned>(path: PathBuf) -> Result<Option<T>, PkiError> {
+    let Some(text) = read_file(&path)? else { return Ok(None) };
+    let file = |e: serde_json::Error| PkiError::File { action: "reading", path, source: e.into() };
+    serde_json::from_str(&text).map(Some).map_err(file)
+}
+
+/// Writes a JSON file so that a crash leaves the old one or the new one.
+pub fn write_json(path: &Path, content: &impl Serialize) -> Result<(), PkiError> {
+    let file = |e: serde_json::Error| PkiError::File {
+        action: "writing",
+        path: path.to_owned(),
+        source: e.into(),
+    };
+    let text = serde_json::to_vec_pretty(content).map_err(file)?;
+    write_file(path, &text, true)
 }

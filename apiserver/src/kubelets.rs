@@ -5,6 +5,7 @@
 
 use crate::authn::Identity;
 use crate::body::BoxError;
+use crate::keyring::Keyring;
 use crate::storage::Storage;
 use bytes::Bytes;
 use http::{Request, StatusCode, header};
@@ -15,7 +16,6 @@ use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use rkube_api::{ApiError, Reason};
 use rkube_store::Key;
-use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use serde_json::Value;
 use std::net::{IpAddr, SocketAddr};
@@ -61,13 +61,13 @@ impl Kubelet {
 #[derive(Clone)]
 pub struct Kubelets {
     storage: Storage,
-    tls: Arc<ClientConfig>,
+    keys: Keyring,
 }
 
 impl Kubelets {
-    /// Those of the nodes in the store, spoken to by these settings.
-    pub fn new(storage: Storage, tls: Arc<ClientConfig>) -> Self {
-        Kubelets { storage, tls }
+    /// Those of the nodes in the store, spoken to with these keys.
+    pub fn new(storage: Storage, keys: Keyring) -> Self {
+        Kubelets { storage, keys }
     }
 
     /// Where the kubelet of a node is.
@@ -138,7 +138,7 @@ impl Kubelets {
         let stream = TcpStream::connect(kubelet.address).await?;
         stream.set_nodelay(true)?;
         let name = ServerName::try_from(kubelet.node.clone()).map_err(std::io::Error::other)?;
-        TlsConnector::from(Arc::clone(&self.tls)).connect(name, stream).await
+        TlsConnector::from(Arc::clone(&self.keys.now().kubelet_tls)).connect(name, stream).await
     }
 }
 

@@ -6,61 +6,11 @@
 //! member that founded its cluster has none until it is removed.
 
 use crate::ids::HexId;
-use crate::key_files::{self, Pair, PkiError};
+use crate::key_files::{PkiError, read_json, write_json};
+use crate::shared_keys::SharedKeys;
 use rkube_store::Identity;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
-
-/// The keys that all members share.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct SharedKeys {
-    /// The CA's certificate, PEM.
-    pub ca_certificate: String,
-    /// The CA's key, PEM.
-    pub ca_key: String,
-    /// Signs service account tokens, PEM.
-    pub service_account_key: String,
-}
-
-impl SharedKeys {
-    /// Those in a member's folder of keys.
-    ///
-    /// # Errors
-    /// If one can't be read.
-    pub fn load(dir: &Path) -> Result<Self, PkiError> {
-        let read = |name: &str| {
-            let path = dir.join(name);
-            std::fs::read_to_string(&path).map_err(|source| PkiError::File {
-                action: "reading",
-                path,
-                source,
-            })
-        };
-        Ok(SharedKeys {
-            ca_certificate: read("ca.crt")?,
-            ca_key: read("ca.key")?,
-            service_account_key: read("sa.key")?,
-        })
-    }
-
-    /// Puts them there; the CA's certificate last, since it says that there is a CA.
-    ///
-    /// # Errors
-    /// If one can't be written.
-    pub fn save(&self, dir: &Path) -> Result<(), PkiError> {
-        key_files::create_dir(dir)?;
-        key_files::write_file(&dir.join("sa.key"), self.service_account_key.as_bytes(), true)?;
-        key_files::write_file(&dir.join("ca.key"), self.ca_key.as_bytes(), true)?;
-        key_files::write_file(&dir.join("ca.crt"), self.ca_certificate.as_bytes(), false)
-    }
-
-    /// The CA as a pair.
-    pub fn ca(&self) -> Pair {
-        Pair { certificate: self.ca_certificate.clone(), key: self.ca_key.clone() }
-    }
-}
 
 /// A member as one that joins is told of it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -127,7 +77,7 @@ impl Former {
     /// # Errors
     /// If the file can't be read or holds something else.
     pub fn load(store_dir: &Path) -> Result<Vec<Self>, PkiError> {
-        Ok(read(Self::path(store_dir))?.unwrap_or_default())
+        Ok(read_json(Self::path(store_dir))?.unwrap_or_default())
     }
 
     /// Adds one.
@@ -138,7 +88,7 @@ impl Former {
         let mut all = Self::load(store_dir)?;
         let Identity { cluster_id, member_id } = identity;
         all.push(Former { cluster_id: HexId(cluster_id), member_id: HexId(member_id) });
-        write(&Self::path(store_dir), &all)
+        write_json(&Self::path(store_dir), &all)
     }
 
     /// Who it was.
@@ -149,24 +99,6 @@ impl Former {
     fn path(store_dir: &Path) -> PathBuf {
         store_dir.join("former.json")
     }
-}
-
-/// What a JSON file holds; None if there is none.
-fn read<T: DeserializeOwned>(path: PathBuf) -> Result<Option<T>, PkiError> {
-    let Some(text) = key_files::read_file(&path)? else { return Ok(None) };
-    let file = |e: serde_json::Error| PkiError::File { action: "reading", path, source: e.into() };
-    serde_json::from_str(&text).map(Some).map_err(file)
-}
-
-/// Writes a JSON file so that a crash leaves the old one or the new one.
-fn write(path: &Path, content: &impl Serialize) -> Result<(), PkiError> {
-    let file = |e: serde_json::Error| PkiError::File {
-        action: "writing",
-        path: path.to_owned(),
-        source: e.into(),
-    };
-    let text = serde_json::to_vec_pretty(content).map_err(file)?;
-    key_files::write_file(path, &text, true)
 }
 
 impl MemberFile {
@@ -191,7 +123,7 @@ impl MemberFile {
     /// # Errors
     /// If it can't be read or holds something else.
     pub fn load(store_dir: &Path) -> Result<Option<Self>, PkiError> {
-        read(path(store_dir))
+        read_json(path(store_dir))
     }
 
     /// Writes the file so that a crash leaves the old one or the new one; makes the directory.
@@ -205,7 +137,7 @@ impl MemberFile {
             path: path.clone(),
             source,
         })?;
-        write(&path, self)
+        write_json(&path, self)
     }
 
     /// Removes the file. A member that has started has its keys in `pki/` and its id in the store.
@@ -260,6 +192,7 @@ mod tests {
             ca_certificate: "c".into(),
             ca_key: "k".into(),
             service_account_key: "s".into(),
+            ..SharedKeys::default()
         }
     }
 

@@ -10,10 +10,11 @@ use crate::config::ApiServerConfig;
 use crate::core::Core;
 use crate::ids::HexId;
 use crate::join_token::{TokenRole, check_token};
-use crate::member_file::{ListedMember, SharedKeys};
+use crate::member_file::ListedMember;
 use crate::negotiate::PLAIN;
 use crate::node_claims::check_name;
 use crate::response;
+use crate::shared_keys::SharedKeys;
 use crate::storage::store_error;
 use http::{Method, Request, Response, StatusCode};
 use rkube_api::{ApiError, Reason};
@@ -174,7 +175,7 @@ async fn add(api: &Core, request: Request<RequestBody>) -> Result<MemberAnswer, 
     Ok(MemberAnswer {
         cluster_id: HexId(storage.identity().cluster_id),
         member_id: HexId(id),
-        keys: api.pki.shared_keys(),
+        keys: api.pki().shared_keys(),
         members: listed,
     })
 }
@@ -458,6 +459,7 @@ mod tests {
             ca_certificate: "c".into(),
             ca_key: "k".into(),
             service_account_key: "s".into(),
+            ..SharedKeys::default()
         };
         let members = [member(1, Role::Voter), member(2, Role::Learner)];
         let answer = MemberAnswer {

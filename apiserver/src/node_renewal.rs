@@ -15,6 +15,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::{Request, Response, StatusCode};
 use rcgen::{CertificateSigningRequestParams, PublicKeyData};
+use rkube_api::authority::NODE_KEY;
 use rkube_api::{ApiError, Reason};
 use rkube_store::Key;
 use rustls::pki_types::CertificateDer;
@@ -27,8 +28,6 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// Where it is asked for.
 pub const PATH: &str = "/rkube/v1/renew";
-/// The annotation in which a node names its public key.
-const KEY: &str = "rkube.dev/public-key";
 
 #[derive(Deserialize)]
 struct Renewal {
@@ -47,21 +46,22 @@ struct Holder {
 /// Answers `POST /rkube/v1/renew`.
 pub async fn answer(api: &Core, request: Request<RequestBody>) -> Response<Body> {
     match renew(api, request).await {
-        Ok(pem) => response::json(StatusCode::CREATED, &json!({"certificate": pem})),
+        Ok(answer) => response::json(StatusCode::CREATED, &answer),
         Err(error) => response::error(&error, PLAIN),
     }
 }
 
-async fn renew(api: &Core, request: Request<RequestBody>) -> Result<String, ApiError> {
+async fn renew(api: &Core, request: Request<RequestBody>) -> Result<Value, ApiError> {
     let body = body::read(request.into_body()).await?;
     let mut asked: Renewal = serde_json::from_slice(&body)
         .map_err(|e| ApiError::bad_request(format!("decoding the renewal: {e}")))?;
-    let Holder { name, names, key } = holder(&asked, api.pki.ca_pem()).ok_or_else(unauthorized)?;
+    let Holder { name, names, key } =
+        holder(&asked, &api.pki().bundle()).ok_or_else(unauthorized)?;
     let view = api.storage.fresh_view().await?;
     api.settings.check_node(&name)?;
     let node = view.get(&Key::new("nodes", "", &name));
     let node: Value = node.and_then(|o| serde_json::from_slice(&o.json).ok()).unwrap_or_default();
-    if node["metadata"]["annotations"][KEY] != key {
+    if node["metadata"]["annotations"][NODE_KEY] != key {
         let why = format!(
             "no node {name:?} is known by this key; it can join again with the token of `rkube token create --node {name}`"
         );
@@ -80,19 +80,20 @@ async fn renew(api: &Core, request: Request<RequestBody>) -> Result<String, ApiE
                 .is_ok()
     });
     tracing::info!(node = name, "a node's certificate is renewed");
-    api.pki
-        .sign_node(&asked.csr, &name, &asked.addresses, SystemTime::now())
-        .map_err(ApiError::internal)
+    let pki = api.pki();
+    let certificate = pki.sign_node(&asked.csr, &name, &asked.addresses, SystemTime::now());
+    Ok(json!({"certificate": certificate.map_err(ApiError::internal)?, "ca": pki.bundle()}))
 }
 
 /// Who asks, if the certificate is one that joining gives, valid or not, and the request is signed by its key.
-fn holder(asked: &Renewal, ca: &str) -> Option<Holder> {
-    let der = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).ok();
-    let (ca, last) = (der(ca)?, der(&asked.certificate)?);
+fn holder(asked: &Renewal, bundle: &str) -> Option<Holder> {
+    let last = CertificateDer::from_pem_slice(asked.certificate.as_bytes()).ok()?;
     let name = Identity::from_certificate(&last)?.node_name()?.to_owned();
-    let (ca, last) =
-        (X509Certificate::from_der(&ca).ok()?.1, X509Certificate::from_der(&last).ok()?.1);
-    last.verify_signature(Some(ca.public_key())).ok()?;
+    let (_, last) = X509Certificate::from_der(&last).ok()?;
+    CertificateDer::pem_slice_iter(bundle.as_bytes()).find_map(|ca| {
+        let ca = ca.ok()?;
+        last.verify_signature(Some(X509Certificate::from_der(&ca).ok()?.1.public_key())).ok()
+    })?;
     // No signer of CertificateSigningRequests gives both.
     let uses = last.extended_key_usage().ok()??.value;
     let request = CertificateSigningRequestParams::from_pem(&asked.csr).ok()?;

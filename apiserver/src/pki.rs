@@ -13,9 +13,10 @@
 use crate::certificate_names::names_of;
 use crate::config::ApiServerConfig;
 use crate::key_files::{create_dir, crypto};
-use crate::member_file::{MemberFile, SharedKeys};
+use crate::member_file::MemberFile;
 use crate::private_key;
 use crate::renewing::{self, Renewing};
+use crate::shared_keys::SharedKeys;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
     DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType, SerialNumber,
@@ -37,7 +38,7 @@ const LEAF_LIFE: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// The keys and certificates of a cluster.
 pub struct Pki {
-    ca: Pair,
+    shared: SharedKeys,
     issuer: Issuer<'static, KeyPair>,
     /// Shown to clients.
     pub server: Arc<Renewing>,
@@ -45,8 +46,6 @@ pub struct Pki {
     pub admin: Arc<Renewing>,
     /// Shown to kubelets.
     pub kubelet_client: Arc<Renewing>,
-    /// Signs service account tokens.
-    pub service_account_key: String,
 }
 
 /// What a certificate is for.
@@ -77,8 +76,14 @@ impl Pki {
         if let Some(member) = MemberFile::load(&config.store_dir())? {
             take_shared_keys(&dir, &config.store_dir(), member)?;
         }
+        // A crash may have come before the copies were written.
+        if let Some(rotated) = SharedKeys::rotated(&dir)? {
+            rotated.save(&dir)?;
+        }
         let ca = load_or_make(&dir, "ca", |_| true, || make_ca("rkube-ca", now))?;
         let issuer = issuer(&ca)?;
+        ensure_key(&dir.join("sa.key"))?;
+        let shared = SharedKeys::load(&dir)?;
         let subject = Subject {
             common_name: "kube-apiserver",
             organization: None,
@@ -86,14 +91,13 @@ impl Pki {
             server: true,
             client: false,
         };
-        let server = leaf(&dir, "server", &ca, subject, now)?;
+        let server = leaf(&dir, "server", &shared, subject, now)?;
         let client = |name, user| {
-            leaf(&dir, name, &ca, Subject::client(user, Some(crate::authn::MASTERS)), now)
+            leaf(&dir, name, &shared, Subject::client(user, Some(crate::authn::MASTERS)), now)
         };
         let admin = client("admin", "kubernetes-admin")?;
         let kubelet_client = client("apiserver-kubelet-client", "kube-apiserver-kubelet-client")?;
-        let service_account_key = load_or_make_key(&dir.join("sa.key"))?;
-        let pki = Pki { ca, issuer, server, admin, kubelet_client, service_account_key };
+        let pki = Pki { shared, issuer, server, admin, kubelet_client };
         pki.write_admin_kubeconfig(config, &[])?;
         Ok(pki)
     }
@@ -119,16 +123,17 @@ impl Pki {
 
     /// What a member that joins is given.
     pub fn shared_keys(&self) -> SharedKeys {
-        SharedKeys {
-            ca_certificate: self.ca.certificate.clone(),
-            ca_key: self.ca.key.clone(),
-            service_account_key: self.service_account_key.clone(),
-        }
+        self.shared.clone()
+    }
+
+    /// See [`SharedKeys::bundle`].
+    pub fn bundle(&self) -> String {
+        self.shared.bundle()
     }
 
     /// The CA, with its key.
-    pub fn ca_pair(&self) -> &Pair {
-        &self.ca
+    pub fn ca_pair(&self) -> Pair {
+        self.shared.ca()
     }
 
     /// The CA's key.
@@ -138,7 +143,7 @@ impl Pki {
 
     /// The CA's certificate, PEM.
     pub fn ca_pem(&self) -> &str {
-        &self.ca.certificate
+        &self.shared.ca_certificate
     }
 
     /// SHA-256 of the CA certificate's DER, in hexadecimal: what a join token pins.
@@ -146,7 +151,7 @@ impl Pki {
     /// # Errors
     /// If the PEM is broken.
     pub fn ca_hash(&self) -> Result<String, PkiError> {
-        certificate_hash(&self.ca.certificate)
+        certificate_hash(&self.shared.ca_certificate)
     }
 
     /// A kubeconfig for a client certificate. `others` are further servers of the cluster, in an
@@ -163,7 +168,7 @@ impl Pki {
         let b64 = |text: &str| base64::engine::general_purpose::STANDARD.encode(text);
         format!(
             "apiVersion: v1\nkind: Config\nclusters:\n- name: rkube\n  cluster:\n    server: {server}\n    certificate-authority-data: {}{members}\nusers:\n- name: kubernetes-admin\n  user:\n    client-certificate-data: {}\n    client-key-data: {}\ncontexts:\n- name: rkube\n  context:\n    cluster: rkube\n    user: kubernetes-admin\ncurrent-context: rkube\n",
-            b64(&self.ca.certificate),
+            b64(&self.shared.bundle()),
             b64(&client.certificate),
             b64(&client.key),
         )
@@ -217,8 +222,8 @@ impl Pki {
 
 /// What a member shows to the others and what it believes of them.
 pub struct PeerPair {
-    /// The CA's certificate, PEM.
-    pub ca: String,
+    /// The certificates of the CAs, PEM.
+    pub bundle: String,
     /// The member's own, good for client and server use.
     pub own: Arc<Renewing>,
 }
@@ -244,7 +249,7 @@ pub fn peer_in(
     now: SystemTime,
 ) -> Result<PeerPair, PkiError> {
     let dir = config.pki_dir();
-    let ca = SharedKeys::load(&dir)?.ca();
+    let shared = SharedKeys::load(&dir)?;
     let subject = Subject {
         common_name: "rkube-member",
         organization: None,
@@ -252,8 +257,8 @@ pub fn peer_in(
         server: true,
         client: true,
     };
-    let own = leaf(&dir, file, &ca, subject, now)?;
-    Ok(PeerPair { ca: ca.certificate, own })
+    let own = leaf(&dir, file, &shared, subject, now)?;
+    Ok(PeerPair { bundle: shared.bundle(), own })
 }
 
 /// SHA-256 of a certificate's DER, in hexadecimal.
@@ -348,6 +353,28 @@ fn hostname() -> Option<String> {
 pub(crate) fn make_ca(name: &str, now: SystemTime) -> Result<Pair, PkiError> {
     let what = "making a CA";
     let key = private_key::generate().map_err(crypto(what))?;
+    let certificate = ca_params(name, now).self_signed(&key).map_err(crypto(what))?;
+    Ok(Pair { certificate: certificate.pem(), key: key.serialize_pem() })
+}
+
+/// A certificate for a CA of [`make_ca`] by another one, PEM.
+pub(crate) fn cross_sign(ca: &Pair, by: &Pair, now: SystemTime) -> Result<String, PkiError> {
+    let what = "certifying the new CA by the old one";
+    let bad = |why: &str| PkiError::Crypto { what: what.into(), why: why.into() };
+    let chains = [ca.der()?.0, by.der()?.0];
+    let parsed = chains.each_ref().map(|chain| X509Certificate::from_der(chain.first()?).ok());
+    let [Some((_, new)), Some((_, old))] = parsed else { return Err(bad("one is unreadable")) };
+    if matches!(old.basic_constraints(), Ok(Some(rule)) if rule.value.path_len_constraint == Some(0))
+    {
+        return Err(bad("that may not certify CAs"));
+    }
+    let name = new.subject().iter_common_name().find_map(|name| name.as_str().ok());
+    let mut params = ca_params(name.ok_or_else(|| bad("it has no name"))?, now);
+    params.use_authority_key_identifier_extension = true;
+    Ok(params.signed_by(issuer(ca)?.key(), &issuer(by)?).map_err(crypto(what))?.pem())
+}
+
+fn ca_params(name: &str, now: SystemTime) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
@@ -360,8 +387,7 @@ pub(crate) fn make_ca(name: &str, now: SystemTime) -> Result<Pair, PkiError> {
     params.not_before = (now - DAY).into();
     params.not_after = (now + CA_LIFE).into();
     params.serial_number = Some(serial());
-    let certificate = params.self_signed(&key).map_err(crypto(what))?;
-    Ok(Pair { certificate: certificate.pem(), key: key.serialize_pem() })
+    params
 }
 
 /// A client certificate by a CA other than the cluster's.
@@ -450,12 +476,16 @@ fn is_good(pair: &Pair, ca: &Pair, sans: &[String], now: SystemTime) -> bool {
 fn leaf(
     dir: &Path,
     name: &str,
-    ca: &Pair,
+    shared: &SharedKeys,
     subject: Subject<'static>,
     now: SystemTime,
 ) -> Result<Arc<Renewing>, PkiError> {
+    let (ca, cross) = (&shared.ca(), shared.rotation.cross_certificate.clone());
     let (issuer, sans) = (issuer(ca)?, subject.sans.clone());
-    let make = move |now| issue(&issuer, &subject, now);
+    let make = move |now| {
+        let own = issue(&issuer, &subject, now)?;
+        Ok(Pair { certificate: own.certificate + &cross, ..own })
+    };
     let first = load_or_make(dir, name, |pair| is_good(pair, ca, &sans, now), || make(now))?;
     Renewing::new(first, make)
 }
@@ -480,14 +510,16 @@ fn load_or_make(
     Ok(pair)
 }
 
-fn load_or_make_key(path: &Path) -> Result<String, PkiError> {
-    if let Some(key) = read_file(path)? {
-        return Ok(key);
+fn ensure_key(path: &Path) -> Result<(), PkiError> {
+    match read_file(path)? {
+        Some(_) => Ok(()),
+        None => write_file(path, make_token_key()?.as_bytes(), true),
     }
-    let key =
-        private_key::generate().map_err(crypto("making the service account key"))?.serialize_pem();
-    write_file(path, key.as_bytes(), true)?;
-    Ok(key)
+}
+
+/// A new key for the tokens of service accounts, PEM.
+pub(crate) fn make_token_key() -> Result<String, PkiError> {
+    Ok(private_key::generate().map_err(crypto("making the service account key"))?.serialize_pem())
 }
 
 #[cfg(test)]
@@ -529,7 +561,7 @@ mod tests {
         let at = |days: u32| pki.admin.pair_at(now + days * DAY);
         assert_eq!(at(0).certificate, at(300).certificate);
         for days in [310, 1000, 0] {
-            assert!(is_good(&at(days), &pki.ca, &[], now + days * DAY), "after {days} days");
+            assert!(is_good(&at(days), &pki.ca_pair(), &[], now + days * DAY), "after {days} days");
         }
     }
 
@@ -599,7 +631,7 @@ mod tests {
         let pki = Pki::open(&config, now).unwrap();
         let certificate = |id, now| {
             let pair = peer(&config, &name(id), now).unwrap();
-            assert_eq!(pair.ca, pki.ca_pem());
+            assert_eq!(pair.bundle, pki.ca_pem());
             pair.own.pair_at(now).der().unwrap().0.remove(0)
         };
         let first = certificate(1, now);

@@ -13,8 +13,8 @@ use crate::negotiate::{self, PLAIN};
 use crate::query::Query;
 use crate::request_info::RequestInfo;
 use crate::{
-    aggregation, gzip, join, member_requests, node_renewal, response, rest, service_account,
-    snapshot,
+    aggregation, gzip, join, member_requests, node_renewal, response, rest, rotation,
+    service_account, snapshot,
 };
 use http::{Method, Request, Response, StatusCode, header};
 use jiff::Timestamp;
@@ -116,7 +116,7 @@ fn route_anonymous(
         "/rkube/v1/ca" => Some(response::bytes(
             StatusCode::OK,
             "application/x-pem-file",
-            api.pki.ca_pem().to_owned(),
+            api.pki().ca_pem().to_owned(),
         )),
         _ => None,
     }
@@ -165,6 +165,7 @@ async fn route_path(
         "/rkube/v1/tokens" if request.method() == Method::POST => {
             join::create_join_token(api, request).await
         }
+        rotation::PATH => rotation::answer(api, request).await,
         snapshot::PATH if request.method() == Method::GET => snapshot::download(api).await,
         "/" if reads => response::json(
             StatusCode::OK,

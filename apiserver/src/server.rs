@@ -16,6 +16,7 @@ use crate::fairness::Fairness;
 use crate::health::CaughtUp;
 use crate::ids::HexId;
 use crate::join::{self, NewToken};
+use crate::keyring::Keyring;
 use crate::kubelets::Kubelets;
 use crate::member_file::MemberFile;
 use crate::metrics::Metrics;
@@ -23,7 +24,6 @@ use crate::openapi::OpenApi;
 use crate::peers::PeerStatuses;
 use crate::pki::Pki;
 use crate::served::Served;
-use crate::service_account::TokenKey;
 use crate::settings::Settings;
 use crate::start_error::StartError;
 use crate::storage::Storage;
@@ -31,7 +31,7 @@ use crate::usage::Usages;
 use crate::users::Users;
 use crate::webhook_client::WebhookClient;
 use crate::{
-    LocalService, background, connection, leader, member_requests, rbac, snapshot, store_setup, tls,
+    LocalService, background, connection, leader, member_requests, rbac, snapshot, store_setup,
 };
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -42,7 +42,7 @@ use rkube_process::door::{Door, Room};
 use rkube_store::Store;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -51,7 +51,6 @@ use tokio_util::task::TaskTracker;
 /// An API server and the store behind it.
 pub struct ApiServer {
     pub(crate) core: Arc<Core>,
-    tls: tls::ServerTls,
     /// The term while this member leads.
     terms: watch::Receiver<Option<u64>>,
     /// What runs until the server stops.
@@ -77,15 +76,13 @@ impl ApiServer {
         let settings = store_setup::settings(&config)?;
         let storage = Storage::open(settings).await.map_err(StartError::Store)?;
         snapshot::remove_leftovers(&config);
-        let pki = Pki::open(&config, SystemTime::now())?;
+        let keys = Keyring::open(&config)?;
         let registry = rkube_api::registry::builtin();
         let address = crate::pki::authority(config.advertise_address, config.secure_port);
         let leadership = storage.leadership();
-        let tls = tls::ServerTls::new(&pki)?;
-        let kubelets = Kubelets::new(storage.clone(), tls::kubelet_client_config(&pki)?);
+        let kubelets = Kubelets::new(storage.clone(), keys.clone());
         let dialer = Dialer::new(storage.clone(), kubelets.clone());
         let core = Arc::new(Core {
-            tokens: TokenKey::new(&pki.service_account_key, &config.cluster_domain)?,
             rbac: rbac::Authorizer::default(),
             settings: Settings::of(&storage.view()),
             storage,
@@ -108,7 +105,7 @@ impl ApiServer {
             contact: Contact::default(),
             caught_up: CaughtUp::default(),
             peers: OnceLock::new(),
-            pki,
+            keys,
             config,
         });
         core.diagnostics.add_metrics(core.fairness.metrics());
@@ -123,7 +120,7 @@ impl ApiServer {
         let (told, terms) = watch::channel(None);
         let tasks = TaskTracker::new();
         background::spawn(&core, &tasks, leadership, (told, terms.clone()));
-        Ok(Arc::new(ApiServer { core, tls, terms, tasks }))
+        Ok(Arc::new(ApiServer { core, terms, tasks }))
     }
 
     /// The term of this member whenever it leads: what a leader scope waits for.
@@ -154,13 +151,13 @@ impl ApiServer {
     }
 
     /// The CA's certificate, PEM.
-    pub fn ca_pem(&self) -> &str {
-        self.core.pki.ca_pem()
+    pub fn ca_pem(&self) -> String {
+        self.pki().ca_pem().to_owned()
     }
 
     /// The keys and certificates of the cluster.
-    pub fn pki(&self) -> &Pki {
-        &self.core.pki
+    pub fn pki(&self) -> Arc<Pki> {
+        self.core.pki()
     }
 
     /// What controllers need the cluster's keys for.
@@ -207,7 +204,7 @@ impl ApiServer {
         });
         let door = Door::new(listener, Room::part(2, self.core.config.max_connections));
         let connections = TaskTracker::new();
-        let accept = || connection::accept(&self.core, &door, &self.tls, &shutdown, &connections);
+        let accept = || connection::accept(&self.core, &door, &shutdown, &connections);
         self.core.diagnostics.tasks().finish("connections", accept).await;
         drop(door);
         connections.close();

@@ -63,13 +63,9 @@ impl Settings {
                 tracing::info!(?timeout, "the cluster's election timeout has changed");
                 storage.store().set_election_timeout(timeout);
             }
-            let changes = storage.watch(Scope::namespace("configmaps", NAMESPACE), view.revision());
+            let revision = view.revision();
             drop(view);
-            // A watch that fails has missed something, which is as good a reason to look again.
-            if let Ok(mut changes) = changes {
-                let _ = changes.next_batch().await;
-            }
-            tokio::task::yield_now().await;
+            storage.changed(Scope::namespace("configmaps", NAMESPACE), revision).await;
         }
     }
 }

@@ -71,6 +71,15 @@ impl Storage {
         self.store.watch(scope, revision)
     }
 
+    /// Waits until a scope may have changed since a revision.
+    pub async fn changed(&self, scope: Scope, revision: u64) {
+        // A watch that fails has missed something, which is as good a reason to look again.
+        if let Ok(mut changes) = self.watch(scope, revision) {
+            let _ = changes.next_batch().await;
+        }
+        tokio::task::yield_now().await;
+    }
+
     /// Proposes writes under preconditions, in a leader's term if one is given.
     ///
     /// # Errors

@@ -9,8 +9,8 @@ use rkube_store::{Bootstrap, StoreConfig};
 
 pub use crate::node_claims::heartbeats;
 pub use rkube_store::{
-    Identity, LogEnd, Member, MemberInfo, REVISIONS_SKIPPED, Role, Store, check_key, log_end,
-    recover, restore,
+    Identity, LogEnd, Member, MemberInfo, REVISIONS_SKIPPED, Role, Store, add_key, check_key,
+    log_end, recover, restore,
 };
 
 /// What this member says of itself.

@@ -7,6 +7,7 @@
 use crate::authn::{Caller, Identity};
 use crate::pki::{Pki, PkiError};
 use rustls::client::danger::HandshakeSignatureValid;
+use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -28,8 +29,8 @@ fn tls_error(what: &str, why: impl std::fmt::Display) -> PkiError {
 
 fn roots(pki: &Pki) -> Result<Arc<RootCertStore>, PkiError> {
     let mut roots = RootCertStore::empty();
-    let (chain, _) = pki.ca_pair().der()?;
-    for certificate in chain {
+    for certificate in CertificateDer::pem_slice_iter(pki.bundle().as_bytes()) {
+        let certificate = certificate.map_err(|e| tls_error("reading the cluster's CA", e))?;
         roots.add(certificate).map_err(|e| tls_error("trusting the cluster's CA", e))?;
     }
     Ok(Arc::new(roots))

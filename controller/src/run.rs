@@ -35,8 +35,10 @@ pub struct Parts {
 #[derive(Clone, Copy)]
 enum Start {
     Plain(fn(Context) -> BoxFuture<'static, ()>),
-    WithKeys(fn(Context, Arc<dyn Authority>) -> BoxFuture<'static, ()>),
+    WithKeys(StartWithKeys),
 }
+
+type StartWithKeys = fn(Context, Arc<dyn Authority>) -> BoxFuture<'static, ()>;
 use Start::{Plain, WithKeys};
 
 /// The name of the controller that has nodes serve load balancers, which others may do instead.
@@ -116,6 +118,16 @@ async fn lead_all(client: kube::Client, caches: Caches, parts: Parts, shutdown: 
     lead("kube-controller-manager", parts.scope.as_ref(), &metrics, &shutdown, work).await;
 }
 
+/// Starts a controller anew whenever the keys change, so that it looks at everything again.
+async fn with_present_keys(start: StartWithKeys, ctx: Context, keys: Arc<dyn Authority>) {
+    loop {
+        tokio::select! {
+            () = keys.changed() => {}
+            () = start(ctx.clone(), keys.clone()) => return,
+        }
+    }
+}
+
 async fn run_all(ctx: Context, keys: Option<Arc<dyn Authority>>, owner: Tasks) {
     let mut tasks = JoinSet::new();
     let wanted = CONTROLLERS.iter().copied().filter(|(name, _)| ctx.config.runs(name));
@@ -126,7 +138,7 @@ async fn run_all(ctx: Context, keys: Option<Arc<dyn Authority>>, owner: Tasks) {
                 tasks.spawn(async move { owner.supervise(name, || start(ctx.clone())).await });
             }
             (WithKeys(start), Some(keys)) => {
-                let start = move || start(ctx.clone(), keys.clone());
+                let start = move || with_present_keys(start, ctx.clone(), keys.clone());
                 tasks.spawn(async move { owner.supervise(name, start).await });
             }
             (WithKeys(_), None) => {

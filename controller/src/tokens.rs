@@ -1,5 +1,5 @@
 //! Secrets of type `kubernetes.io/service-account-token`: filled with a token that has no end, for who
-//! asks for one by making such a Secret; gone with their account.
+//! asks for one by making such a Secret; filled anew when the keys change, gone with their account.
 
 use crate::{
     claim::{of_version, this_object, unless_gone},
@@ -32,6 +32,8 @@ pub struct View {
     pub secret: Arc<Secret>,
     /// The uid.
     pub account: Option<String>,
+    /// Whether its token or its CA is of earlier keys.
+    pub is_outdated: bool,
 }
 
 /// What can be done.
@@ -57,7 +59,7 @@ impl Reconcile for Rule {
         let Some(uid) = uid else { return Plan::of(vec![Action::Delete]) };
         let data = view.secret.data.as_ref();
         let is_full = ENTRIES.iter().all(|key| data.is_some_and(|data| data.contains_key(*key)));
-        match is_full && known == uid {
+        match is_full && !view.is_outdated && known == uid {
             true => Plan::none(),
             false => Plan::of(vec![Action::Fill(uid.clone())]),
         }
@@ -102,6 +104,19 @@ impl Tokens {
         Ok(uid.is_some_and(|uid| known.is_empty() || known == uid))
     }
 
+    fn is_outdated(&self, secret: &Secret, entry: &str) -> bool {
+        let Some(held) = secret.data.as_ref().and_then(|data| data.get(entry)) else {
+            return false;
+        };
+        let held = String::from_utf8_lossy(&held.0);
+        match entry {
+            // What is no JWT is the user's own.
+            "token" => held.starts_with("eyJ") && !self.keys.is_current(&held),
+            "ca.crt" => held != self.keys.certificate(),
+            _ => false,
+        }
+    }
+
     fn filled(
         &self,
         key: &ObjectKey,
@@ -116,7 +131,10 @@ impl Tokens {
         let wanted =
             [self.keys.token(&account, &key.name)?, self.keys.certificate(), key.namespace.clone()];
         let there = |name: &str| secret.data.as_ref().is_some_and(|data| data.contains_key(name));
-        let missing = ENTRIES.into_iter().zip(wanted).filter(|(name, _)| !there(name));
+        let missing = ENTRIES
+            .into_iter()
+            .zip(wanted)
+            .filter(|(name, _)| !there(name) || self.is_outdated(secret, name));
         let data: Map<String, Value> = missing
             .map(|(name, text)| (name.to_owned(), json!(ByteString(text.into_bytes()))))
             .collect();
@@ -143,7 +161,8 @@ impl Controller for Tokens {
         let name = annotation(&secret.metadata, ACCOUNT).unwrap_or("");
         let account = self.accounts.named(&key.namespace, name);
         let account = account.and_then(|account| account.metadata.uid.clone());
-        Some(View { secret, account })
+        let is_outdated = ENTRIES.iter().any(|name| self.is_outdated(&secret, name));
+        Some(View { secret, account, is_outdated })
     }
 
     async fn act(&self, key: &ObjectKey, view: &View, action: Action) -> Result<(), ActError> {
@@ -180,7 +199,7 @@ mod tests {
                 secret["metadata"]["annotations"][UID] = uid.into();
             }
             let secret = Arc::new(serde_json::from_value(secret).unwrap());
-            let view = View { secret, account: account.map(str::to_owned) };
+            let view = View { secret, account: account.map(str::to_owned), is_outdated: false };
             Rule.reconcile(&view, at(0)).actions
         };
         assert_eq!(actions(None, &[], None), [Action::Delete]);

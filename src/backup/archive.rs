@@ -13,7 +13,7 @@ use flate2::read::{GzDecoder, GzEncoder};
 use parking_lot::Mutex;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::pbkdf2;
-use rkube_apiserver::member_file::SharedKeys;
+use rkube_apiserver::shared_keys::SharedKeys;
 use rkube_apiserver::snapshot_file::{self, Summary};
 use std::io::{BufReader, Read, Write};
 use std::num::NonZeroU32;
@@ -133,7 +133,12 @@ mod tests {
     #[test]
     fn nothing_shows_and_no_damage_passes() {
         let key = || "a private key".to_owned();
-        let keys = SharedKeys { ca_certificate: key(), ca_key: key(), service_account_key: key() };
+        let keys = SharedKeys {
+            ca_certificate: key(),
+            ca_key: key(),
+            service_account_key: key(),
+            ..SharedKeys::default()
+        };
         let passphrase = Passphrase::new("twelve letters\r\nmore").unwrap();
         assert_eq!(passphrase.text, "twelve letters");
         let file = seal(&keys, &b"state"[..], &passphrase).unwrap();

@@ -235,7 +235,9 @@ ready: {count} node{}. Type these in another terminal; Ctrl-C here stops the clu
     /// Carries out requests and reports deaths until `stop`.
     pub async fn supervise(&mut self, stop: impl Future<Output = ()>) -> Result<()> {
         let mut control = Control::listen(&self.names.control_socket())?;
-        let client = self.client.clone().context("no control plane")?;
+        let mut admin =
+            client::Lasting::new(self.args.data.data_dir.join("admin.kubeconfig")).await?;
+        let client = admin.client();
         let at_localhost = localhost::serve(client.clone());
         let _localhost =
             AbortOnDropHandle::new(tokio::spawn(async move { match at_localhost.await {} }));
@@ -251,7 +253,10 @@ ready: {count} node{}. Type these in another terminal; Ctrl-C here stops the clu
                         tracing::warn!(%error, "no route to a node's pods");
                     }
                 },
-                _ = look.tick() => self.see_deaths().await,
+                _ = look.tick() => {
+                    admin.refresh().await;
+                    self.see_deaths().await;
+                }
             }
         }
     }

@@ -7,6 +7,7 @@ use crate::run::eventually;
 
 pub const TESTS: &[Test] = &[
     ("years_pass_and_nothing_is_restarted", years),
+    ("keys_are_rotated_and_nothing_is_restarted", rotated),
     ("a_node_moves_and_is_shut_out", moved_and_shut_out),
     ("installed_without_systemd_and_without_a_registry", installed),
     ("upgraded_one_at_a_time (make test-upgrade)", upgraded),
@@ -61,6 +62,79 @@ fn years(_: &Cluster) {
     assert!(pods.contains(&container), "{pods}");
     machine.shell(&faked("rkubectl run later --image=rkube.local/pause:1")).ok();
     until(&machine, &faked("rkubectl get pod later | grep Running"));
+    machine.cleanup();
+}
+
+fn rotated(_: &Cluster) {
+    let machine = Machine::start();
+    let shell = |script: &str| machine.shell(script).ok();
+    let start = |command: &str| shell(&format!("setsid -f {command} >>log 2>&1"));
+    let agent = format!("{AGENT} --node-name=n --token=$(cat token)");
+    start(SERVER);
+    until(&machine, "rkube token create >token");
+    start(&agent);
+    machine.apply_pod();
+    let container = machine.container_after("");
+    shell(
+        "echo '{apiVersion: v1, kind: Secret, type: kubernetes.io/service-account-token, metadata: {name: lasting, \
+         annotations: {kubernetes.io/service-account.name: default}}}' >secret.yaml; rkubectl apply -f secret.yaml
+         rkubectl create token default >first.jwt; cp -r data/server/pki first",
+    );
+    let lasting = |entry: &str| {
+        format!("rkubectl get secret lasting -o 'jsonpath={{.data.{entry}}}' | base64 -d")
+    };
+    until(&machine, &format!("{} | grep .", lasting("token")));
+    // A client that never learns of another CA, as most programs in pods.
+    let curl = "curl -sSfN --cacert first/ca.crt https://10.9.0.1:6443";
+    let by_token = |from: &str| format!("{curl}/api --oauth2-bearer $({from})");
+    let first_admin = "--cert first/admin.crt --key first/admin.key";
+    let of_old_keys = [
+        by_token("cat first.jwt"),
+        format!("{curl}/api {first_admin}"),
+        format!("curl -sfk https://10.9.0.1:10250/healthz {first_admin}"),
+    ];
+    let reach_node = "rkubectl get --raw /api/v1/nodes/n/proxy/healthz";
+    shell(&format!(
+        "setsid -f sh -c '{curl}/api/v1/pods?watch=1 {first_admin}; touch ended' >watched 2>&1"
+    ));
+    until(&machine, "grep ADDED watched && rkubectl get node n -o yaml | grep rkube.dev/ca-hashes");
+
+    shell("pkill -STOP -f '^rkube agent'; rkube rotate ca && rkube rotate token-key");
+    let early = machine.shell("rkube rotate ca --finish --timeout=0s").fails();
+    assert!(early.contains("no certificate of the new CA: n;"), "{early}");
+    shell(&format!("pkill -CONT -f '^rkube agent'; {reach_node}"));
+    until(&machine, "rkube rotate status | grep '^ca .*ready'");
+    shell(&format!("{} && test ! -e ended", of_old_keys.join(" && ")));
+    assert_eq!(shell("rkubectl get --raw /openid/v1/jwks").matches("\"kid\"").count(), 2);
+
+    shell("rkube rotate ca --finish && rkube rotate token-key --finish --force");
+    until(&machine, "test -e ended");
+    for refused in &of_old_keys {
+        until(&machine, &format!("! {refused}"));
+    }
+    shell(&format!("{reach_node} && {}", by_token("rkubectl create token default")));
+    until(&machine, &by_token(&lasting("token")));
+    for told in [
+        "cat data/agent/pki/ca.crt",
+        "find data/agent/pods -name ca.crt -type l -exec cat {} +",
+        "rkubectl -n kube-system get cm extension-apiserver-authentication -o jsonpath={.data.client-ca-file}",
+        &lasting("ca\\.crt"),
+    ] {
+        until(&machine, &format!("{told} | cmp - data/server/pki/ca.crt"));
+    }
+
+    // A backup has the new keys, and the node needs no other token.
+    shell("echo a long passphrase >words; rkube backup create --passphrase-file words backups");
+    until(&machine, "! pkill -f '^rkube (agent|server)'");
+    shell("rm -r data/server; rkube backup restore --passphrase-file words backups/*");
+    start(SERVER);
+    start(&agent);
+    until(&machine, reach_node);
+    shell(
+        "rkube rotate ca && rkube rotate ca --finish && rkubectl run later --image=rkube.local/pause:1",
+    );
+    until(&machine, "rkubectl get pod later | grep Running");
+    assert!(shell("rkubectl get pod p -o yaml").contains(&container));
     machine.cleanup();
 }
 
@@ -170,9 +244,12 @@ fn upgraded(_: &Cluster) {
     }
     machine.apply_pod();
     let container = machine.container_after("");
-    for (name, command) in &parts {
-        until(&machine, &format!("! pkill -f '^{earlier} .*node-name={name}$'"));
-        start("rkube", name, command);
+    let up = parts.iter().map(|part| ("up", earlier.as_str(), "rkube", part));
+    let down = parts.iter().rev().map(|part| ("down", "rkube", earlier.as_str(), part));
+    for (way, from, to, (name, command)) in up.chain(down) {
+        until(&machine, &format!("! pkill -f '^{from} .*node-name={name}$'"));
+        start(to, name, command);
+        let name = format!("{name}-{way}");
         // Each takes writes and reads those of the others, whatever their versions.
         for n in 0..3 {
             until(

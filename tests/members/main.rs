@@ -19,6 +19,7 @@ mod membership;
 mod net;
 mod quorum;
 mod recovery;
+mod rotation;
 #[path = "../common/run.rs"]
 mod run;
 mod slow_places;
@@ -47,7 +48,7 @@ fn main() -> ExitCode {
 }
 
 fn trials() -> Vec<Trial> {
-    let groups: [(&str, &[Test]); 9] = [
+    let groups: [(&str, &[Test]); 10] = [
         ("membership", membership::TESTS),
         ("address", address::TESTS),
         ("quorum", quorum::TESTS),
@@ -56,6 +57,7 @@ fn trials() -> Vec<Trial> {
         ("flood", flood::TESTS),
         ("controllers", controllers::TESTS),
         ("recovery", recovery::TESTS),
+        ("rotation", rotation::TESTS),
         ("full disk", full_disk::TESTS),
     ];
     let tests = groups.into_iter().flat_map(|(group, tests)| tests.iter().map(move |t| (group, t)));

@@ -31,6 +31,7 @@ const API_SERVER: [&[&str]; 6] = [
         "resource_proxy/mod",
         "rest",
         "review",
+        "rotation",
         "service_account/mod",
         "service_account/request",
         "snapshot",

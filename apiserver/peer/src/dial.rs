@@ -2,6 +2,7 @@
 
 use crate::inbox::Refusal;
 use crate::name::{identity_of, peer_name};
+use crate::tls::PeerTls;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use hyper::body::Incoming;
@@ -11,7 +12,6 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use rkube_proto::peer::peer_client::PeerClient;
 use rkube_store::Identity;
-use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use std::error::Error;
 use std::fmt::Display;
@@ -21,6 +21,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio_rustls::TlsConnector;
+use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 
 /// A connection on which nothing came in for this long is asked for a sign of life.
@@ -85,12 +86,15 @@ impl tower::Service<http::Request<Body>> for Caller {
 }
 
 /// Runs the tasks of one connection, which end together.
-#[derive(Clone, Default)]
-struct Tasks(Arc<Mutex<JoinSet<()>>>);
+#[derive(Clone)]
+struct Tasks {
+    running: Arc<Mutex<JoinSet<()>>>,
+    cut: CancellationToken,
+}
 
 impl<F: Future<Output: Send> + Send + 'static> Executor<F> for Tasks {
     fn execute(&self, future: F) {
-        self.0.lock().spawn(future.map(drop));
+        self.running.lock().spawn(self.cut.clone().run_until_cancelled_owned(future).map(drop));
     }
 }
 
@@ -102,13 +106,13 @@ pub(crate) struct Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        self.tasks.0.lock().abort_all();
+        self.tasks.running.lock().abort_all();
     }
 }
 
 /// Connects to a member at an address, and to nobody else there.
 pub(crate) async fn connect(
-    tls: &Arc<ClientConfig>,
+    tls: &PeerTls,
     to: Identity,
     address: &str,
 ) -> Result<Connection, PeerError> {
@@ -121,7 +125,8 @@ pub(crate) async fn connect(
     stream.set_nodelay(true).map_err(|e| failed("connecting", &e))?;
     let name = peer_name(to);
     let server = ServerName::try_from(name.clone()).map_err(|e| failed("TLS handshake", &e))?;
-    let connector = TlsConnector::from(Arc::clone(tls));
+    let tls = tls.ends();
+    let connector = TlsConnector::from(tls.client);
     let stream =
         connector.connect(server, stream).await.map_err(|e| failed("TLS handshake", &e))?;
     let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
@@ -130,7 +135,7 @@ pub(crate) async fn connect(
         Some(Ok(identity)) if identity == to => {}
         _ => return Err(failed("TLS handshake", &"its certificate is not a member's")),
     }
-    let tasks = Tasks::default();
+    let tasks = Tasks { running: Arc::default(), cut: tls.distrusted };
     let (sender, connection) = http2::Builder::new(tasks.clone())
         .timer(TokioTimer::new())
         .keep_alive_interval(KEEP_ALIVE)

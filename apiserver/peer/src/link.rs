@@ -154,7 +154,7 @@ async fn dial<I: Inbox>(
 ) -> Result<Link, PeerError> {
     let own = shared.identity;
     let to = Identity { cluster_id: own.cluster_id, member_id: peer.id };
-    let mut connection = connect(&shared.tls.client, to, target).await?;
+    let mut connection = connect(&shared.tls, to, target).await?;
     let hello = Hello {
         cluster_id: own.cluster_id,
         sender_id: own.member_id,

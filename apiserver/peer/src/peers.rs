@@ -203,7 +203,7 @@ impl<I: Inbox> Peers<I> {
             return Ok(self.shared.own_status());
         }
         let to = Identity { member_id: id, ..own };
-        let mut connection = connect(&self.shared.tls.client, to, address).await?;
+        let mut connection = connect(&self.shared.tls, to, address).await?;
         Ok(connection.client.status(request).await?.into_inner())
     }
 

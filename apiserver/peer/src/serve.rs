@@ -70,7 +70,8 @@ async fn connection<I: Inbox>(
     stop: CancellationToken,
 ) {
     let _ = stream.set_nodelay(true);
-    let acceptor = TlsAcceptor::from(Arc::clone(&shared.tls.server));
+    let tls = shared.tls.ends();
+    let acceptor = TlsAcceptor::from(tls.server);
     let stream = match tokio::time::timeout(HANDSHAKE_DEADLINE, acceptor.accept(stream)).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => return info!(%address, %error, "TLS handshake failed"),
@@ -100,7 +101,8 @@ async fn connection<I: Inbox>(
         }
         connection.await
     };
-    if let Ok(Err(error)) = tokio::time::timeout(most, served).await {
+    let served = tls.distrusted.run_until_cancelled(served);
+    if let Ok(Some(Err(error))) = tokio::time::timeout(most, served).await {
         debug!(%address, %error, "connection ended");
     }
 }

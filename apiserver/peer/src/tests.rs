@@ -233,7 +233,7 @@ struct Raw {
 impl Raw {
     /// Dials member 1 and waits until the link is accepted.
     async fn dial(tls: &PeerTls, address: &str, hello: Hello) -> Result<Raw, Status> {
-        let mut connection = connect(&tls.client, member(1), address)
+        let mut connection = connect(tls, member(1), address)
             .await
             .map_err(|error| Status::unavailable(error.to_string()))?;
         let (requests, mut sent) = mpsc::unbounded_channel();

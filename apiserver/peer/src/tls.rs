@@ -1,5 +1,6 @@
 //! What members show each other and whom they believe: certificates of the cluster's CA only.
 
+use parking_lot::Mutex;
 use rustls::client::{ResolvesClientCert, Resumption};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{
@@ -8,6 +9,7 @@ use rustls::server::{
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use std::sync::Arc;
+use tokio_util::sync::CancellationToken;
 
 /// A CA, certificate or key that can't be used.
 #[derive(Debug, thiserror::Error)]
@@ -21,11 +23,18 @@ fn bad<E: std::fmt::Display>(what: &'static str) -> impl FnOnce(E) -> TlsError {
     move |why| TlsError { what, why: why.to_string() }
 }
 
-/// A member's certificate and the CA that it believes, for both ends of a connection.
+/// A member's certificate and the CAs that it believes, for both ends of a connection. Clones share them.
 #[derive(Clone)]
-pub struct PeerTls {
+pub struct PeerTls(pub(crate) Arc<Mutex<Ends>>);
+
+/// What a connection is made with.
+#[derive(Clone)]
+pub(crate) struct Ends {
     pub(crate) server: Arc<ServerConfig>,
     pub(crate) client: Arc<ClientConfig>,
+    roots: Arc<RootCertStore>,
+    /// Cancelled once one of these CAs is no longer believed.
+    pub(crate) distrusted: CancellationToken,
 }
 
 impl PeerTls {
@@ -41,20 +50,22 @@ impl PeerTls {
     ) -> Result<Self, TlsError> {
         let own = CertifiedKey::from_der(chain, key, &rustls::crypto::ring::default_provider())
             .map_err(bad("taking the member's certificate"))?;
-        Self::showing(ca, Arc::new(SingleCertAndKey::from(own)))
+        Self::showing(std::slice::from_ref(ca), Arc::new(SingleCertAndKey::from(own)))
     }
 
     /// The same with whichever certificate `own` has at each handshake.
     ///
     /// # Errors
-    /// If the CA is unusable.
+    /// If a CA is unusable.
     pub fn showing(
-        ca: &CertificateDer<'_>,
+        cas: &[CertificateDer<'_>],
         own: Arc<impl ResolvesServerCert + ResolvesClientCert + 'static>,
     ) -> Result<Self, TlsError> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let mut roots = RootCertStore::empty();
-        roots.add(ca.clone().into_owned()).map_err(bad("trusting the cluster's CA"))?;
+        for ca in cas {
+            roots.add(ca.clone()).map_err(bad("trusting the cluster's CA"))?;
+        }
         let roots = Arc::new(roots);
         let clients =
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
@@ -68,7 +79,7 @@ impl PeerTls {
         let mut client = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(bad("choosing TLS versions"))?
-            .with_root_certificates(roots)
+            .with_root_certificates(Arc::clone(&roots))
             .with_client_cert_resolver(own);
         // Connections are few and live long, and each one is to be judged by its certificate.
         server.session_storage = Arc::new(NoServerSessionStorage {});
@@ -76,14 +87,31 @@ impl PeerTls {
         client.resumption = Resumption::disabled();
         server.alpn_protocols = vec![b"h2".to_vec()];
         client.alpn_protocols = vec![b"h2".to_vec()];
-        Ok(PeerTls { server: Arc::new(server), client: Arc::new(client) })
+        let (server, client) = (Arc::new(server), Arc::new(client));
+        let ends = Ends { server, client, roots, distrusted: CancellationToken::new() };
+        Ok(PeerTls(Arc::new(Mutex::new(ends))))
+    }
+
+    pub(crate) fn ends(&self) -> Ends {
+        self.0.lock().clone()
+    }
+
+    /// Goes by `next` from now on. If that lacks a CA, all connections are cut, to be judged anew.
+    pub fn replace(&self, next: &PeerTls) {
+        let mut next = next.ends();
+        let mut ends = self.0.lock();
+        match ends.roots.roots.iter().all(|ca| next.roots.roots.contains(ca)) {
+            true => next.distrusted = ends.distrusted.clone(),
+            false => ends.distrusted.cancel(),
+        }
+        *ends = next;
     }
 
     /// Answers whoever calls it by this name ([`crate::peer_name`]) with this certificate, too.
-    pub fn answering_to(mut self, name: String, shown: Arc<dyn ResolvesServerCert>) -> Self {
-        let otherwise = Arc::clone(&self.server.cert_resolver);
+    pub fn answering_to(self, name: String, shown: Arc<dyn ResolvesServerCert>) -> Self {
+        let otherwise = Arc::clone(&self.ends().server.cert_resolver);
         let resolver = OtherName { name, shown, otherwise };
-        Arc::make_mut(&mut self.server).cert_resolver = Arc::new(resolver);
+        Arc::make_mut(&mut self.0.lock().server).cert_resolver = Arc::new(resolver);
         self
     }
 }

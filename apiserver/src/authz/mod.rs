@@ -340,6 +340,7 @@ mod tests {
             (Method::PATCH, "/apis/networking.k8s.io/v1/namespaces/a/ingresses/x/status"),
             (Method::DELETE, "/apis/networking.k8s.io/v1/ingressclasses/rkube"),
             (Method::POST, "/rkube/v1/tokens"),
+            (Method::POST, "/rkube/v1/keys"),
             (Method::GET, "/metrics"),
         ];
         for (method, uri) in no {

@@ -54,7 +54,7 @@ pub async fn make_first_objects(api: &Arc<Core>, term: u64) -> Result<(), ApiErr
 async fn furnish(api: &Arc<Core>, term: u64, namespace: &str) -> Result<(), ApiError> {
     let account =
         json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});
-    let ca = root_ca(api.pki.ca_pem());
+    let ca = root_ca(&api.pki().bundle());
     tokio::try_join!(
         ensure(api, term, ("", "v1", "serviceaccounts"), namespace, account),
         ensure(api, term, ("", "v1", "configmaps"), namespace, ca),
@@ -62,7 +62,8 @@ async fn furnish(api: &Arc<Core>, term: u64, namespace: &str) -> Result<(), ApiE
     Ok(())
 }
 
-fn kubernetes_service(api: &Core) -> Value {
+/// The Service by which pods reach the API.
+pub fn kubernetes_service(api: &Core) -> Value {
     let config = &api.config;
     let address = config.service_address();
     json!({

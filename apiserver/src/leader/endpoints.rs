@@ -6,7 +6,7 @@
 
 use crate::context::Cx;
 use crate::core::Core;
-use crate::leader::ensure::ensure;
+use crate::leader::ensure::{amend, ensure};
 use crate::{object, rest};
 use rkube_api::ApiError;
 use rkube_store::{Key, Member, Scope};
@@ -157,18 +157,14 @@ async fn put_as(
     wanted: &Value,
 ) -> Result<(), ApiError> {
     ensure(api, term, resource, NAMESPACE, wanted.clone()).await?;
-    let kind = api.kind(resource)?;
-    let mut cx = Cx::own(resource, NAMESPACE)?.in_term(Some(term));
-    cx.info.name = rkube_api::meta::metadata_str(wanted, "name").to_owned();
-    rest::change_main(api, &cx, kind, |old| {
-        let mut new = old.clone();
+    let name = rkube_api::meta::metadata_str(wanted, "name");
+    amend(api, term, resource, (NAMESPACE, name), &|new| {
         for field in fields {
             new[field] = wanted[field].clone();
         }
         for (key, value) in wanted["metadata"]["labels"].as_object().into_iter().flatten() {
             new["metadata"]["labels"][key] = value.clone();
         }
-        Ok(new)
     })
     .await
 }

@@ -30,3 +30,24 @@ pub async fn ensure(
         _ => Ok(()),
     }
 }
+
+/// Changes an object that is there.
+///
+/// # Errors
+/// What refused it.
+pub async fn amend(
+    api: &Arc<Core>,
+    term: u64,
+    resource: (&str, &str, &str),
+    (namespace, name): (&str, &str),
+    change: &(dyn Fn(&mut Value) + Sync),
+) -> Result<(), ApiError> {
+    let mut cx = Cx::own(resource, namespace)?.in_term(Some(term));
+    cx.info.name = name.to_owned();
+    Box::pin(rest::change_main(api, &cx, api.kind(resource)?, |old| {
+        let mut new = old.clone();
+        change(&mut new);
+        Ok(new)
+    }))
+    .await
+}

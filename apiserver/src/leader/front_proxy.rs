@@ -2,7 +2,7 @@
 
 use crate::aggregation::front_proxy::{CLIENT, NAMESPACE, SECRET, read};
 use crate::core::Core;
-use crate::leader::ensure::ensure;
+use crate::leader::ensure::{amend, ensure};
 use crate::pki;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -14,7 +14,7 @@ use std::time::SystemTime;
 
 const CONFIG_MAP: &str = "extension-apiserver-authentication";
 
-/// Makes the CA and says whom to believe, unless that was done.
+/// Makes the CA unless it is there, and says whom to believe.
 ///
 /// # Errors
 /// What refused a write.
@@ -36,7 +36,7 @@ pub async fn publish(api: &Arc<Core>, term: u64) -> Result<(), ApiError> {
     let config = json!({
         "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": CONFIG_MAP},
         "data": {
-            "client-ca-file": api.pki.ca_pem(),
+            "client-ca-file": api.pki().bundle(),
             "requestheader-client-ca-file": ca.certificate,
             "requestheader-allowed-names": json!([CLIENT]).to_string(),
             "requestheader-extra-headers-prefix": r#"["X-Remote-Extra-"]"#,
@@ -45,5 +45,12 @@ pub async fn publish(api: &Arc<Core>, term: u64) -> Result<(), ApiError> {
             "requestheader-username-headers": r#"["X-Remote-User"]"#,
         },
     });
-    ensure(api, term, ("", "v1", "configmaps"), NAMESPACE, config).await
+    let maps = ("", "v1", "configmaps");
+    ensure(api, term, maps, NAMESPACE, config.clone()).await?;
+    amend(api, term, maps, (NAMESPACE, CONFIG_MAP), &|new| {
+        for entry in ["client-ca-file", "requestheader-client-ca-file"] {
+            new["data"][entry] = config["data"][entry].clone();
+        }
+    })
+    .await
 }

@@ -4,6 +4,7 @@
 //! here begins anew with each term and is dropped at its end; what falls is started again alone.
 
 mod api_services;
+mod authorities;
 pub mod bootstrap;
 mod definitions;
 mod endpoints;
@@ -71,7 +72,8 @@ async fn work(api: &Arc<Core>, term: u64) {
 type Loop = for<'a> fn(&'a Arc<Core>, u64) -> BoxFuture<'a, ()>;
 
 /// Each thing that goes on for as long as the term.
-const LOOPS: [(&str, Loop); 5] = [
+const LOOPS: [(&str, Loop); 6] = [
+    ("authorities", |api, term| Box::pin(authorities::run(api, term))),
     ("expiry", |api, term| Box::pin(expiry::run(api, term))),
     ("definitions", |api, term| Box::pin(definitions::run(api, term))),
     ("endpoints", |api, term| Box::pin(endpoints::run(api, term))),

@@ -17,6 +17,7 @@ use crate::core::Core;
 use crate::response;
 use http::{HeaderValue, Response, StatusCode, header};
 use serde_json::json;
+use std::collections::BTreeSet;
 
 /// Where who verifies tokens elsewhere finds out how.
 pub const CONFIGURATION: &str = "/.well-known/openid-configuration";
@@ -25,18 +26,22 @@ pub const KEYS: &str = "/openid/v1/jwks";
 
 /// Answers the two paths of issuer discovery; None for any other.
 pub fn discovery(api: &Core, path: &str) -> Option<Response<Body>> {
-    let config = &api.config;
+    let (config, keys) = (&api.config, api.keys.now());
     let (value, content_type) = match path {
         CONFIGURATION => {
             let address = crate::pki::authority(config.advertise_address, config.secure_port);
+            let algorithms: BTreeSet<_> = keys.token_keys().map(TokenKey::algorithm).collect();
             let document = json!({
-                "issuer": api.tokens.issuer(), "jwks_uri": format!("https://{address}{KEYS}"),
+                "issuer": keys.token_key.issuer(), "jwks_uri": format!("https://{address}{KEYS}"),
                 "response_types_supported": ["id_token"], "subject_types_supported": ["public"],
-                "id_token_signing_alg_values_supported": [api.tokens.algorithm()],
+                "id_token_signing_alg_values_supported": algorithms,
             });
             (document, "application/json")
         }
-        KEYS => (json!({"keys": [api.tokens.public()]}), "application/jwk-set+json"),
+        KEYS => {
+            let public: Vec<_> = keys.token_keys().map(TokenKey::public).collect();
+            (json!({"keys": public}), "application/jwk-set+json")
+        }
         _ => return None,
     };
     let mut response = response::json(StatusCode::OK, &value);

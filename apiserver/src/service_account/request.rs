@@ -32,29 +32,30 @@ pub async fn create_token(
     cx: &Cx,
     body: &Bytes,
 ) -> Result<Response<Body>, ApiError> {
+    let keys = api.keys.now();
     let mut request = decode(api, cx, body)?;
     check_names(cx, &request)?;
     let audiences = &mut request["spec"]["audiences"];
     if audiences.as_array().is_none_or(Vec::is_empty) {
-        *audiences = json!([api.tokens.issuer()]);
+        *audiences = json!([keys.token_key.issuer()]);
     }
     let seconds = life(&mut request)?;
     // The pod may have been bound at another member a moment ago.
     let view = api.storage.fresh_view().await?;
     let bound = &request["spec"]["boundObjectRef"];
     if let Some(node) = cx.identity.node_name() {
-        let issuer = api.tokens.issuer();
+        let issuer = keys.token_key.issuer();
         check_node(&cx.identity, node, &view, &cx.info.namespace, &request["spec"], issuer)
             .map_err(|why| ApiError::forbidden("", "serviceaccounts", &cx.info.name, why))?;
     }
     let now = cx.now.as_second();
     let mut claims = bind(&view, cx, bound)?;
-    claims.issuer = api.tokens.issuer().into();
+    claims.issuer = keys.token_key.issuer().into();
     claims.audiences = strings(&request["spec"]["audiences"]);
     claims.expires = Some(now + seconds);
     claims.not_before = now;
     claims.id = ids::uuid();
-    let token = api.tokens.sign(&claims.to_value(now))?;
+    let token = keys.token_key.sign(&claims.to_value(now))?;
     let end = jiff::Timestamp::from_second(now + seconds).map_err(ApiError::internal)?;
     request["status"] = json!({"token": token, "expirationTimestamp": metadata::time(end)});
     request["metadata"] = json!({

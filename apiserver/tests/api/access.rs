@@ -276,7 +276,7 @@ async fn paths_mean_one_thing_only() {
 async fn a_restart_keeps_everything() {
     let h = Harness::start().await;
     h.admin().post(MAPS, &config_map("kept")).await.expect(201);
-    let ca = h.server.ca_pem().to_owned();
+    let ca = h.server.ca_pem();
     let dir = h.stop().await;
     let config = rkube_apiserver::ApiServerConfig::new(dir.path());
     let server = rkube_apiserver::ApiServer::start(config).await.unwrap();

@@ -81,7 +81,7 @@ fn config(
     let config = rustls::ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[version])
         .unwrap()
-        .with_root_certificates(common::roots(h.server.ca_pem()))
+        .with_root_certificates(common::roots(&h.server.ca_pem()))
         .with_client_cert_resolver(Arc::new(shows));
     Arc::new(config)
 }
@@ -150,7 +150,7 @@ impl Write for Log {
 #[tokio::test]
 async fn the_clusters_certificates_are_believed() {
     let h = Harness::start().await;
-    let ca = h.server.pki().ca_pair();
+    let ca = &h.server.pki().ca_pair();
     let tomorrow = SystemTime::now() + DAY;
     let client_use = issue(ca, tomorrow, vec![ExtendedKeyUsagePurpose::ClientAuth]);
     // Without purposes it is good for all.
@@ -192,7 +192,7 @@ async fn others_get_401_everywhere() {
     }
     h.admin().get(PODS).await.expect(200);
     // And the other way round: a client that knows another authority does not believe the server.
-    let wrong = Client::new(h.address, namesake.server.ca_pem(), None);
+    let wrong = Client::new(h.address, &namesake.server.ca_pem(), None);
     assert!(wrong.try_send(Method::GET, "/version", &[], "").await.is_err());
     namesake.stop().await;
     h.stop().await;
@@ -222,7 +222,7 @@ async fn the_log_says_why_once_a_connection() {
     let h = Harness::start().await;
     let (log, _guard) = Log::start();
     let hour_ago = SystemTime::now() - Duration::from_secs(3600);
-    let expired = issue(h.server.pki().ca_pair(), hour_ago, Vec::new());
+    let expired = issue(&h.server.pki().ca_pair(), hour_ago, Vec::new());
     let mut sender = h.client(Some(expired)).open().await.unwrap();
     for _ in 0..3 {
         assert_eq!(get(&mut sender, PODS).await.0, 401);
@@ -240,7 +240,7 @@ async fn a_certificate_that_expires_takes_its_connection_along() {
     let (log, _guard) = Log::start();
     // Long enough for a busy machine to be let in first.
     let soon = SystemTime::now() + Duration::from_secs(6);
-    let pair = issue(h.server.pki().ca_pair(), soon, Vec::new());
+    let pair = issue(&h.server.pki().ca_pair(), soon, Vec::new());
     let mut sender = h.client(Some(pair)).open().await.unwrap();
     assert_eq!(get(&mut sender, PODS).await.0, 200);
     let started = Instant::now();

@@ -308,7 +308,7 @@ async fn only_who_may_attest_speaks_for_a_signer() {
     let h = Harness::start().await;
     let (admin, jane) = (h.admin(), h.user("jane", None));
     let bundles = "/apis/certificates.k8s.io/v1/clustertrustbundles";
-    let certificate = h.server.ca_pem().to_owned();
+    let certificate = h.server.ca_pem();
     let bundle = |name: &str, signer: &str, text: &str| {
         json!({"apiVersion": "certificates.k8s.io/v1", "kind": "ClusterTrustBundle",
             "metadata": {"name": name}, "spec": {"signerName": signer, "trustBundle": text}})

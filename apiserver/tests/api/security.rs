@@ -72,7 +72,7 @@ async fn raw(h: &Harness, protocol: &[u8]) -> TlsStream<TcpStream> {
     let mut config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()
-        .with_root_certificates(roots(h.server.ca_pem()))
+        .with_root_certificates(roots(&h.server.ca_pem()))
         .with_client_auth_cert(chain, key)
         .unwrap();
     config.alpn_protocols = vec![protocol.to_vec()];

@@ -1,8 +1,8 @@
 //! What a node keeps of the cluster that it has joined.
 
-use crate::token::Authority;
 use anyhow::{Context, Result};
 use ipnet::IpNet;
+use rkube_api::authority::ca_hashes;
 use rkube_api::family::Dual;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 pub struct Membership {
     /// The node's certificate, PEM.
     pub certificate: String,
-    /// The cluster's CA, PEM.
+    /// The cluster's CAs, PEM: two during a rotation.
     pub ca: String,
     /// Pods' addresses.
     #[serde(rename = "clusterCIDR")]
@@ -37,7 +37,7 @@ pub struct Membership {
 impl Membership {
     /// Whether this is the cluster whose CA has this hash.
     pub fn is_of(&self, ca_hash: &str) -> bool {
-        Authority::parse(&self.ca).is_ok_and(|own| own.hash == ca_hash)
+        ca_hashes(&self.ca).split(',').any(|own| own == ca_hash)
     }
 }
 

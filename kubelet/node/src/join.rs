@@ -118,9 +118,11 @@ pub fn node_config(files: &NodeFiles, membership: &Membership) -> Result<Config>
     use base64::Engine as _;
     let encode = |text: &str| base64::engine::general_purpose::STANDARD.encode(text);
     let mut config = Config::new(http::Uri::from_static("https://kubernetes"));
-    let ca = CertificateDer::from_pem_slice(membership.ca.as_bytes())
+    let cas = CertificateDer::pem_slice_iter(membership.ca.as_bytes())
+        .map(|ca| ca.map(|der| der.to_vec()))
+        .collect::<Result<_, _>>()
         .map_err(|e| anyhow::anyhow!("the cluster's certificate authority: {e:?}"))?;
-    config.root_cert = Some(vec![ca.to_vec()]);
+    config.root_cert = Some(cas);
     config.auth_info = AuthInfo {
         client_certificate_data: Some(encode(&membership.certificate)),
         client_key_data: Some(encode(&files.read_key()?).into()),

@@ -96,7 +96,7 @@ impl Node {
     pub fn has_joined(&self, ca: &str) -> Result<bool> {
         let Some(joined) = self.files.membership()? else { return Ok(false) };
         let certificate = Certificate::parse(&joined.certificate)?;
-        Ok(joined.ca == ca
+        Ok(joined.ca.starts_with(ca)
             && certificate.node == self.name
             && !certificate.is_expired(SystemTime::now()))
     }

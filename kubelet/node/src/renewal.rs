@@ -1,4 +1,7 @@
 //! A node renews its certificate while it runs, be it expired: it proves to have the key that its Node names.
+//!
+//! It does so too when the cluster's CAs change. The annotation that tells of this is only a cue: whom the node
+//! believes, it takes from the answer of a server that it believes already.
 
 use crate::certificate::Certificate;
 use crate::files::{Membership, NodeFiles};
@@ -6,19 +9,21 @@ use crate::join;
 use anyhow::{Context, Result};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, Service};
+use kube::ResourceExt;
 use kube::api::{Api, Patch, PatchParams};
 use kube::config::AuthInfo;
 use rand::seq::SliceRandom;
 use rcgen::KeyPair;
+use rkube_api::authority::{CA_HASHES, NODE_KEY, ca_hashes};
 use rkube_client::Endpoints;
+use rkube_runtime::list_watch::{Event, ListWatch};
 use serde_json::{Value, json};
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
+use tokio::sync::watch;
 
-/// The annotation in which a node names its public key.
-const KEY: &str = "rkube.dev/public-key";
 /// Timers don't notice a clock that is set, or a machine that sleeps.
 const CHECK_CLOCK_EVERY: Duration = Duration::from_secs(5);
 /// The pause of a node whose clock is so wrong that even a new certificate is due.
@@ -34,14 +39,40 @@ pub struct Renewal<'a> {
 impl Renewal<'_> {
     /// Keeps the certificate good; ends only if the node's files are unreadable.
     pub async fn keep(&self) -> Result<Infallible> {
+        let (tell, told) = watch::channel(None);
+        tokio::select! {
+            never = self.follow_cas(&tell) => Ok(never),
+            ended = self.renew_when_due(told) => ended,
+        }
+    }
+
+    /// Tells the hashes of the cluster's CAs, if they were ever rotated.
+    async fn follow_cas(&self, tell: &watch::Sender<Option<String>>) -> Infallible {
+        let api = Api::<Service>::namespaced(self.servers.client(), "default");
+        let mut services = ListWatch::new(api).fields("metadata.name=kubernetes");
+        let hashes = |service: &Service| service.annotations().get(CA_HASHES).cloned();
+        loop {
+            tell.send_replace(match services.next().await {
+                Event::Listed { items, .. } => items.first().and_then(hashes),
+                Event::Applied(service) => hashes(&service),
+                Event::Deleted(_) | Event::Failed(_) => continue,
+            });
+        }
+    }
+
+    async fn renew_when_due(&self, mut cas: watch::Receiver<Option<String>>) -> Result<Infallible> {
         let mut membership = self.files.membership()?.context("this node has not joined")?;
         let mut certificate = Certificate::parse(&membership.certificate)?;
         let mut is_named = false;
         loop {
-            let is_due = certificate.is_due(SystemTime::now());
+            let is_rotated = cas
+                .borrow_and_update()
+                .as_ref()
+                .is_some_and(|cas| *cas != ca_hashes(&membership.ca));
+            let is_due = is_rotated || certificate.is_due(SystemTime::now());
             // Before a renewal too: the Node may have been made anew.
             if is_due || !is_named {
-                is_named = self.name_key(&certificate).await;
+                is_named = self.annotate(&certificate, &membership).await;
             }
             if is_due {
                 match self.renew(&membership).await {
@@ -49,6 +80,7 @@ impl Renewal<'_> {
                         tracing::info!("this node's certificate is renewed");
                         certificate = Certificate::parse(&renewed.certificate)?;
                         membership = renewed;
+                        is_named = self.annotate(&certificate, &membership).await;
                         if certificate.is_due(SystemTime::now()) {
                             tokio::time::sleep(WRONG_CLOCK).await;
                         }
@@ -59,13 +91,15 @@ impl Renewal<'_> {
                     ),
                 }
             }
-            tokio::time::sleep(CHECK_CLOCK_EVERY).await;
+            let _ = tokio::time::timeout(CHECK_CLOCK_EVERY, cas.changed()).await;
         }
     }
 
-    /// Whether the Node names the key now; there may be none yet.
-    async fn name_key(&self, certificate: &Certificate) -> bool {
-        let patch = json!({"metadata": {"annotations": {KEY: STANDARD.encode(&certificate.key)}}});
+    /// Whether the Node names key and CAs now; there may be none yet.
+    async fn annotate(&self, certificate: &Certificate, membership: &Membership) -> bool {
+        let patch = json!({"metadata": {"annotations": {
+            NODE_KEY: STANDARD.encode(&certificate.key), CA_HASHES: ca_hashes(&membership.ca),
+        }}});
         let nodes = Api::<Node>::all(self.servers.client());
         nodes.patch(&certificate.node, &PatchParams::default(), &Patch::Merge(patch)).await.is_ok()
     }
@@ -85,7 +119,8 @@ impl Renewal<'_> {
         let answer: Value = Endpoints::new(stranger, &urls)?.client().request(request).await?;
         let certificate =
             answer["certificate"].as_str().context("the answer has no certificate")?;
-        let renewed = Membership { certificate: certificate.into(), ..last.clone() };
+        let ca = answer["ca"].as_str().unwrap_or(&last.ca).into();
+        let renewed = Membership { certificate: certificate.into(), ca, ..last.clone() };
         self.files.save(&key, &renewed)?;
         self.servers.reconnect(join::node_config(self.files, &renewed)?);
         Ok(renewed)

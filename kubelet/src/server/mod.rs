@@ -66,7 +66,7 @@ pub(crate) async fn start(
     known: Arc<Known>,
     shutdown: CancellationToken,
 ) -> Result<Option<Served>, KubeletError> {
-    let Some(acceptor) = tls::acceptor(&context.config)? else { return Ok(None) };
+    let Some(files) = tls::FromFiles::new(&context.config)? else { return Ok(None) };
     let address = SocketAddr::new(context.config.kubelet_address, context.config.kubelet_port);
     let io = |source| KubeletError::Io { what: format!("listen on {address}"), source };
     let listener = TcpListener::bind(address).await.map_err(io)?;
@@ -75,21 +75,21 @@ pub(crate) async fn start(
     let door = Arc::new(Door::new(listener, Room::part(8, CONNECTIONS)));
     let tasks = shared.context.tasks.clone();
     let task = tasks.spawn("kubelet-server", move || {
-        accept(Arc::clone(&door), acceptor.clone(), shared.clone(), shutdown.clone())
+        accept(Arc::clone(&door), Arc::clone(&files), shared.clone(), shutdown.clone())
     });
     Ok(Some(Served { address, _task: task }))
 }
 
 async fn accept(
     door: Arc<Door>,
-    acceptor: TlsAcceptor,
+    files: Arc<tls::FromFiles>,
     shared: Shared,
     shutdown: CancellationToken,
 ) {
     let mut connections = tokio::task::JoinSet::new();
     while let Some((stream, _, visit)) = shutdown.run_until_cancelled(door.next()).await {
         while connections.try_join_next().is_some() {}
-        let (acceptor, shared) = (acceptor.clone(), shared.clone());
+        let (acceptor, shared) = (files.acceptor(), shared.clone());
         connections.spawn(async move {
             tokio::select! {
                 () = serve(stream, acceptor, shared, &visit) => {}

@@ -5,8 +5,7 @@ use crate::config::KubeletConfig;
 use parking_lot::Mutex;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
-use rustls::sign::CertifiedKey;
+use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig, ServerConnection};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,15 +14,50 @@ use x509_parser::prelude::{AttributeTypeAndValue, FromDer, X509Certificate};
 
 const MASTERS: &str = "system:masters";
 
-/// What greets clients; none if no certificate is configured.
-pub fn acceptor(config: &KubeletConfig) -> Result<Option<TlsAcceptor>, KubeletError> {
-    let (Some(cert), Some(key), Some(ca)) =
-        (&config.tls_cert_file, &config.tls_private_key_file, &config.client_ca_file)
-    else {
-        return Ok(None);
-    };
-    let own = FromFiles { certificate: cert.clone(), key: key.clone(), last: Mutex::default() };
-    own.current()?;
+/// Goes by what the files hold at each handshake, so that neither a renewal nor a new CA needs a restart.
+pub struct FromFiles {
+    /// Certificate, key and the CAs of clients.
+    paths: [PathBuf; 3],
+    /// What they held, and what was made of it.
+    last: Mutex<(Contents, TlsAcceptor)>,
+}
+
+type Contents = [Option<Vec<u8>>; 3];
+
+impl FromFiles {
+    /// None if no certificate is configured.
+    pub fn new(config: &KubeletConfig) -> Result<Option<Arc<Self>>, KubeletError> {
+        let (Some(cert), Some(key), Some(ca)) =
+            (&config.tls_cert_file, &config.tls_private_key_file, &config.client_ca_file)
+        else {
+            return Ok(None);
+        };
+        let paths = [cert, key, ca].map(PathBuf::clone);
+        let last = Mutex::new((contents(&paths), acceptor(&paths)?));
+        Ok(Some(Arc::new(FromFiles { paths, last })))
+    }
+
+    /// What greets the next client; the last one that could be made.
+    pub fn acceptor(&self) -> TlsAcceptor {
+        let now = contents(&self.paths);
+        let mut last = self.last.lock();
+        if last.0 != now {
+            match acceptor(&self.paths) {
+                Ok(next) => *last = (now, next),
+                Err(error) => tracing::warn!("{error}"),
+            }
+        }
+        last.1.clone()
+    }
+}
+
+fn contents(paths: &[PathBuf; 3]) -> Contents {
+    paths.each_ref().map(|path| std::fs::read(path).ok())
+}
+
+fn acceptor([cert, key, ca]: &[PathBuf; 3]) -> Result<TlsAcceptor, KubeletError> {
+    let chain = certificates(cert).map_err(|error| failed(cert, error))?;
+    let key = PrivateKeyDer::from_pem_file(key).map_err(|error| failed(key, error.to_string()))?;
     let mut roots = RootCertStore::empty();
     for certificate in certificates(ca).map_err(|error| failed(ca, error))? {
         roots.add(certificate).map_err(|error| failed(ca, error.to_string()))?;
@@ -38,43 +72,15 @@ pub fn acceptor(config: &KubeletConfig) -> Result<Option<TlsAcceptor>, KubeletEr
         .with_safe_default_protocol_versions()
         .map_err(|error| KubeletError::Tls(error.to_string()))?
         .with_client_cert_verifier(verifier)
-        .with_cert_resolver(Arc::new(own));
+        .with_single_cert(chain, key)
+        .map_err(|error| failed(cert, error.to_string()))?;
     // Upgraded streams need HTTP/1.1; nothing here gains from HTTP/2.
     server.alpn_protocols = vec![b"http/1.1".to_vec()];
-    Ok(Some(TlsAcceptor::from(Arc::new(server))))
+    Ok(TlsAcceptor::from(Arc::new(server)))
 }
 
 fn failed(what: &Path, error: String) -> KubeletError {
     KubeletError::Tls(format!("{}: {error}", what.display()))
-}
-
-/// Shows what the files hold at each handshake, so that a renewal needs no restart.
-#[derive(Debug)]
-struct FromFiles {
-    certificate: PathBuf,
-    key: PathBuf,
-    last: Mutex<Option<Arc<CertifiedKey>>>,
-}
-
-impl FromFiles {
-    fn current(&self) -> Result<Arc<CertifiedKey>, KubeletError> {
-        let chain = certificates(&self.certificate).map_err(|e| failed(&self.certificate, e))?;
-        if let Some(last) = self.last.lock().as_ref().filter(|last| last.cert == chain) {
-            return Ok(Arc::clone(last));
-        }
-        let key = PrivateKeyDer::from_pem_file(&self.key)
-            .map_err(|e| failed(&self.key, e.to_string()))?;
-        let pair = CertifiedKey::from_der(chain, key, &rustls::crypto::ring::default_provider())
-            .map_err(|e| failed(&self.certificate, e.to_string()))?;
-        Ok(Arc::clone(self.last.lock().insert(Arc::new(pair))))
-    }
-}
-
-impl ResolvesServerCert for FromFiles {
-    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let current = self.current().inspect_err(|error| tracing::warn!("{error}"));
-        current.ok().or_else(|| self.last.lock().clone())
-    }
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {

@@ -13,7 +13,7 @@ async fn answer(one: &Node, tls: &PeerTls, hello: Hello) -> Status {
 
 /// What a dialler gets that looks for a member at an address.
 async fn dialled(tls: &PeerTls, to: Identity, address: &str) -> String {
-    match connect(&tls.client, to, address).await {
+    match connect(tls, to, address).await {
         Err(PeerError::Connect { action: "TLS handshake", why, .. }) => why,
         Err(other) => panic!("{other:?}"),
         Ok(_) => panic!("connected"),
@@ -92,9 +92,9 @@ async fn who_shows_no_certificate_is_refused() {
         .unwrap()
         .with_root_certificates(roots)
         .with_no_client_auth();
-    let mut tls = ca.member(member(2));
-    tls.client = Arc::new(client);
-    Arc::get_mut(&mut tls.client).unwrap().alpn_protocols = vec![b"h2".to_vec()];
+    let tls = ca.member(member(2));
+    tls.0.lock().client = Arc::new(client);
+    Arc::get_mut(&mut tls.0.lock().client).unwrap().alpn_protocols = vec![b"h2".to_vec()];
     // With TLS 1.3 the refusal comes with the first answer.
     answer(&one, &tls, hello(2, 1, 1)).await;
     assert!(one.peers.metrics().is_empty());
@@ -166,7 +166,7 @@ async fn a_link_begins_with_a_hello_and_has_no_second() {
     let ca = Ca::new();
     let mut one = Node::start(&ca, 1).await;
     let tls = ca.member(member(2));
-    let mut connection = connect(&tls.client, member(1), &one.address).await.unwrap();
+    let mut connection = connect(&tls, member(1), &one.address).await.unwrap();
     let first = LinkRequest { hello: None, frames: vec![Bytes::from_static(b"rude")] };
     let answer = connection.client.link(futures::stream::iter([first])).await;
     assert_eq!(answer.expect_err("a refusal").code(), Code::InvalidArgument);

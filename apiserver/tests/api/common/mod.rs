@@ -100,7 +100,7 @@ impl Harness {
     }
 
     pub fn client(&self, pair: Option<Pair>) -> Client {
-        Client::new(self.address, self.server.ca_pem(), pair)
+        Client::new(self.address, &self.server.ca_pem(), pair)
     }
 }
 

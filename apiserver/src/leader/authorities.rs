@@ -1,0 +1,45 @@
+//! Tells nodes and extension servers of CAs that have changed.
+
+use crate::aggregation::front_proxy::{NAMESPACE, SECRET};
+use crate::core::Core;
+use crate::leader::ensure::{amend, ensure};
+use crate::leader::{bootstrap, front_proxy};
+use rkube_api::ApiError;
+use rkube_api::authority::{CA_HASHES, ca_hashes};
+use rkube_store::Scope;
+use std::sync::Arc;
+use std::time::Duration;
+
+const RETRY: Duration = Duration::from_secs(1);
+
+/// Follows the CAs as long as the term lasts.
+pub async fn run(api: &Arc<Core>, term: u64) {
+    let secret = Scope { name: Some(SECRET.into()), ..Scope::namespace("secrets", NAMESPACE) };
+    loop {
+        let (rotated, revision) = (api.keys.changed(), api.storage.view().revision());
+        if let Err(error) = publish(api, term).await {
+            tracing::warn!(%error, "telling of the cluster's CAs failed");
+            tokio::time::sleep(RETRY).await;
+            continue;
+        }
+        tokio::select! {
+            () = rotated => {}
+            () = api.storage.changed(secret.clone(), revision) => {}
+        }
+    }
+}
+
+async fn publish(api: &Arc<Core>, term: u64) -> Result<(), ApiError> {
+    let keys = api.keys.now();
+    let hashes = ca_hashes(&keys.pki.bundle());
+    let services = ("", "v1", "services");
+    ensure(api, term, services, "default", bootstrap::kubernetes_service(api)).await?;
+    amend(api, term, services, ("default", "kubernetes"), &|service| {
+        // A restored snapshot may have brought those of other keys.
+        if keys.generation > 0 || service["metadata"]["annotations"].get(CA_HASHES).is_some() {
+            service["metadata"]["annotations"][CA_HASHES] = hashes.as_str().into();
+        }
+    })
+    .await?;
+    front_proxy::publish(api, term).await
+}

@@ -1,0 +1,35 @@
+//! The command line of `rkube rotate`.
+
+use super::{AdminArgs, DataDir};
+use clap::{Args, Subcommand};
+use rkube_kubectl::duration::parse_flag;
+use std::time::Duration;
+
+/// Which key is replaced.
+#[derive(Debug, Subcommand)]
+pub enum RotateCommand {
+    /// The certificate authority; the old one holds until --finish. Join tokens are deleted
+    Ca(RotateArgs),
+    /// The key that signs the tokens of service accounts; the old one holds until --finish
+    TokenKey(RotateArgs),
+    /// The key of this member's log and snapshots, from its next start on
+    StorageKey(DataDir),
+    /// Which rotations are under way, and what they wait for
+    Status(AdminArgs),
+}
+
+/// How a key of the whole cluster is replaced.
+#[derive(Debug, Args)]
+pub struct RotateArgs {
+    #[command(flatten)]
+    pub admin: AdminArgs,
+    /// Stop believing the old key
+    #[arg(long)]
+    pub finish: bool,
+    /// Finish though nodes or pods may still depend on it
+    #[arg(long, requires = "finish")]
+    pub force: bool,
+    /// How long to wait for members and nodes at each step
+    #[arg(long, default_value = "1m", value_parser = parse_flag)]
+    pub timeout: Duration,
+}
