@@ -42,12 +42,19 @@ pub async fn amend(
     (namespace, name): (&str, &str),
     change: &(dyn Fn(&mut Value) + Sync),
 ) -> Result<(), ApiError> {
-    let mut cx = Cx::own(resource, namespace)?.in_term(Some(term));
-    cx.info.name = name.to_owned();
-    Box::pin(rest::change_main(api, &cx, api.kind(resource)?, |old| {
+    let kind = api.kind(resource)?;
+    let changed = |old: &Value| {
         let mut new = old.clone();
         change(&mut new);
-        Ok(new)
-    }))
-    .await
+        new
+    };
+    let stored = api.storage.view().get(&object::key_of(kind, namespace, name));
+    let stored = stored.and_then(|object| serde_json::from_slice::<Value>(&object.json).ok());
+    // What is right already asks no admission, so nothing of a user's can hold up a start.
+    if stored.is_some_and(|old| changed(&old) == old) {
+        return Ok(());
+    }
+    let mut cx = Cx::own(resource, namespace)?.in_term(Some(term));
+    cx.info.name = name.to_owned();
+    Box::pin(rest::change_main(api, &cx, kind, |old| Ok(changed(old)))).await
 }

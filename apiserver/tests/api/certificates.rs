@@ -171,7 +171,7 @@ async fn others_get_401_everywhere() {
     let client_use = || vec![ExtendedKeyUsagePurpose::ClientAuth];
     let own = other_authority();
     let cases = [
-        ("expired", issue(pki.ca_pair(), now - Duration::from_secs(3600), client_use())),
+        ("expired", issue(&pki.ca_pair(), now - Duration::from_secs(3600), client_use())),
         ("not valid yet", pki.issue_client("late", Some("system:masters"), now + DAY).unwrap()),
         ("for servers", pki.server.pair()),
         ("of an unknown authority", issue(&own, now + DAY, client_use())),

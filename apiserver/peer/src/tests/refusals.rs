@@ -176,3 +176,20 @@ async fn a_link_begins_with_a_hello_and_has_no_second() {
     assert_eq!(raw.end().await.code(), Code::InvalidArgument);
     assert_eq!(one.event().await, Event::Lost(2));
 }
+
+#[tokio::test]
+async fn either_end_cuts_a_link_once_it_gives_up_the_ca() {
+    let (old, new) = (Ca::new(), Ca::new());
+    for end in 0..2 {
+        let tls = [1, 2].map(|id| old.member(member(id)));
+        let mut one = Node::with(member(1), tls[0].clone(), |_| {}).await;
+        let raw = Raw::dial(&tls[1], &one.address, hello(2, 1, 1)).await.unwrap();
+        let who = member(end as u64 + 1);
+        tls[end].replace(&old.member(who));
+        let frames = vec![Bytes::from_static(b"still")];
+        raw.requests.send(LinkRequest { hello: None, frames }).unwrap();
+        assert_ne!(one.event().await, Event::Lost(2));
+        tls[end].replace(&new.member(who));
+        assert_eq!(one.event().await, Event::Lost(2));
+    }
+}
