@@ -24,6 +24,7 @@ pub trait LazyFields {
 pub struct Activation<'a> {
     values: HashMap<&'a str, Value>,
     lazy: Option<(&'a str, &'a dyn LazyFields)>,
+    total_maps: &'a [Arc<Map>],
 }
 
 impl<'a> Activation<'a> {
@@ -36,6 +37,12 @@ impl<'a> Activation<'a> {
     /// And this variable whose fields are made on demand.
     pub fn with_lazy(mut self, name: &'a str, fields: &'a dyn LazyFields) -> Self {
         self.lazy = Some((name, fields));
+        self
+    }
+
+    /// And these very maps give an empty map for each key that they lack.
+    pub(super) fn with_total_maps(mut self, maps: &'a [Arc<Map>]) -> Self {
+        self.total_maps = maps;
         self
     }
 }
@@ -134,6 +141,11 @@ impl<'p, 'a, 'b> Evaluator<'p, 'a, 'b> {
     fn apply(&mut self, expr: &'p Expr, function: &str, values: &[Value]) -> Evaluated {
         let before = call_cost(function, values);
         self.budget.charge(before)?;
+        if let ("_[_]", [Value::Map(map), _]) = (function, values)
+            && self.activation.total_maps.iter().any(|total| Arc::ptr_eq(total, map))
+        {
+            return Ok(ops::index(values).unwrap_or_else(|_| Value::Map(Arc::default())));
+        }
         let result =
             match (self.program.regexes.get(&expr.id), self.program.functions.get(&expr.id)) {
                 (Some(regex), _) => super::lib_strings::with_regex(function, regex, values),

@@ -16,6 +16,7 @@ pub mod authz;
 mod checker;
 pub mod convert;
 mod cost;
+pub mod device;
 pub mod escape;
 pub mod estimate;
 mod eval;

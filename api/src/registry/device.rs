@@ -1,13 +1,14 @@
 //! Devices that pods claim: DeviceClass, ResourceClaim, ResourceClaimTemplate and ResourceSlice.
 
 use super::access::{
-    child, default_to, equivalent, existing, get, int, items, items_mut, len, text,
+    child, default_to, equivalent, existing, fields, get, int, items, items_mut, len, text,
 };
 use super::builder::define;
 use super::fault::{Faults, Path};
 use super::print::or_unset;
 use super::rules::{Rules, is_terminating, spec, status};
 use super::{Kind, names};
+use crate::cel::device::{Selector, version};
 use k8s_openapi::api::resource::v1::{
     DeviceClass, ResourceClaim, ResourceClaimTemplate, ResourceSlice,
 };
@@ -16,6 +17,8 @@ use serde_json::Value;
 const SPEC: Path<'static> = Path::root("spec");
 const MODES: &[&str] = &["All", "ExactCount"];
 const MAX_REQUESTS: usize = 32;
+const MAX_SUBREQUESTS: usize = 8;
+const MAX_EXPRESSION: usize = 10 * 1024;
 const MAX_DEVICES: usize = 128;
 const MAX_CONSUMERS: usize = 256;
 
@@ -37,7 +40,7 @@ fn class() -> Kind {
         })
 }
 
-/// Each selector has an expression.
+/// Each selector has an expression that compiles.
 fn selectors(faults: &mut Faults, list: &Path<'_>, of: &Value) {
     if len(of, "selectors") > MAX_REQUESTS {
         faults.too_many(list, len(of, "selectors"), MAX_REQUESTS);
@@ -45,19 +48,22 @@ fn selectors(faults: &mut Faults, list: &Path<'_>, of: &Value) {
     for (index, selector) in items(of, "selectors") {
         let path = list.index(index);
         let cel = path.field("cel");
-        match get(selector, "cel") {
+        let path = cel.field("expression");
+        match get(selector, "cel").map(|cel| text(cel, "expression")) {
             None => faults.required(&cel, ""),
-            Some(one) if text(one, "expression").is_empty() => {
-                faults.required(&cel.field("expression"), "");
+            Some("") => faults.required(&path, ""),
+            Some(long) if long.len() > MAX_EXPRESSION => faults.too_long(&path, MAX_EXPRESSION),
+            Some(expression) => {
+                if let Err(why) = Selector::compile(expression) {
+                    faults.invalid(&path, expression, why);
+                }
             }
-            Some(_) => {}
         }
     }
 }
 
 fn claim() -> Kind {
     define::<ResourceClaim>()
-        .idle("allocate a device for it")
         .columns(&[("Name", "string", 0), ("State", "string", 0), ("Age", "string", 0)])
         .status()
         .rules(Rules {
@@ -68,21 +74,29 @@ fn claim() -> Kind {
             },
             check: |faults, object| check_claim(faults, &SPEC, spec(object)),
             check_change: fixed_spec,
-            check_status: |faults, new, _| {
-                let root = Path::root("status");
-                let path = root.field("reservedFor");
-                let (status, count) = (status(new), len(status(new), "reservedFor"));
-                if count > MAX_CONSUMERS {
-                    faults.too_many(&path, count, MAX_CONSUMERS);
-                }
-                if count > 0 && get(status, "allocation").is_none() {
-                    let detail = "may not be specified when `allocated` is not set";
-                    faults.forbidden(&path, detail);
-                }
-            },
+            check_status,
             cells: |object, _| vec![state(object).into()],
             ..Rules::default()
         })
+}
+
+fn check_status(faults: &mut Faults, new: &Value, old: &Value) {
+    let root = Path::root("status");
+    let (path, count) = (root.field("reservedFor"), len(status(new), "reservedFor"));
+    let (now, before) = (get(status(new), "allocation"), get(status(old), "allocation"));
+    if count > MAX_CONSUMERS {
+        faults.too_many(&path, count, MAX_CONSUMERS);
+    }
+    if count > 0 && now.is_none() {
+        faults.forbidden(&path, "may not be specified when `allocated` is not set");
+    }
+    let is_old = |one: &Value| items(status(old), "reservedFor").any(|(_, other)| other == one);
+    if is_terminating(old) && !items(status(new), "reservedFor").all(|(_, one)| is_old(one)) {
+        faults.forbidden(&path, "new entries may not be added while `deletionTimestamp` is set");
+    }
+    if now.is_some() && before.is_some() {
+        faults.immutable(&root.field("allocation"), now, before);
+    }
 }
 
 fn default_claim(spec: &mut Value) {
@@ -108,7 +122,7 @@ fn default_request(request: &mut Value) {
 }
 
 /// A label that no other of the list has.
-fn unique_name<'a>(
+pub(super) fn unique_name<'a>(
     faults: &mut Faults,
     path: &Path<'_>,
     object: &'a Value,
@@ -147,13 +161,63 @@ fn check_claim(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
                 faults.invalid(&path, request.clone(), detail);
             }
             (Some(exact), 0) => check_request(faults, &path.field("exactly"), exact),
-            (None, _) => {
-                let list = path.field("firstAvailable");
+            (None, count) => {
+                let (list, mut seen) = (path.field("firstAvailable"), Vec::new());
+                if count > MAX_SUBREQUESTS {
+                    faults.too_many(&list, count, MAX_SUBREQUESTS);
+                }
                 for (at, one) in items(request, "firstAvailable") {
+                    unique_name(faults, &list.index(at), one, &mut seen);
                     check_request(faults, &list.index(at), one);
                 }
             }
         }
+    }
+    for key in ["constraints", "config"] {
+        let list = path.field(key);
+        if len(devices, key) > MAX_REQUESTS {
+            faults.too_many(&list, len(devices, key), MAX_REQUESTS);
+        }
+        for (index, entry) in items(devices, key) {
+            check_references(faults, &list.index(index), entry, devices);
+        }
+    }
+    for (index, constraint) in items(devices, "constraints") {
+        check_constraint(faults, &path.field("constraints").index(index), constraint);
+    }
+}
+
+/// What a constraint or a configuration applies to is `REQUEST` or `REQUEST/SUBREQUEST`.
+fn check_references(faults: &mut Faults, path: &Path<'_>, entry: &Value, devices: &Value) {
+    fn named<'a>(of: &'a Value, list: &str, name: &str) -> Option<&'a Value> {
+        items(of, list).map(|(_, one)| one).find(|one| text(one, "name") == name)
+    }
+    for (index, reference) in items(entry, "requests") {
+        let reference = reference.as_str().unwrap_or_default();
+        let found = match reference.split_once('/') {
+            Some((request, sub)) => {
+                named(devices, "requests", request).and_then(|r| named(r, "firstAvailable", sub))
+            }
+            None => named(devices, "requests", reference),
+        };
+        if found.is_none() {
+            let detail = "must be the name of a request in the claim, or of a request and a subrequest separated by '/'";
+            faults.invalid(&path.field("requests").index(index), reference, detail);
+        }
+    }
+}
+
+fn check_constraint(faults: &mut Faults, path: &Path<'_>, constraint: &Value) {
+    let detail = "exactly one of `matchAttribute` or `distinctAttribute` is required";
+    let key = match (get(constraint, "matchAttribute"), get(constraint, "distinctAttribute")) {
+        (Some(_), None) => "matchAttribute",
+        (None, Some(_)) => "distinctAttribute",
+        (None, None) => return faults.required(path, detail),
+        (Some(_), Some(_)) => return faults.invalid(path, constraint.clone(), detail),
+    };
+    let name = text(constraint, key);
+    if name.split_once('/').is_none_or(|(domain, id)| domain.is_empty() || id.is_empty()) {
+        faults.invalid(&path.field(key), name, "must be a domain and a name separated by '/'");
     }
 }
 
@@ -304,5 +368,21 @@ fn check_slice(faults: &mut Faults, object: &Value) {
     for (index, device) in items(spec, "devices") {
         let path = list.index(index);
         unique_name(faults, &path, device, &mut seen);
+        for (name, attribute) in fields(&device["attributes"]) {
+            check_attribute(faults, &path.field("attributes").key(name), attribute);
+        }
+    }
+}
+
+fn check_attribute(faults: &mut Faults, path: &Path<'_>, attribute: &Value) {
+    if fields(attribute).filter(|(_, value)| !value.is_null()).count() != 1 {
+        faults.invalid(path, attribute.clone(), "exactly one value must be specified");
+    }
+    if let Some(text) = attribute["version"].as_str().filter(|text| version(text).is_none()) {
+        faults.invalid(
+            &path.field("version"),
+            text,
+            "must be a semantic version (semver.org 2.0.0)",
+        );
     }
 }

@@ -18,7 +18,7 @@ const MAX_DRIVER: usize = 63;
 pub(super) fn entries() -> Vec<Kind> {
     vec![
         define::<DeviceTaintRule>()
-            .idle("keep pods from the devices")
+            .idle("evict pods that have the devices already")
             .columns(&[("Name", "string", 0), ("Age", "string", 0)])
             .generation()
             .status()

@@ -523,3 +523,71 @@ fn rows_show_what_people_ask_for() {
     );
     assert_eq!(row(ends), json!(["x", "1.1.1.1:1,1.1.1.2:1,1.1.1.1:2 + 1 more...", "<unknown>"]));
 }
+
+#[track_caller]
+fn assert_one_fault(faults: Vec<String>, words: &str) {
+    assert!(matches!(&faults[..], [fault] if fault.contains(words)), "{words}: {faults:?}");
+}
+
+#[test]
+fn what_the_scheduler_could_not_read_of_devices_is_refused() {
+    let told = |kind, spec| faults(&object("resource.k8s.io/v1", kind, json!({"spec": spec})));
+    for (expression, words) in [
+        ("device.model == 'x'", "compilation failed"),
+        ("device.driver", "must evaluate to bool or the unknown type, not string"),
+        (&" ".repeat(10_241), "spec.selectors[0].cel.expression: Too long"),
+    ] {
+        let spec = json!({"selectors": [{"cel": {"expression": expression}}]});
+        assert_one_fault(told("DeviceClass", spec), words);
+    }
+    let requests =
+        json!([{"name": "r", "firstAvailable": [{"name": "s", "deviceClassName": "c"}]}]);
+    for (constraint, words) in [
+        (json!({}), "constraints[0]: Required value"),
+        (json!({"matchAttribute": "numa"}), "must be a domain and a name"),
+        (
+            json!({"matchAttribute": "a.io/n", "requests": ["r", "r/s", "s"]}),
+            "requests[2]: Invalid",
+        ),
+    ] {
+        let spec = json!({"devices": {"requests": requests, "constraints": [constraint]}});
+        assert_one_fault(told("ResourceClaim", spec), words);
+    }
+    for (attribute, words) in [(json!({}), "exactly one"), (json!({"version": "1"}), "semantic")] {
+        let spec = json!({"driver": "a.io", "allNodes": true, "pool": {"name": "p", "resourceSliceCount": 1},
+            "devices": [{"name": "d", "attributes": {"a": attribute, "b": {"bool": false}}}]});
+        assert_one_fault(told("ResourceSlice", spec), words);
+    }
+}
+
+#[test]
+fn an_allocation_is_taken_back_but_never_changed() {
+    let given =
+        |device: &str| json!({"allocation": {"devices": {"results": [{"device": device}]}}});
+    let mut old = object("resource.k8s.io/v1", "ResourceClaim", json!({"spec": {}}));
+    old["metadata"]["resourceVersion"] = "1".into();
+    old["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+    old["status"] = given("a");
+    let told = |status| change(Target::Status, &old, json!({"status": status}));
+    assert_eq!(told(json!({"allocation": null})), [""; 0]);
+    assert_one_fault(told(given("b")), "field is immutable");
+    assert_one_fault(told(json!({"reservedFor": [{"uid": "p"}]})), "new entries may not be added");
+}
+
+#[test]
+fn containers_use_the_resource_claims_that_their_pod_names() {
+    let named = json!({"name": "a", "resourceClaimName": "c"});
+    let both = json!({"name": "a", "resourceClaimName": "c", "resourceClaimTemplateName": "t"});
+    let part = |request: &str| json!({"name": "a", "request": request});
+    for (claims, used, words) in [
+        (json!([{"name": "a"}]), json!([]), "must specify one of"),
+        (json!([both]), json!([]), "at most one of"),
+        (json!([named, named]), json!([]), "spec.resourceClaims[1].name: Duplicate"),
+        (json!([named]), json!([{"name": "b"}]), "containers[0].resources.claims[0]: Not found"),
+        (json!([named]), json!([part("r"), part("s"), {"name": "a"}]), "claims[2]: Duplicate"),
+    ] {
+        let container = json!({"name": "c", "image": "a:1", "resources": {"claims": used}});
+        let spec = json!({"spec": {"resourceClaims": claims, "containers": [container]}});
+        assert_one_fault(faults(&object("v1", "Pod", spec)), words);
+    }
+}

@@ -4,6 +4,7 @@ mod container;
 mod default;
 mod print;
 mod resize;
+mod resource_claims;
 mod schedule;
 mod update;
 mod validate;

@@ -1,8 +1,8 @@
 //! Faults of a pod's spec.
 
 use super::container::{Context, ephemeral_containers, id, init_containers, main_containers};
-use super::schedule;
 use super::volume::volumes;
+use super::{resource_claims, schedule};
 use crate::registry::access::{fields, flag, get, int, items, len, text};
 use crate::registry::fault::{Faults, Path};
 use crate::registry::{metadata, names};
@@ -35,6 +35,7 @@ pub(super) fn spec(faults: &mut Faults, path: &Path<'_>, spec: &Value, is_pod: b
     dns_config(faults, &path.field("dnsConfig"), spec);
     namespaces_of_host(faults, path, spec);
     gates(faults, path, spec);
+    resource_claims::check(faults, path, spec);
     names_of_others(faults, path, spec);
     if let Some(deadline) = int(spec, "activeDeadlineSeconds") {
         faults.within(&path.field("activeDeadlineSeconds"), deadline, 1, MAX_INT32);
