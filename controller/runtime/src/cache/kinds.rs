@@ -19,6 +19,7 @@ use k8s_openapi::{
         networking::v1::{Ingress, IngressClass},
         policy::v1::PodDisruptionBudget,
         rbac::v1::ClusterRole,
+        resource::v1::{DeviceClass, DeviceTaintRule, ResourceClaim, ResourceSlice},
         storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment},
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
@@ -113,6 +114,8 @@ cached!(ControllerRevision, namespaced);
 cached!(DaemonSet, namespaced);
 cached!(CronJob, namespaced);
 cached!(Deployment, namespaced);
+cached!(DeviceClass, cluster);
+cached!(DeviceTaintRule, cluster);
 cached!(Endpoints, namespaced);
 cached!(Event, namespaced);
 cached!(Job, namespaced);
@@ -127,7 +130,9 @@ cached!(PersistentVolumeClaim, namespaced);
 cached!(PodDisruptionBudget, namespaced);
 cached!(ReplicaSet, namespaced);
 cached!(ReplicationController, namespaced);
+cached!(ResourceClaim, namespaced);
 cached!(ResourceQuota, namespaced);
+cached!(ResourceSlice, cluster);
 cached!(Secret, namespaced);
 cached!(Service, namespaced);
 cached!(ServiceAccount, namespaced);
