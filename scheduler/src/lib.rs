@@ -18,6 +18,7 @@ pub mod budget;
 mod carried;
 mod census;
 pub mod configuration;
+pub mod devices;
 mod domains;
 pub mod images;
 #[cfg(test)]

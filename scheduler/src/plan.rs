@@ -83,10 +83,6 @@ impl Planner {
         pod: &Arc<PodInfo>,
         candidates: &mut Vec<Candidate>,
     ) -> Decision {
-        if !pod.unsupported.is_empty() {
-            let refusal = Refusal { pod: pod.unsupported.clone(), ..Refusal::default() };
-            return Decision::Refuse { pod: pod.clone(), refusal, evict: Vec::new() };
-        }
         candidates.clear();
         let plugins = Plugins::prepare(pod, snapshot);
         if let Some(reason) = plugins.refuse(pod) {
@@ -162,8 +158,15 @@ fn bind(snapshot: &mut Snapshot, pod: &Arc<PodInfo>, node: Arc<str>, plugins: Pl
         true => Vec::new(),
         false => snapshot.node(&node).map_or(Vec::new(), |node| plugins.volumes(pod, node)),
     };
+    let reservations = match pod.resource_claims.is_empty() {
+        true => Vec::new(),
+        false => snapshot.node(&node).map_or(Vec::new(), |node| plugins.devices(pod, node)),
+    };
     drop(plugins);
     snapshot.assume(pod.clone(), &node);
+    if !reservations.is_empty() {
+        snapshot.devices_mut().promise(&pod.uid, reservations);
+    }
     if !choices.is_empty() {
         snapshot.promise(pod, choices);
     }

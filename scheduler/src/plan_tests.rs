@@ -296,7 +296,10 @@ fn what_can_not_be_placed_says_so() {
     let mut s = cluster(&[("a", "4")]);
     let device = json!({"resourceClaims": [{"name": "gpu"}]});
     let refused = run(&mut s, vec![labelled("p", "x", device)]);
-    assert_eq!(refused, ["resource claim \"gpu\" can't be allocated: claims are not supported"]);
+    assert_eq!(
+        refused,
+        ["0/1 nodes are available: resourceclaim \"gpu\" is not made from its template yet."]
+    );
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! What scheduling reads of a pod, taken out of it once.
 
+use crate::devices::claim::ClaimRef;
 use crate::images;
 use crate::profile::Profile;
 use crate::resize;
@@ -71,10 +72,10 @@ pub struct PodInfo {
     pub spread_constraints: Vec<SpreadConstraint>,
     /// The claims that its volumes stand for, each once.
     pub claims: Box<[PodClaim]>,
+    /// Its claims to devices.
+    pub resource_claims: Box<[ClaimRef]>,
     /// Names of its scheduling gates: it waits until they are removed.
     pub scheduling_gates: Vec<String>,
-    /// What it wants and this scheduler can't place, as sentences.
-    pub unsupported: Vec<String>,
     /// Reason and message of its condition `PodScheduled` where that is False.
     pub refused: Option<(String, String)>,
 }
@@ -190,7 +191,7 @@ impl PodInfo {
                 .map(|g| g.name.clone())
                 .collect(),
             claims: claims_of(pod, &key.namespace),
-            unsupported: unsupported(spec),
+            resource_claims: ClaimRef::all(pod, &key.namespace),
             refused: refused(pod),
             labels,
             profile: profile.clone(),
@@ -200,8 +201,8 @@ impl PodInfo {
 }
 
 impl PodInfo {
-    /// Whether a node gives both pods the same answer, where affinity, spread constraints and
-    /// volumes don't matter.
+    /// Whether a node gives both pods the same answer, where affinity, spread constraints,
+    /// volumes and devices don't matter.
     pub(crate) fn asks_the_same(&self, other: &PodInfo) -> bool {
         // All fields are named, so that whoever adds one decides whether it matters here.
         let PodInfo {
@@ -228,7 +229,7 @@ impl PodInfo {
             spread_constraints: _,
             claims: _,
             scheduling_gates: _,
-            unsupported: _,
+            resource_claims: _,
             refused: _,
         } = self;
         Arc::ptr_eq(profile, &other.profile)
@@ -391,15 +392,6 @@ fn claims_of(pod: &Pod, namespace: &str) -> Box<[PodClaim]> {
         }
     }
     claims.into()
-}
-
-/// Nobody allocates devices, so such pods would wait for ever: they are told so.
-fn unsupported(spec: &PodSpec) -> Vec<String> {
-    let devices = spec.resource_claims.iter().flatten();
-    let devices = devices.map(|c| {
-        format!("resource claim {:?} can't be allocated: claims are not supported", c.name)
-    });
-    devices.collect()
 }
 
 fn refused(pod: &Pod) -> Option<(String, String)> {

@@ -301,6 +301,7 @@ fn differs(old: &PodInfo, new: &PodInfo) -> bool {
         || old.node_selector != new.node_selector
         || old.required_nodes != new.required_nodes
         || old.scheduling_gates != new.scheduling_gates
+        || old.resource_claims != new.resource_claims
 }
 
 #[cfg(test)]

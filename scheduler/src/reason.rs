@@ -90,8 +90,10 @@ impl ClusterEvents {
     pub const POD_REMOVED: ClusterEvents = ClusterEvents(8);
     /// A claim, a volume, a class or what drivers tell has changed, or a node has more room for volumes.
     pub const VOLUMES_CHANGED: ClusterEvents = ClusterEvents(16);
+    /// A resource claim, a slice, a device class or a taint rule has changed, or promised devices are free.
+    pub const DEVICES_CHANGED: ClusterEvents = ClusterEvents(32);
     /// All.
-    pub const ALL: ClusterEvents = ClusterEvents(31);
+    pub const ALL: ClusterEvents = ClusterEvents(63);
 
     /// The events of both sets.
     pub const fn or(self, other: ClusterEvents) -> ClusterEvents {

@@ -16,8 +16,6 @@ const MESSAGE_BYTES: usize = 1000;
 pub struct Refusal {
     /// The nodes.
     pub nodes: RefusedNodes,
-    /// What makes the pod fit no node at all, as sentences.
-    pub pod: Vec<String>,
     /// What a plugin has against all nodes alike.
     pub everywhere: Option<Reason>,
     /// The node that the pod gets once others there have ended.
@@ -64,7 +62,7 @@ impl Refusal {
 
     /// The events that may help.
     pub fn helped_by(&self) -> ClusterEvents {
-        if self.nodes.is_empty() || !self.pod.is_empty() {
+        if self.nodes.is_empty() {
             return ClusterEvents::NODE_CHANGED;
         }
         if let Some(reason) = &self.everywhere {
@@ -76,9 +74,6 @@ impl Refusal {
     /// The message of condition and event: the summary, then node by node, as far as there
     /// is room.
     pub fn message(&self) -> String {
-        if !self.pod.is_empty() {
-            return self.pod.join("; ");
-        }
         if self.nodes.is_empty() {
             return "no nodes available to schedule pods".into();
         }

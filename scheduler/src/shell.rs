@@ -7,9 +7,11 @@
 //! is unclear counts as a request, so an API server that answers nobody is not asked ever more.
 
 mod claiming;
+mod reserving;
 
 use crate::binding::{self, Attempt, Found, Verdict, verdict};
 use crate::budget::Budget;
+use crate::devices::{self, writer::Writer};
 use crate::metrics::Metrics;
 use crate::plan::{Decision, Planner, Tuning};
 use crate::plugin::Plugins;
@@ -76,9 +78,9 @@ pub async fn run(client: kube::Client, config: SchedulerConfig, shutdown: Cancel
 /// A scheduler and what it works with.
 #[derive(Clone)]
 pub struct Scheduler {
-    /// It reads pods, nodes, namespaces, disruption budgets, and what volumes are made of.
+    /// It reads pods, nodes, namespaces, disruption budgets, and what volumes and devices are made of.
     pub caches: Caches,
-    /// It writes bindings and conditions, and tells claims and volumes of each other.
+    /// It writes bindings, conditions and allocations, and tells claims and volumes of each other.
     pub client: Client,
     /// It says on each pod what happened, in the name of the pod's profile.
     pub recorder: Recorder,
@@ -108,10 +110,11 @@ impl Scheduler {
                 nodes.wait_synced(),
                 namespaces.wait_synced(),
                 budgets.wait_synced(),
-                Feed::open(&self.caches)
+                Feed::open(&self.caches),
+                devices::feed::Feed::open(&self.caches)
             )
         };
-        let (.., volumes) = tokio::select! {
+        let (.., volumes, devices) = tokio::select! {
             () = shutdown.cancelled() => return,
             synced = synced => synced,
         };
@@ -121,6 +124,9 @@ impl Scheduler {
             namespaces: Subscription::new(&namespaces),
             budgets: Subscription::new(&budgets),
             volumes,
+            devices,
+            claim_writer: Writer::new(self.client.clone(), &self.caches).into(),
+            reserving: JoinSet::new(),
             snapshot: Snapshot::default(),
             planner: Planner::new(self.config.tuning),
             queue: Queue::new(self.config.backoff),
@@ -148,6 +154,10 @@ struct Shell {
     namespaces: Subscription<Namespace>,
     budgets: Subscription<PodDisruptionBudget>,
     volumes: Feed,
+    devices: devices::feed::Feed,
+    claim_writer: Arc<Writer>,
+    /// A task for each pod whose resource claims are being written.
+    reserving: JoinSet<Outcome>,
     snapshot: Snapshot,
     planner: Planner,
     queue: Queue,
@@ -167,6 +177,8 @@ enum Outcome {
     Told(Arc<PodInfo>, Result<(), ClientError>),
     Evicted(Vec<(Arc<PodInfo>, Result<(), ClientError>)>),
     Noted(Noted),
+    Reserved(Arc<PodInfo>, Result<(), String>),
+    Released(Arc<PodInfo>),
 }
 
 /// What woke the shell.
@@ -175,6 +187,7 @@ enum Wake {
     Node(Box<Delta<Node>>),
     Namespace(Box<Delta<Namespace>>),
     Volumes(feed::Change),
+    Devices(devices::feed::Change),
     Outcome(Outcome),
     Time,
 }
@@ -194,11 +207,16 @@ impl Shell {
         while let Some(delta) = self.nodes.try_next() {
             events = events.or(self.node(&delta));
         }
-        events = events.or(self.look_at_volumes());
+        events = events.or(self.look_at_volumes()).or(self.look_at_devices());
         while let Some(delta) = self.pods.try_next() {
             events = events.or(self.pod(&delta, now));
         }
         while let Some(ended) = self.requests.try_join_next() {
+            events = events.or(self.outcome(ended_well(ended), now));
+        }
+        while !self.is_busy()
+            && let Some(ended) = self.reserving.try_join_next()
+        {
             events = events.or(self.outcome(ended_well(ended), now));
         }
         events = events.or(self.follow_claims(now));
@@ -232,6 +250,7 @@ impl Shell {
         for decision in decisions {
             self.scheduler.metrics.decided(seconds);
             match decision {
+                Decision::Bind { pod, .. } if !pod.resource_claims.is_empty() => self.reserve(pod),
                 Decision::Bind { pod, node } => self.settle(pod, node, start),
                 Decision::Refuse { pod, refusal, evict } => {
                     if !evict.is_empty() {
@@ -273,12 +292,15 @@ impl Shell {
                 None => std::future::pending().await,
             }
         };
+        let may_send = !self.is_busy();
         let wake = tokio::select! {
             () = shutdown.cancelled() => return,
             delta = self.pods.next() => Wake::Pod(Box::new(delta)),
             delta = self.nodes.next() => Wake::Node(Box::new(delta)),
             delta = self.namespaces.next() => Wake::Namespace(Box::new(delta)),
             change = self.volumes.next() => Wake::Volumes(change),
+            change = self.devices.next() => Wake::Devices(change),
+            Some(ended) = self.reserving.join_next(), if may_send => Wake::Outcome(ended_well(ended)),
             Some(ended) = self.requests.join_next() => Wake::Outcome(ended_well(ended)),
             () = timer => Wake::Time,
         };
@@ -291,6 +313,10 @@ impl Shell {
                 change.apply(self.snapshot.volumes_mut());
                 self.volumes_moved = true;
                 ClusterEvents::VOLUMES_CHANGED
+            }
+            Wake::Devices(change) => {
+                change.apply(self.snapshot.devices_mut());
+                ClusterEvents::DEVICES_CHANGED
             }
             Wake::Outcome(outcome) => self.outcome(outcome, now),
             Wake::Time => ClusterEvents::default(),
@@ -408,6 +434,8 @@ impl Shell {
             Outcome::Asked(attempt, read) => self.asked(attempt, read, now),
             Outcome::Evicted(victims) => self.evicted(victims),
             Outcome::Noted(noted) => self.noted(noted, now),
+            Outcome::Reserved(pod, done) => self.reserved(pod, done, now),
+            Outcome::Released(pod) => self.released(&pod, now),
         }
     }
 
@@ -572,7 +600,10 @@ impl Shell {
     }
 
     fn refuse(&mut self, pod: Arc<PodInfo>, refusal: &Refusal) {
-        self.queue.refused(&pod.uid, refusal.helped_by(), Instant::now());
+        let releases = refusal.nominated.is_none() && self.release(&pod);
+        if !releases {
+            self.queue.refused(&pod.uid, refusal.helped_by(), Instant::now());
+        }
         self.scheduler.metrics.attempt(&pod.profile.name, "unschedulable");
         let message = refusal.message();
         let known = pod.refused.as_ref();

@@ -2,6 +2,8 @@
 
 #[path = "shell/claiming_tests.rs"]
 mod claiming;
+#[path = "shell/reserving_tests.rs"]
+mod reserving;
 
 use super::*;
 use crate::snapshot::tests::{node, pod};
@@ -54,6 +56,7 @@ struct Fake {
     patches: Mutex<Vec<Value>>,
     /// Claims and volumes.
     storage: Storage,
+    claims: Mutex<reserving::Claims>,
 }
 
 /// Status code and body; None if the connection broke.
@@ -64,6 +67,9 @@ impl Fake {
         let parts: Vec<&str> = path.split('/').collect();
         if let Some((kind, name)) = path.rsplit_once('/').filter(|_| path.contains("persistent")) {
             return self.storage.patch(kind, name, body);
+        }
+        if let Some((_, claim)) = path.split_once("/resourceclaims/") {
+            return self.claims.lock().answer(method, claim, body);
         }
         let key = ObjectKey::new(parts[4], parts[6]);
         let sent: Value = serde_json::from_slice(body).unwrap_or_default();
@@ -116,6 +122,7 @@ impl Fake {
         if live.spec.as_ref().unwrap().node_name.is_some() {
             return Some((409, status("Conflict", 409)));
         }
+        self.claims.lock().assert_reserved_for(&live);
         match self.fate(&key.name) {
             Some(Fate::Conflict) => Some((409, status("Conflict", 409))),
             Some(Fate::Forbidden) => Some((403, status("Forbidden", 403))),
@@ -212,6 +219,7 @@ fn start_with(config: SchedulerConfig, fates: &[(&'static str, Fate)]) -> Runnin
         versions: Mutex::new(1000),
         patches: Mutex::default(),
         storage: Storage::over(&caches),
+        claims: Mutex::default(),
     });
     let server = fake.clone();
     let service = tower::service_fn(move |request: Request<Body>| {

@@ -10,6 +10,7 @@
 use crate::budget::Budget;
 use crate::carried::Carried;
 use crate::census::{Census, Censuses, Question};
+use crate::devices::Devices;
 use crate::images::Images;
 use crate::node::NodeState;
 use crate::pod::{Labels, Namespaces, PodInfo};
@@ -31,6 +32,7 @@ pub struct Snapshot {
     budgets: HashMap<ObjectKey, Budget>,
     images: Images,
     volumes: Arc<Volumes>,
+    devices: Arc<Devices>,
     /// How many pods have each priority.
     priorities: BTreeMap<i32, usize>,
     /// The node of each nominated pod.
@@ -122,6 +124,16 @@ impl Snapshot {
     /// The same, to change them.
     pub fn volumes_mut(&mut self) -> &mut Volumes {
         Arc::make_mut(&mut self.volumes)
+    }
+
+    /// Resource claims and devices. They are copied if they change while somebody keeps them.
+    pub fn devices(&self) -> &Arc<Devices> {
+        &self.devices
+    }
+
+    /// The same, to change them.
+    pub fn devices_mut(&mut self) -> &mut Devices {
+        Arc::make_mut(&mut self.devices)
     }
 
     /// The images of all nodes.

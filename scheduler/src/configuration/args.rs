@@ -70,7 +70,8 @@ pub(super) fn read(
             }
             Ok(())
         }
-        other if plugins::is_known(other) => {
+        // The search for devices is bounded by steps, not by the timeouts that upstream takes.
+        other if other == "DynamicResources" || plugins::is_known(other) => {
             without_effect.extend(entry.get("args").map(|args| args.path));
             Ok(())
         }

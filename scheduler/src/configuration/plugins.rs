@@ -11,9 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Plugins of upstream that always do their work here, or whose work is part of another's.
 const FIXED: [&str; 4] = ["DefaultBinder", "NodeName", "PrioritySort", "SchedulingGates"];
-/// Limits of clouds that drivers tell by themselves now, and devices: pods with such are told that they can't
-/// be placed.
-const IDLE: [&str; 4] = ["AzureDiskLimits", "DynamicResources", "EBSLimits", "GCEPDLimits"];
+/// Limits of clouds that drivers tell by themselves now.
+const IDLE: [&str; 3] = ["AzureDiskLimits", "EBSLimits", "GCEPDLimits"];
 const PREEMPTION: &str = "DefaultPreemption";
 /// Points where a plugin does for its filter or score what it must; nothing is chosen there.
 const OTHER_POINTS: [&str; 11] = [

@@ -109,6 +109,7 @@ fn a_point_comes_before_multi_point_and_enabled_before_disabled() {
         "NodeVolumeLimits",
         "VolumeZone",
         "VolumeBinding",
+        "DynamicResources",
     ];
     assert_eq!(filters_off(&profile), off);
     assert!(!profile.preempts);
@@ -186,7 +187,7 @@ fn refusals_name_the_line_the_field_and_what_is_possible() {
             7,
             [
                 "profiles[0].plugins.score.enabled[0].name",
-                "there are DefaultPreemption, ImageLocality, InterPodAffinity",
+                "there are DefaultPreemption, DynamicResources, ImageLocality, InterPodAffinity",
             ],
         ),
         (

@@ -6,6 +6,7 @@
 
 pub mod balanced_allocation;
 pub mod controller_spread;
+pub mod dynamic_resources;
 pub mod host_ports;
 pub mod image_locality;
 pub mod inter_pod_affinity;
@@ -20,6 +21,7 @@ pub mod volume_binding;
 pub mod volume_restrictions;
 pub mod volume_zone;
 
+use crate::devices::claim::Reservation;
 use crate::node::NodeState;
 use crate::pod::PodInfo;
 use crate::reason::{ClusterEvents, Explain, Summary};
@@ -205,6 +207,7 @@ plugins! {
     node_volume_limits::NodeVolumeLimits = "NodeVolumeLimits",
     volume_zone::VolumeZone = "VolumeZone",
     volume_binding::VolumeBinding = "VolumeBinding",
+    dynamic_resources::DynamicResources = "DynamicResources",
 }
 
 impl Plugins {
@@ -212,6 +215,14 @@ impl Plugins {
     pub(crate) fn volumes(&self, pod: &PodInfo, node: &NodeState) -> Vec<Choice> {
         match is_on(pod, Place::VolumeBinding) {
             true => self.volume_binding.choices(node),
+            false => Vec::new(),
+        }
+    }
+
+    /// What the pod's resource claims have or get on a node that fits.
+    pub(crate) fn devices(&self, pod: &PodInfo, node: &NodeState) -> Vec<Reservation> {
+        match is_on(pod, Place::DynamicResources) {
+            true => self.dynamic_resources.on(node).unwrap_or_default(),
             false => Vec::new(),
         }
     }

@@ -106,7 +106,7 @@ impl Shell {
         if self.is_busy() { None } else { deadlines.min() }
     }
 
-    fn is_busy(&self) -> bool {
+    pub(super) fn is_busy(&self) -> bool {
         self.requests.len() >= self.scheduler.config.requests_in_flight
     }
 
@@ -210,9 +210,18 @@ impl Shell {
         events
     }
 
-    /// The pod gets no volumes there: its room is free, and it is decided anew.
+    /// The pod gets no volumes there.
     fn give_back(&mut self, pod: &Arc<PodInfo>, why: &str, now: Instant) -> ClusterEvents {
-        let message = format!("binding volumes: {why}");
+        self.start_over(pod, format!("binding volumes: {why}"), now)
+    }
+
+    /// The pod's room and the volumes promised to it are free, and it is decided anew.
+    pub(super) fn start_over(
+        &mut self,
+        pod: &Arc<PodInfo>,
+        message: String,
+        now: Instant,
+    ) -> ClusterEvents {
         self.record(pod, pod, EventType::Warning, "FailedScheduling", &message);
         self.tell(pod.clone(), "SchedulerError", message, None);
         self.count_error(pod);

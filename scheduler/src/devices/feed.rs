@@ -1,0 +1,72 @@
+//! Follows resource claims, slices, device classes and taint rules.
+
+use super::Devices;
+use k8s_openapi::api::resource::v1::{DeviceClass, DeviceTaintRule, ResourceClaim, ResourceSlice};
+use rkube_runtime::{Caches, Delta, Subscription};
+
+/// Changes of all kinds that [`Devices`] is made of.
+pub(crate) struct Feed {
+    claims: Subscription<ResourceClaim>,
+    slices: Subscription<ResourceSlice>,
+    classes: Subscription<DeviceClass>,
+    rules: Subscription<DeviceTaintRule>,
+}
+
+/// A change of one object.
+pub(crate) enum Change {
+    Claim(Delta<ResourceClaim>),
+    Slice(Delta<ResourceSlice>),
+    Class(Delta<DeviceClass>),
+    Rule(Delta<DeviceTaintRule>),
+}
+
+impl Feed {
+    /// Starts with all that is there, once all of it is known.
+    pub async fn open(caches: &Caches) -> Self {
+        let (claims, slices) = (caches.store(), caches.store());
+        let (classes, rules) = (caches.store(), caches.store());
+        let feed = Feed {
+            claims: Subscription::new(&claims),
+            slices: Subscription::new(&slices),
+            classes: Subscription::new(&classes),
+            rules: Subscription::new(&rules),
+        };
+        tokio::join!(
+            claims.wait_synced(),
+            slices.wait_synced(),
+            classes.wait_synced(),
+            rules.wait_synced()
+        );
+        feed
+    }
+
+    /// The next change, if there is one.
+    pub fn try_next(&mut self) -> Option<Change> {
+        None.or_else(|| self.claims.try_next().map(Change::Claim))
+            .or_else(|| self.slices.try_next().map(Change::Slice))
+            .or_else(|| self.classes.try_next().map(Change::Class))
+            .or_else(|| self.rules.try_next().map(Change::Rule))
+    }
+
+    /// Waits for the next change. Dropping the future loses nothing.
+    pub async fn next(&mut self) -> Change {
+        tokio::select! {
+            delta = self.claims.next() => Change::Claim(delta),
+            delta = self.slices.next() => Change::Slice(delta),
+            delta = self.classes.next() => Change::Class(delta),
+            delta = self.rules.next() => Change::Rule(delta),
+        }
+    }
+}
+
+impl Change {
+    /// Takes it in.
+    pub fn apply(self, devices: &mut Devices) {
+        match self {
+            Change::Claim(delta) => devices.set_claim(&delta.key, delta.new),
+            Change::Slice(delta) => devices.set_slice(&delta.key.name, delta.new.as_deref()),
+            Change::Class(delta) => devices.set_class(&delta.key.name, delta.new.as_deref()),
+            Change::Rule(delta) => devices.set_taint_rule(&delta.key.name, delta.new),
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! Dynamic resource allocation: the devices that drivers publish, the claims that have them, and what
+//! the scheduler has promised of them.
+//!
+//! A device is taken while the status of a claim or a promise names it. A promise is made with the decision
+//! and outlives its pod if need be: it ends when the claims here show what was written, or when it is certain
+//! that nothing will be ([`writer`]). So there is no moment at which a device that is given looks free.
+
+mod allocation;
+pub mod claim;
+pub(crate) mod feed;
+pub(crate) mod needs;
+mod pools;
+pub(crate) mod progress;
+pub mod refusal;
+mod request;
+mod search;
+pub(crate) mod writer;
+
+use claim::Reservation;
+use k8s_openapi::api::resource::v1::{
+    AllocationResult, DeviceClass, DeviceTaint, DeviceTaintRule, ResourceClaim, ResourceSlice,
+};
+use pools::{Device, DeviceId, Pools};
+use request::Class;
+use rkube_runtime::ObjectKey;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+/// All that is known of devices.
+#[derive(Clone, Debug, Default)]
+pub struct Devices {
+    claims: HashMap<ObjectKey, Arc<ResourceClaim>>,
+    classes: HashMap<String, Arc<Class>>,
+    pools: Pools,
+    taint_rules: BTreeMap<String, Arc<DeviceTaintRule>>,
+    /// What pods on their way were promised, by their uids.
+    promises: HashMap<Arc<str>, Vec<Reservation>>,
+    /// The same by the uids of claims, once for each pod that shares the claim.
+    assumed: HashMap<String, Vec<Arc<AllocationResult>>>,
+    /// How many claims and promises name each device.
+    taken: HashMap<DeviceId, isize>,
+}
+
+/// What the API server says.
+impl Devices {
+    /// A claim as it is; None if it is gone.
+    pub fn set_claim(&mut self, key: &ObjectKey, claim: Option<Arc<ResourceClaim>>) {
+        if let Some(old) = self.claims.remove(key).as_deref().and_then(claim::allocation) {
+            self.count(old, -1);
+        }
+        if let Some(new) = claim.as_deref().and_then(claim::allocation) {
+            self.count(new, 1);
+        }
+        self.claims.extend(claim.map(|claim| (key.clone(), claim)));
+    }
+
+    /// A class as it is; None if it is gone.
+    pub fn set_class(&mut self, name: &str, class: Option<&DeviceClass>) {
+        match class {
+            Some(class) => self.classes.insert(name.into(), Class::of(class).into()),
+            None => self.classes.remove(name),
+        };
+    }
+
+    /// A slice as it is; None if it is gone.
+    pub fn set_slice(&mut self, name: &str, slice: Option<&ResourceSlice>) {
+        self.pools.set(name, slice);
+    }
+
+    /// A rule that taints devices as it is; None if it is gone.
+    pub fn set_taint_rule(&mut self, name: &str, rule: Option<Arc<DeviceTaintRule>>) {
+        match rule {
+            Some(rule) => self.taint_rules.insert(name.into(), rule),
+            None => self.taint_rules.remove(name),
+        };
+    }
+
+    /// The taints of a device: its driver's, and those of rules. A rule without a selector taints nothing.
+    fn taints<'a>(&'a self, device: &'a Device) -> impl Iterator<Item = &'a DeviceTaint> {
+        let DeviceId { pool, name } = &device.id;
+        let is = |wanted: &Option<String>, it: &str| wanted.as_deref().is_none_or(|w| w == it);
+        let rules = self.taint_rules.values().filter(move |rule| {
+            rule.spec.device_selector.as_ref().is_some_and(|s| {
+                is(&s.driver, &pool.driver) && is(&s.pool, &pool.name) && is(&s.device, name)
+            })
+        });
+        device.spec.taints.iter().flatten().chain(rules.map(|rule| &rule.spec.taint))
+    }
+}
+
+/// What pods were promised.
+impl Devices {
+    /// The pod of this uid gets these.
+    pub(crate) fn promise(&mut self, pod: &Arc<str>, reservations: Vec<Reservation>) {
+        self.end_promise(pod);
+        for Reservation { uid, allocation, .. } in &reservations {
+            self.count(allocation, 1);
+            self.assumed.entry(uid.clone()).or_default().push(allocation.clone());
+        }
+        self.promises.insert(pod.clone(), reservations);
+    }
+
+    /// What the pod of this uid was promised.
+    pub(crate) fn promised(&self, pod: &str) -> &[Reservation] {
+        self.promises.get(pod).map_or(&[], Vec::as_slice)
+    }
+
+    /// From now on the claims alone say what the pod has.
+    pub(crate) fn end_promise(&mut self, pod: &str) {
+        for Reservation { uid, allocation, .. } in self.promises.remove(pod).unwrap_or_default() {
+            self.count(&allocation, -1);
+            let Some(all) = self.assumed.get_mut(&uid) else { continue };
+            if let Some(at) = all.iter().position(|one| Arc::ptr_eq(one, &allocation)) {
+                all.swap_remove(at);
+            }
+            if all.is_empty() {
+                self.assumed.remove(&uid);
+            }
+        }
+    }
+
+    /// The claim of this key, if its status names the pod.
+    pub(crate) fn reserved(&self, key: &ObjectKey, pod: &str) -> Option<Reservation> {
+        let claim = self.claims.get(key).filter(|claim| claim::is_reserved_for(claim, pod))?;
+        Some(Reservation::of(claim, self.allocation(claim)?))
+    }
+
+    /// What a claim has, or is about to get.
+    fn allocation(&self, claim: &ResourceClaim) -> Option<Arc<AllocationResult>> {
+        let assumed = || self.assumed.get(claim.metadata.uid.as_ref()?)?.first().cloned();
+        claim::allocation(claim).cloned().map(Arc::new).or_else(assumed)
+    }
+
+    fn is_taken(&self, device: &Device) -> bool {
+        self.taken.contains_key(&device.id)
+    }
+
+    /// Administrative access takes a device from nobody.
+    fn count(&mut self, allocation: &AllocationResult, by: isize) {
+        for result in claim::results(allocation).filter(|r| r.admin_access != Some(true)) {
+            let id = DeviceId::of(result);
+            let count = self.taken.remove(&id).unwrap_or(0) + by;
+            self.taken.extend((count > 0).then_some((id, count)));
+        }
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -1,0 +1,214 @@
+//! What the resource claims of one pod need, and what a node has for them.
+
+use super::claim::{ClaimRef, Reservation, admits};
+use super::pools::{Counters, Device, Reach};
+use super::refusal::NoDevices;
+use super::request::{Alternative, Unallocated};
+use super::search::{MAX_PER_CLAIM, Offer, search};
+use super::{Devices, allocation};
+use crate::node::NodeState;
+use crate::pod::PodInfo;
+use rkube_api::cel::{Budget, EvalError, PER_CALL_LIMIT, RUNTIME_BUDGET};
+use rkube_runtime::ObjectKey;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::ptr;
+use std::sync::Arc;
+
+/// Steps of the search on one node, …
+const STEPS_PER_NODE: usize = 100_000;
+/// … until a pod has had so many on all nodes together, since other pods wait meanwhile; …
+const STEPS_PER_POD: usize = 1_000_000;
+/// … and from then on, so that hard nodes don't hide an easy one.
+const FEWEST_STEPS: usize = 1_000;
+
+type Answer = Result<Vec<Reservation>, NoDevices>;
+
+/// The claims of a pod that is being decided.
+#[derive(Debug)]
+pub(crate) struct Needs {
+    devices: Arc<Devices>,
+    allocated: Vec<(Reservation, Reach)>,
+    unallocated: Vec<Unallocated>,
+    /// What is left for searches and for selectors.
+    steps: Cell<usize>,
+    cost: Cell<u64>,
+    /// A node that is asked again answers the same, whatever is left by then.
+    answers: RefCell<HashMap<Arc<str>, Answer>>,
+    /// A device that thousands of nodes reach is looked at once. Neither moves while this lives.
+    selected: RefCell<HashMap<(*const Alternative, *const Device), bool>>,
+}
+
+/// What a node has.
+struct Supply<'a> {
+    devices: Vec<&'a Device>,
+    /// What is wrong with a pool that is left out.
+    fault: Option<&'a str>,
+    left: Counters<'a>,
+}
+
+impl Needs {
+    /// Looks the pod's claims up, or says why it fits no node.
+    pub fn of(pod: &PodInfo, devices: Arc<Devices>) -> Result<Self, NoDevices> {
+        let mut needs = Needs {
+            devices,
+            allocated: Vec::new(),
+            unallocated: Vec::new(),
+            steps: STEPS_PER_POD.into(),
+            cost: RUNTIME_BUDGET.into(),
+            answers: RefCell::default(),
+            selected: RefCell::default(),
+        };
+        let mut seen = HashSet::new();
+        for claim in &pod.resource_claims {
+            let (name, added) = match claim {
+                ClaimRef::Pending(entry) => {
+                    (entry, Err("is not made from its template yet".into()))
+                }
+                _ if !seen.insert(claim.key()) => continue,
+                ClaimRef::Named(key) => (&key.name, needs.add(pod, key, false)),
+                ClaimRef::Generated(key) => (&key.name, needs.add(pod, key, true)),
+            };
+            added
+                .map_err(|why| NoDevices::Claim(format!("resourceclaim {name:?} {why}").into()))?;
+        }
+        Ok(needs)
+    }
+
+    fn add(&mut self, pod: &PodInfo, key: &ObjectKey, is_own: bool) -> Result<(), String> {
+        let claim = self.devices.claims.get(key).ok_or("not found")?;
+        let mut owners = claim.metadata.owner_references.iter().flatten();
+        if is_own && !owners.any(|owner| owner.controller == Some(true) && *owner.uid == *pod.uid) {
+            return Err("was not made for this pod".into());
+        }
+        admits(claim, &pod.uid)?;
+        if let Some(allocation) = self.devices.allocation(claim) {
+            let reach = Reach::selected_by(allocation.node_selector.as_ref());
+            self.allocated.push((Reservation::of(claim, allocation), reach));
+        } else {
+            let read = Unallocated::of(claim, &self.devices.classes);
+            self.unallocated.push(read.map_err(|why| format!("can't be allocated: {why}"))?);
+        }
+        Ok(())
+    }
+
+    /// What each claim has or gets if the pod goes to the node.
+    pub fn on(&self, node: &NodeState) -> Answer {
+        if let Some((far, _)) = self.allocated.iter().find(|(_, reach)| !reach.includes(node)) {
+            return Err(NoDevices::Elsewhere(far.claim.name.as_str().into()));
+        }
+        let allocate = || self.allocate(node).map_err(|why| NoDevices::Unallocatable(why.into()));
+        let mut answers = self.answers.borrow_mut();
+        let mut all = answers.entry(node.name.clone()).or_insert_with(allocate).clone()?;
+        all.extend(self.allocated.iter().map(|(reservation, _)| reservation.clone()));
+        Ok(all)
+    }
+
+    fn allocate(&self, node: &NodeState) -> Result<Vec<Reservation>, String> {
+        let (devices, fault) = self.devices.pools.on(node);
+        let left = self.devices.pools.left(&devices, |device| self.devices.is_taken(device));
+        let supply = Supply { devices, fault, left };
+        let mut requests = Vec::new();
+        for claim in &self.unallocated {
+            for request in &claim.requests {
+                let offers = self.offers(claim, request, &supply);
+                requests.push(offers.map_err(|why| format!("claim {}: {why}", claim.name()))?);
+            }
+        }
+        let allowed = self.steps.get().clamp(FEWEST_STEPS, STEPS_PER_NODE);
+        let mut steps = allowed;
+        let picks = search(&requests, supply.left, &mut steps);
+        self.steps.set(self.steps.get().saturating_sub(allowed - steps));
+        let picks = picks?;
+        let claims = self.unallocated.iter();
+        Ok(claims
+            .map(|c| Reservation::of(&c.object, allocation::of(c, &picks, node).into()))
+            .collect())
+    }
+
+    /// The alternatives of a request that could be satisfied if it were the only one: at least one.
+    fn offers<'a>(
+        &self,
+        claim: &'a Unallocated,
+        request: &'a [Alternative],
+        supply: &Supply<'a>,
+    ) -> Result<Vec<Offer<'a>>, String> {
+        let (mut offers, mut lacks) = (Vec::new(), Vec::new());
+        for alternative in request {
+            let name = &alternative.name;
+            let mut selected = Vec::new();
+            for &device in &supply.devices {
+                let failed =
+                    |error| format!("a selector of {name} fails on {}: {error}", device.id);
+                if self.selects(alternative, device).map_err(failed)? {
+                    selected.push(device);
+                }
+            }
+            let count = alternative.count.unwrap_or(selected.len().max(1));
+            match self.available(alternative, count, selected, supply) {
+                Ok(devices) => offers.push(Offer { claim, alternative, count, devices }),
+                Err(lack) => lacks.push(format!("request {name} {lack}")),
+            }
+        }
+        if offers.is_empty() { Err(lacks.join("; ")) } else { Ok(offers) }
+    }
+
+    fn selects(&self, alternative: &Alternative, device: &Device) -> Result<bool, EvalError> {
+        let pair = (ptr::from_ref(alternative), ptr::from_ref(device));
+        if let Some(known) = self.selected.borrow().get(&pair) {
+            return Ok(*known);
+        }
+        let allowed = self.cost.get().min(PER_CALL_LIMIT);
+        let mut budget = Budget::new(allowed);
+        let mut each = alternative.selectors.iter().map(|s| s.matches(device.input(), &mut budget));
+        let answer = each.find(|answer| *answer != Ok(true)).unwrap_or(Ok(true));
+        self.cost.set(self.cost.get() - (allowed - budget.remaining()));
+        let selected = answer?;
+        self.selected.borrow_mut().insert(pair, selected);
+        Ok(selected)
+    }
+
+    /// Those of the selected devices that can be had, or why they are fewer than `count`.
+    fn available<'a>(
+        &self,
+        alternative: &Alternative,
+        count: usize,
+        selected: Vec<&'a Device>,
+        supply: &Supply<'_>,
+    ) -> Result<Vec<&'a Device>, String> {
+        if let (None, Some(fault)) = (alternative.count, supply.fault) {
+            return Err(format!("needs all devices, but {fault}"));
+        }
+        if count > MAX_PER_CLAIM {
+            return Err(format!("needs {count} devices, but a claim holds {MAX_PER_CLAIM}"));
+        }
+        let (mut free, mut hindered) = (Vec::new(), BTreeMap::<String, usize>::new());
+        for &device in &selected {
+            match self.hindrance(alternative, device, &supply.left) {
+                Some(why) => *hindered.entry(why).or_default() += 1,
+                None => free.push(device),
+            }
+        }
+        if free.len() >= count {
+            return Ok(free);
+        }
+        let mut facts = vec![format!("{} of {} match", selected.len(), supply.devices.len())];
+        facts.extend(hindered.iter().map(|(why, devices)| format!("{devices} {why}")));
+        facts.extend(supply.fault.map(String::from));
+        Err(format!("needs {count} device(s), {} available ({})", free.len(), facts.join(", ")))
+    }
+
+    fn hindrance(&self, of: &Alternative, device: &Device, left: &Counters<'_>) -> Option<String> {
+        if let Some(field) = device.unsupported {
+            Some(format!("with unsupported {field}"))
+        } else if let Some(taint) = self.devices.taints(device).find(|taint| !of.tolerates(taint)) {
+            Some(format!("with untolerated taint {}", taint.key))
+        } else if of.admin_access {
+            None
+        } else if self.devices.is_taken(device) {
+            Some("in use".into())
+        } else {
+            (!device.fits(left)).then(|| "short of shared counters".into())
+        }
+    }
+}

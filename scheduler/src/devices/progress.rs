@@ -1,0 +1,82 @@
+//! What is to be written next to a claim, so that it is reserved for a pod or no longer.
+//!
+//! Each write names the version that it was decided on. So it happens at most once, never after somebody
+//! else's, and once the claim shows another version no copy of it can happen any more.
+
+use super::claim::{Reservation, admits, allocation, consumers, is_reserved_for};
+use crate::pod::PodInfo;
+use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimConsumerReference};
+use serde_json::{Value, json};
+
+/// It keeps a claim until the claim controller has taken its devices back.
+pub(crate) const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
+
+/// What a claim needs next.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Step {
+    /// Nothing.
+    Done,
+    /// This merge patch.
+    Patch(Value),
+    /// This merge patch of its status.
+    PatchStatus(Value),
+    /// It can't become what it should, and why.
+    Broken(String),
+}
+
+/// Towards a claim that is protected, allocated as promised, and reserved for the pod.
+pub(crate) fn reserve(pod: &PodInfo, promised: &Reservation, claim: &ResourceClaim) -> Step {
+    if let Err(why) = admits(claim, &pod.uid) {
+        return Step::Broken(why);
+    }
+    let mut patch = precondition(claim);
+    match allocation(claim) {
+        // Other devices than the promised ones will do, if the same nodes reach them.
+        Some(has) if has.node_selector != promised.allocation.node_selector => {
+            return Step::Broken("was allocated for other nodes meanwhile".into());
+        }
+        Some(_) if is_reserved_for(claim, &pod.uid) => return Step::Done,
+        Some(_) => {}
+        None if is_protected(claim) => patch["status"]["allocation"] = json!(promised.allocation),
+        None => {
+            patch["metadata"]["finalizers"] = finalizers(claim).chain([FINALIZER]).collect();
+            return Step::Patch(patch);
+        }
+    }
+    let consumer = ResourceClaimConsumerReference {
+        api_group: None,
+        resource: "pods".into(),
+        name: pod.key.name.clone(),
+        uid: pod.uid.to_string(),
+    };
+    patch["status"]["reservedFor"] = json!([consumers(claim), &[consumer]].concat());
+    Step::PatchStatus(patch)
+}
+
+/// Towards a claim that is not reserved for the pod. With its last consumer go the devices that a scheduler
+/// gave it.
+pub(crate) fn release(pod: &PodInfo, claim: &ResourceClaim) -> Step {
+    if !is_reserved_for(claim, &pod.uid) {
+        return Step::Done;
+    }
+    let others: Vec<_> = consumers(claim).iter().filter(|other| *other.uid != *pod.uid).collect();
+    let mut patch = precondition(claim);
+    patch["status"] = match others.is_empty() && is_protected(claim) {
+        true => json!({"reservedFor": null, "allocation": null, "devices": null}),
+        false => json!({"reservedFor": others}),
+    };
+    Step::PatchStatus(patch)
+}
+
+fn finalizers(claim: &ResourceClaim) -> impl Iterator<Item = &str> {
+    claim.metadata.finalizers.iter().flatten().map(String::as_str)
+}
+
+fn is_protected(claim: &ResourceClaim) -> bool {
+    finalizers(claim).any(|finalizer| finalizer == FINALIZER)
+}
+
+fn precondition(claim: &ResourceClaim) -> Value {
+    let meta = &claim.metadata;
+    json!({"metadata": {"uid": meta.uid, "resourceVersion": meta.resource_version}})
+}

@@ -1,0 +1,48 @@
+//! Devices for the pod's resource claims: those that they have must reach the node, those that they lack must
+//! be free there.
+
+use super::interface::Plugin;
+use crate::devices::claim::Reservation;
+use crate::devices::needs::Needs;
+use crate::devices::refusal::NoDevices;
+use crate::node::NodeState;
+use crate::pod::PodInfo;
+use crate::snapshot::Snapshot;
+use std::rc::Rc;
+
+/// Refuses a node where a resource claim of the pod has or gets no devices. None for a pod without any.
+#[derive(Clone, Debug, Default)]
+pub struct DynamicResources(Option<Rc<Result<Needs, NoDevices>>>);
+
+impl DynamicResources {
+    /// What the claims have or get on the node. Kept out of the loop over nodes, which most pods go through
+    /// without claims.
+    #[cold]
+    pub(crate) fn on(&self, node: &NodeState) -> Result<Vec<Reservation>, NoDevices> {
+        let Some(needs) = self.0.as_deref() else { return Ok(Vec::new()) };
+        needs.as_ref().map_err(Clone::clone)?.on(node)
+    }
+}
+
+impl Plugin for DynamicResources {
+    type Reason = NoDevices;
+
+    fn prepare(pod: &PodInfo, snapshot: &Snapshot) -> Self {
+        let needs = || Needs::of(pod, snapshot.devices().clone()).into();
+        DynamicResources((!pod.resource_claims.is_empty()).then(needs))
+    }
+
+    fn refuses(&self) -> Option<NoDevices> {
+        self.0.as_deref()?.as_ref().err().cloned()
+    }
+
+    #[inline]
+    fn filter(&self, _pod: &PodInfo, node: &NodeState) -> Result<(), NoDevices> {
+        if self.0.is_none() { Ok(()) } else { self.on(node).map(drop) }
+    }
+
+    #[inline]
+    fn is_local(&self) -> bool {
+        self.0.is_none()
+    }
+}

@@ -1,0 +1,118 @@
+//! Pods whose resource claims are being written: reserved before the pod is bound, or released because it
+//! fits nowhere with the devices that an earlier attempt has left it.
+//!
+//! The pod stays taken in the queue meanwhile, so it is never decided on a claim that a write of its own may
+//! yet change. These tasks are apart from the shell's requests: claims that can't be written hold up no pod
+//! that has none.
+
+use super::{Outcome, Shell, reference};
+use crate::binding::{Found, found};
+use crate::devices::progress;
+use crate::plugin::Plugins;
+use crate::pod::PodInfo;
+use crate::reason::ClusterEvents;
+use k8s_openapi::api::core::v1::Pod;
+use rkube_runtime::{ClientError, EventType};
+use std::sync::Arc;
+use std::time::Instant;
+
+impl Shell {
+    /// Takes in what has happened to claims and devices.
+    pub(super) fn look_at_devices(&mut self) -> ClusterEvents {
+        let mut events = ClusterEvents::default();
+        while let Some(change) = self.devices.try_next() {
+            events = ClusterEvents::DEVICES_CHANGED;
+            change.apply(self.snapshot.devices_mut());
+        }
+        events
+    }
+
+    /// The pod was given a node: writes what its claims were promised.
+    pub(super) fn reserve(&mut self, pod: Arc<PodInfo>) {
+        let promised = self.snapshot.devices().promised(&pod.uid).to_vec();
+        let (writer, delayed) = (self.claim_writer.clone(), self.warner(&pod));
+        self.reserving.spawn(async move {
+            for one in &promised {
+                let done = writer.drive(one, |c| progress::reserve(&pod, one, c), &delayed).await;
+                if done.is_err() {
+                    return Outcome::Reserved(pod, done);
+                }
+            }
+            Outcome::Reserved(pod, Ok(()))
+        });
+    }
+
+    pub(super) fn reserved(
+        &mut self,
+        pod: Arc<PodInfo>,
+        done: Result<(), String>,
+        now: Instant,
+    ) -> ClusterEvents {
+        self.catch_up(&pod);
+        self.snapshot.devices_mut().end_promise(&pod.uid);
+        let events = ClusterEvents::DEVICES_CHANGED;
+        let Some(node) = self.snapshot.assumed_on(&pod.uid).cloned() else { return events };
+        let state = self.snapshot.node(&node).filter(|state| state.known);
+        let why = match done {
+            Ok(()) if state.is_some_and(|n| Plugins::node_allows(&pod, n, &self.snapshot)) => {
+                self.settle(pod, node, now);
+                return events;
+            }
+            Ok(()) => format!("node {node} takes the pod no more"),
+            Err(why) => why,
+        };
+        events.or(self.start_over(&pod, format!("reserving devices: {why}"), now))
+    }
+
+    /// Frees the claims that are reserved for a refused pod, which may tie it to a node that is no good any
+    /// more. False if there are none.
+    pub(super) fn release(&mut self, pod: &Arc<PodInfo>) -> bool {
+        let (devices, claims) = (self.snapshot.devices(), pod.resource_claims.iter());
+        let held: Vec<_> = claims.filter_map(|c| devices.reserved(c.key()?, &pod.uid)).collect();
+        if held.is_empty() {
+            return false;
+        }
+        let (writer, delayed) = (self.claim_writer.clone(), self.warner(pod));
+        let (client, pod) = (self.scheduler.client.clone(), pod.clone());
+        self.reserving.spawn(async move {
+            let release = async {
+                // A binding that the watch has not shown yet may have put the devices to use.
+                let live = client.get_live::<Pod>(&pod.key).await.map_err(|e| e.to_string())?;
+                if matches!(found(live.as_ref(), &pod.uid), Found::Unbound) {
+                    for one in &held {
+                        writer.drive(one, |claim| progress::release(&pod, claim), &delayed).await?;
+                    }
+                }
+                Ok::<_, String>(())
+            };
+            if let Err(error) = release.await {
+                tracing::warn!(pod = %pod.key, error, "resource claims not released");
+            }
+            Outcome::Released(pod)
+        });
+        true
+    }
+
+    pub(super) fn released(&mut self, pod: &PodInfo, now: Instant) -> ClusterEvents {
+        self.catch_up(pod);
+        self.queue.failed(&pod.uid, now);
+        ClusterEvents::DEVICES_CHANGED
+    }
+
+    /// What was written to the pod's claims is in the cache by now, though the feed may not have heard yet.
+    fn catch_up(&mut self, pod: &PodInfo) {
+        let claims = self.scheduler.caches.store();
+        for key in pod.resource_claims.iter().filter_map(|claim| claim.key()) {
+            self.snapshot.devices_mut().set_claim(key, claims.get(key));
+        }
+    }
+
+    /// Says on the pod why it takes longer.
+    fn warner(&self, pod: &Arc<PodInfo>) -> impl Fn(&ClientError) + use<> {
+        let (recorder, pod) = (self.scheduler.recorder.named(&pod.profile.name), pod.clone());
+        move |error| {
+            let message = format!("{error}; trying again");
+            recorder.event_about(reference(&pod), EventType::Warning, "FailedScheduling", &message);
+        }
+    }
+}

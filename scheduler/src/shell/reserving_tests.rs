@@ -1,0 +1,190 @@
+//! Pods with resource claims, from the decision to the Binding. The watch shows no write of the scheduler.
+
+use super::*;
+use crate::devices::progress::FINALIZER;
+use crate::devices::tests::{claim, class, gpus, one, slice, using, write};
+use k8s_openapi::api::resource::v1::{DeviceClass, ResourceClaim, ResourceSlice};
+use serde_json::from_value;
+
+/// The resource claims of the API server.
+#[derive(Default)]
+pub(super) struct Claims {
+    live: HashMap<String, Value>,
+    /// The code with which writes to a claim's status fail.
+    failing: HashMap<&'static str, u16>,
+    /// The last write that failed so.
+    failed: Value,
+    conflicts: usize,
+}
+
+impl Claims {
+    pub fn answer(&mut self, method: &Method, path: &str, body: &[u8]) -> Answer {
+        let name = path.trim_end_matches("/status");
+        let Some(live) = self.live.get_mut(name) else { return not_found() };
+        if method == Method::PATCH {
+            let patch: Value = serde_json::from_slice(body).unwrap();
+            assert_eq!(patch["status"].is_object(), name != path);
+            if let Some(&code) = self.failing.get(name).filter(|_| name != path) {
+                self.failed = patch;
+                return Some((code, status(&format!("code {code}"), code)));
+            }
+            if !write(live, &patch) {
+                self.conflicts += 1;
+                return Some((409, status("Conflict", 409)));
+            }
+        }
+        Some((200, live.clone()))
+    }
+
+    /// What must hold when a pod is bound.
+    pub fn assert_reserved_for(&self, pod: &Pod) {
+        let pod = PodInfo::of(pod);
+        for claim in &pod.resource_claims {
+            let live = &self.live[&claim.key().unwrap().name];
+            let consumer = json!({"resource": "pods", "name": pod.key.name, "uid": pod.uid});
+            assert!(live["status"]["reservedFor"].as_array().unwrap().contains(&consumer));
+            assert!(live["status"]["allocation"].is_object());
+            assert_eq!(live["metadata"]["finalizers"], json!([FINALIZER]));
+        }
+    }
+}
+
+impl Running {
+    fn with_a_node() -> Self {
+        let backoff = Backoff { first: Duration::from_millis(5), ..Backoff::default() };
+        let r = start_with(SchedulerConfig { backoff, ..SchedulerConfig::default() }, &[]);
+        r.add_node("n", "4");
+        r
+    }
+
+    /// With the claims `a` and `b`, which both want it.
+    fn with_one_device() -> Self {
+        let r = Running::with_a_node();
+        r.add_device_class();
+        r.add_device("n");
+        ["a", "b"].iter().for_each(|name| r.add_resource_claim(name));
+        r
+    }
+
+    fn add_device_class(&self) {
+        self.caches.store::<DeviceClass>().apply(from_value(class()).unwrap());
+    }
+
+    fn add_device(&self, node: &str) {
+        self.caches.store::<ResourceSlice>().apply(from_value(slice(node, gpus(&[0]))).unwrap());
+    }
+
+    fn add_resource_claim(&self, name: &str) {
+        self.fake.claims.lock().live.insert(name.into(), claim(name, one(json!({}))));
+        self.change_resource_claim(name, json!({}));
+    }
+
+    fn change_resource_claim(&self, name: &str, patch: Value) {
+        let mut claims = self.fake.claims.lock();
+        let live = claims.live.get_mut(name).unwrap();
+        assert!(write(live, &patch));
+        self.caches.store::<ResourceClaim>().apply(from_value(live.clone()).unwrap());
+    }
+
+    /// Waits for an event of the pod with these words.
+    async fn hears(&mut self, pod: &str, words: &str) {
+        loop {
+            let next = tokio::time::timeout(Duration::from_secs(30), self.events.recv());
+            let event = next.await.expect(words).unwrap();
+            if event.involved.name.as_deref() == Some(pod) && event.message.contains(words) {
+                return;
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_pod_is_tried_again_as_each_thing_that_it_lacks_appears() {
+    let mut r = Running::with_a_node();
+    let mut p = pod("p", "1");
+    p["spec"]["resourceClaims"] = json!([{"name": "gpu", "resourceClaimTemplateName": "t"}]);
+    r.add_pod(p.clone());
+    r.hears("p", "is not made from its template yet").await;
+    // The fake replaces a status as a whole, so the condition has to be there first.
+    while r.fake.patches.lock().is_empty() {
+        tokio::task::yield_now().await;
+    }
+    p["status"] = json!({"resourceClaimStatuses": [{"name": "gpu"}]});
+    r.add_pod(p);
+    r.hears("p", "assigned").await;
+    r.add_pod(using("q", &["a"]));
+    r.hears("q", "\"a\" not found").await;
+    r.add_resource_claim("a");
+    r.hears("q", "device class gpu does not exist").await;
+    r.add_device_class();
+    r.hears("q", "0 of 0 match").await;
+    r.add_device("n");
+    r.hears("q", "assigned").await;
+    r.end().await;
+}
+
+#[tokio::test]
+async fn a_claim_is_shared_and_its_device_is_not_even_by_the_next_leader() {
+    let mut r = Running::with_one_device();
+    write(r.fake.claims.lock().live.get_mut("a").unwrap(), &json!({}));
+    let sharers = ["p1", "p2", "p3", "p4"];
+    sharers.iter().for_each(|name| r.add_pod(using(name, &["a"])));
+    r.add_pod(using("q", &["b"]));
+    r.hears("q", "1 in use").await;
+    for name in sharers {
+        assert_eq!(r.bound_to(name).await, "n");
+    }
+    assert_eq!(r.fake.claims.lock().conflicts, 1, "for the change that the watch did not show");
+    r.change_leader().await;
+    r.add_pod(using("s", &["b"]));
+    r.hears("s", "1 in use").await;
+    r.change_resource_claim("a", json!({"status": null}));
+    r.hears("q", "assigned").await;
+    r.end().await;
+}
+
+#[tokio::test]
+async fn a_refused_write_frees_the_device() {
+    let mut r = Running::with_one_device();
+    r.fake.claims.lock().failing.insert("a", 403);
+    r.add_pod(using("p", &["a"]));
+    r.hears("p", "reserving devices: patch status of ResourceClaim default/a: code 403").await;
+    r.add_pod(using("q", &["b"]));
+    r.hears("q", "assigned").await;
+    assert_eq!(r.bindings(), [("q".into(), "n".into())]);
+    r.end().await;
+}
+
+#[tokio::test]
+async fn a_write_that_may_yet_happen_keeps_the_device_beyond_its_pod() {
+    let mut r = Running::with_one_device();
+    r.fake.claims.lock().failing.insert("a", 504);
+    r.add_pod(using("p", &["a"]));
+    r.hears("p", "code 504; trying again").await;
+    r.fake.pods.delete(&r.fake.pods.named("default", "p").unwrap());
+    r.fake.claims.lock().failing.insert("a", 403);
+    r.hears("p", "code 403; trying again").await;
+    r.add_pod(using("q", &["b"]));
+    r.hears("q", "1 in use").await;
+    let late = r.fake.claims.lock().failed.clone();
+    r.change_resource_claim("a", late);
+    r.change_resource_claim("a", json!({"status": null}));
+    r.hears("q", "assigned").await;
+    assert_eq!(r.bindings(), [("q".into(), "n".into())]);
+    r.end().await;
+}
+
+#[tokio::test]
+async fn devices_on_a_node_that_has_gone_are_exchanged() {
+    let mut r = Running::with_one_device();
+    r.fake.claims.lock().failing.insert("a", 503);
+    r.add_pod(using("p", &["a"]));
+    r.hears("p", "trying again").await;
+    r.nodes.delete(&r.nodes.named("", "n").unwrap());
+    r.add_node("m", "4");
+    r.add_device("m");
+    r.fake.claims.lock().failing.clear();
+    r.hears("p", "m: claim a has its devices elsewhere").await;
+    r.hears("p", "assigned default/p to m").await;
+    r.end().await;
+}
