@@ -257,20 +257,55 @@ async fn who_makes_what_nothing_acts_on_is_told() {
     let claim = json!({"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaim",
         "metadata": {"name": "c"}, "spec": {}});
     let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "m"}});
-    for (group, plural, object, told) in [
-        ("/apis/resource.k8s.io/v1", "resourceclaims", &claim, true),
-        ("/api/v1", "configmaps", &map, false),
+    let rule = json!({"apiVersion": "resource.k8s.io/v1", "kind": "DeviceTaintRule",
+        "metadata": {"name": "r"}, "spec": {"taint": {"key": "k", "effect": "NoExecute"}}});
+    for (scope, plural, object, told) in [
+        ("/apis/resource.k8s.io/v1", "devicetaintrules", &rule, true),
+        ("/apis/resource.k8s.io/v1/namespaces/default", "resourceclaims", &claim, false),
+        ("/api/v1/namespaces/default", "configmaps", &map, false),
     ] {
-        let path = format!("{group}/namespaces/default/{plural}");
+        let path = format!("{scope}/{plural}");
         let json_type = ("content-type", "application/json");
         let (head, text) = host.answer(Method::POST, &path, json_type, object).await;
         assert_eq!(head.status, 201, "{text}");
         let warning = head.headers.get("warning").map(|v| v.to_str().unwrap().to_owned());
-        assert_eq!(
-            warning.is_some_and(|w| w.contains("nothing will allocate a device")),
-            told,
-            "{plural}"
-        );
+        assert_eq!(warning.is_some_and(|w| w.contains("but nothing will")), told, "{plural}");
+    }
+}
+
+#[tokio::test]
+async fn admin_access_to_devices_needs_a_label_on_the_namespace() {
+    let host = Host::start().await;
+    let scope = "/apis/resource.k8s.io/v1/namespaces/default";
+    let label = async |value: &str| {
+        let patch = json!({"metadata": {"labels": {"resource.kubernetes.io/admin-access": value}}});
+        assert_eq!(host.patch("/api/v1/namespaces/default", &patch).await.0, 200);
+    };
+    let exactly = json!({"deviceClassName": "gpu", "adminAccess": true});
+    let spec = json!({"devices": {"requests": [{"name": "r", "exactly": exactly}]}});
+    for (kind, spec) in [("ResourceClaimTemplate", json!({"spec": spec})), ("ResourceClaim", spec)]
+    {
+        let path = format!("{scope}/{}s", kind.to_lowercase());
+        let object = json!({"apiVersion": "resource.k8s.io/v1", "kind": kind,
+            "metadata": {"name": "c"}, "spec": spec});
+        for (value, code) in [("yes", 422), ("true", 201)] {
+            label(value).await;
+            let json_type = ("content-type", "application/json");
+            let (head, text) = host.answer(Method::POST, &path, json_type, &object).await;
+            assert_eq!(head.status, code, "{text}");
+        }
+    }
+    let result =
+        json!({"request": "r", "driver": "a.io", "pool": "p", "device": "d", "adminAccess": true});
+    let granted = json!({"allocation": {"devices": {"results": [result]}}});
+    let reserved = json!({"reservedFor": [{"resource": "pods", "name": "p", "uid": "p"}]});
+    let path = format!("{scope}/resourceclaims/c/status");
+    for (value, status, code) in
+        [("", &granted, 422), ("true", &granted, 200), ("", &reserved, 200)]
+    {
+        label(value).await;
+        let (answered, claim) = host.patch(&path, &json!({"status": status})).await;
+        assert_eq!(answered, code, "{claim}");
     }
 }
 

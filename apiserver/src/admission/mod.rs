@@ -4,6 +4,7 @@
 //! plugin gets. Addresses and ports of Services are given out here too ([`services`]), but as part of
 //! the write: they carry the condition that nobody else has them.
 
+mod admin_access;
 mod attributes;
 mod chain;
 mod classes;
@@ -130,6 +131,7 @@ pub fn plugins() -> Vec<Box<dyn Plugin>> {
         Box::new(resize::PersistentVolumeClaimResize),
         Box::new(classes::RuntimeClass),
         Box::new(classes::DefaultIngressClass),
+        Box::new(admin_access::DeviceAdminAccess),
         Box::new(Policies::new(true)),
         Box::new(Webhooks::new(true, Arc::clone(&conditions))),
         Box::new(Policies::new(false)),

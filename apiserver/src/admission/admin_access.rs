@@ -1,0 +1,63 @@
+//! Administrative access reaches devices that others have, so it is asked for and granted only in namespaces
+//! that are labelled for it. Upstream has this among the rules of the kinds; ours see no other objects.
+
+use super::attributes::{Attributes, Operation};
+use super::chain::{Answer, Plugin};
+use super::lifecycle::namespace_key;
+use crate::core::Core;
+use rkube_api::{ApiError, FieldError};
+use serde_json::Value;
+use std::sync::Arc;
+
+const LABEL: &str = "resource.kubernetes.io/admin-access";
+
+/// Lists of claims and their templates, and the field of an item that means such access.
+const PLACES: [(&str, &str); 3] = [
+    ("spec.devices.requests", "exactly.adminAccess"),
+    ("spec.spec.devices.requests", "exactly.adminAccess"),
+    ("status.allocation.devices.results", "adminAccess"),
+];
+
+/// See the module.
+pub struct DeviceAdminAccess;
+
+impl Plugin for DeviceAdminAccess {
+    fn name(&self) -> &'static str {
+        "DeviceAdminAccess"
+    }
+
+    fn handles(&self, a: &Attributes<'_>) -> bool {
+        a.kind.group == "resource.k8s.io"
+            && a.kind.namespaced
+            && matches!(a.operation, Operation::Create | Operation::Update)
+    }
+
+    fn validate<'a>(&'a self, api: &'a Arc<Core>, a: &'a Attributes<'_>) -> Answer<'a> {
+        Box::pin(async move {
+            let Some(path) = newly_set(&a.object, a.old) else { return Ok(()) };
+            let stored = api.storage.fresh_view().await?.get(&namespace_key(&a.namespace));
+            let namespace = stored.and_then(|n| serde_json::from_slice::<Value>(&n.json).ok());
+            if namespace.is_some_and(|n| n["metadata"]["labels"][LABEL] == "true") {
+                return Ok(());
+            }
+            let detail = format!(
+                "admin access to devices requires the `{LABEL}: true` label on the containing namespace"
+            );
+            let fault = FieldError::Forbidden { path, detail };
+            Err(ApiError::invalid(&a.kind.group, &a.kind.kind, &a.name, &[fault]))
+        })
+    }
+}
+
+/// The lists are immutable, and what was admitted once must stay writable when the label goes.
+fn newly_set(new: &Value, old: &Value) -> Option<String> {
+    PLACES.into_iter().find_map(|(list, field)| {
+        let first = |of| at(of, list).as_array()?.iter().position(|item| *at(item, field) == true);
+        let index = first(new).filter(|_| first(old).is_none())?;
+        Some(format!("{list}[{index}].{field}"))
+    })
+}
+
+fn at<'a>(value: &'a Value, path: &str) -> &'a Value {
+    path.split('.').fold(value, |value, key| &value[key])
+}
