@@ -36,6 +36,11 @@ fn class() -> Kind {
                 let list = SPEC.field("selectors");
                 selectors(faults, &list, spec(object));
             },
+            // Drivers' charts set it, and their classes serve claims all the same.
+            warnings: |object| {
+                let warning = "spec.extendedResourceName is not supported: pods get these devices by resourceClaims only";
+                get(spec(object), "extendedResourceName").map(|_| warning.into()).into_iter().collect()
+            },
             ..Rules::default()
         })
 }

@@ -561,6 +561,14 @@ fn what_the_scheduler_could_not_read_of_devices_is_refused() {
 }
 
 #[test]
+fn a_class_that_stands_for_an_extended_resource_is_warned_of() {
+    for (spec, warnings) in [(json!({}), 0), (json!({"extendedResourceName": "a.io/gpu"}), 1)] {
+        let class = object("resource.k8s.io/v1", "DeviceClass", json!({"spec": spec}));
+        assert_eq!(kind_of(&class).strategy.warnings(&class).len(), warnings);
+    }
+}
+
+#[test]
 fn an_allocation_is_taken_back_but_never_changed() {
     let given =
         |device: &str| json!({"allocation": {"devices": {"results": [{"device": device}]}}});
