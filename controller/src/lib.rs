@@ -35,6 +35,7 @@ pub mod policy;
 pub mod protection;
 pub mod quota;
 pub mod replicaset;
+mod resourceclaim;
 mod resources;
 pub mod rootca;
 mod run;

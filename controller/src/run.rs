@@ -3,8 +3,8 @@
 use crate::{
     ControllersConfig, aggregation, attach, autoscaler, balancer, certificates, context::Context,
     cronjob, daemonset, deployment, disruption, endpoints, endpointslice, garbage, gateway,
-    ingress, job, mirroring, namespace, node, podgc, policy, protection, quota, replicaset, rootca,
-    serviceaccount, statefulset, tokens, volume,
+    ingress, job, mirroring, namespace, node, podgc, policy, protection, quota, replicaset,
+    resourceclaim, rootca, serviceaccount, statefulset, tokens, volume,
 };
 use futures::future::BoxFuture;
 use rkube_api::authority::Authority;
@@ -75,6 +75,7 @@ const CONTROLLERS: &[(&str, Start)] = &[
     ("serviceaccount-token", WithKeys(|ctx, keys| Box::pin(tokens::start(ctx, keys)))),
     ("root-ca-certificate-publisher", WithKeys(|ctx, keys| Box::pin(rootca::start(ctx, keys)))),
     ("clusterrole-aggregation", Plain(|ctx| Box::pin(aggregation::start(ctx)))),
+    ("resourceclaim", Plain(|ctx| Box::pin(resourceclaim::start(ctx)))),
     ("resourcequota", Plain(|ctx| Box::pin(quota::start(ctx)))),
     ("persistentvolume-binder", Plain(|ctx| Box::pin(volume::start_binder(ctx)))),
     ("persistentvolume-attach-detach", Plain(|ctx| Box::pin(attach::start(ctx)))),

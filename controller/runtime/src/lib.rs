@@ -22,6 +22,7 @@ pub mod list_watch;
 pub mod metrics;
 pub mod queue;
 pub mod reconcile;
+pub mod resource_claim;
 pub mod runner;
 pub mod workqueue;
 

@@ -19,7 +19,9 @@ use k8s_openapi::{
         networking::v1::{Ingress, IngressClass},
         policy::v1::PodDisruptionBudget,
         rbac::v1::ClusterRole,
-        resource::v1::{DeviceClass, DeviceTaintRule, ResourceClaim, ResourceSlice},
+        resource::v1::{
+            DeviceClass, DeviceTaintRule, ResourceClaim, ResourceClaimTemplate, ResourceSlice,
+        },
         storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment},
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
@@ -131,6 +133,7 @@ cached!(PodDisruptionBudget, namespaced);
 cached!(ReplicaSet, namespaced);
 cached!(ReplicationController, namespaced);
 cached!(ResourceClaim, namespaced);
+cached!(ResourceClaimTemplate, namespaced);
 cached!(ResourceQuota, namespaced);
 cached!(ResourceSlice, cluster);
 cached!(Secret, namespaced);

@@ -1,0 +1,46 @@
+//! Claims for devices, before and after the scheduler allocates them: pods get theirs from templates
+//! ([`pods`]), and what ended pods had becomes free for others ([`release`]).
+
+mod pods;
+mod release;
+#[cfg(test)]
+mod tests;
+
+use crate::{
+    common::{controller_of, namespace},
+    context::Context,
+};
+use k8s_openapi::api::{
+    core::v1::Pod,
+    resource::v1::{ResourceClaim, ResourceClaimConsumerReference as Consumer},
+};
+use kube::api::Patch;
+use rkube_runtime::ObjectKey;
+use serde_json::{Value, json};
+
+/// Runs the controller until the future is dropped, or a half of it falls.
+pub(crate) async fn start(ctx: Context) {
+    ctx.caches.store::<Pod>().wait_synced().await;
+    ctx.caches.store::<ResourceClaim>().wait_synced().await;
+    tokio::select! {
+        () = pods::start(&ctx) => {}
+        () = release::start(&ctx) => {}
+    }
+}
+
+fn is_bound(pod: &Pod) -> bool {
+    pod.spec.as_ref().and_then(|spec| spec.node_name.as_ref()).is_some_and(|node| !node.is_empty())
+}
+
+/// The pod that a claim was made for.
+fn owner(claim: &ResourceClaim) -> Option<ObjectKey> {
+    let owner =
+        controller_of(&claim.metadata).filter(|o| o.api_version == "v1" && o.kind == "Pod")?;
+    Some(ObjectKey::new(namespace(&claim.metadata), &owner.name))
+}
+
+/// A patch that fails unless the claim is still as we know it: the scheduler writes the same fields.
+fn if_unchanged(claim: &ResourceClaim, mut patch: Value) -> Patch<Value> {
+    patch["metadata"]["resourceVersion"] = json!(claim.metadata.resource_version);
+    Patch::Merge(patch)
+}

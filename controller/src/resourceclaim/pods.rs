@@ -1,0 +1,234 @@
+//! A pod gets a claim of its own for each template that it names, and their names in its status. One that came to
+//! its node without the scheduler gets its reservations here too.
+
+use super::{Consumer, if_unchanged, is_bound, owner};
+use crate::{
+    claim::unless_gone,
+    common::{annotation, controlled_by, fnv32, generated_name, is_active, name, suffix_of, uid},
+    context::Context,
+};
+use async_trait::async_trait;
+use jiff::Timestamp;
+use k8s_openapi::{
+    api::{
+        core::v1::{Pod, PodResourceClaim},
+        resource::v1::{ResourceClaim, ResourceClaimTemplate},
+    },
+    apimachinery::pkg::apis::meta::v1::ObjectMeta,
+};
+use kube::api::Patch;
+use rkube_runtime::{
+    ActError, Change, Controller, EventType, ObjectKey, Plan, Reconcile, Recorder, Store,
+    WorkQueue,
+    resource_claim::{
+        allocation, claim_name, consumers, entries, is_made_for, is_reserved_for, needs_claim,
+    },
+};
+use serde_json::json;
+use std::sync::Arc;
+
+/// On a claim from a template: the entry of the pod's `resourceClaims` that it is for.
+const ENTRY: &str = "resource.kubernetes.io/pod-claim-name";
+/// Names that are tried for one claim.
+const NAMES: u8 = 4;
+
+/// A pod, its templates, and the claims under the names that its own have or may get.
+pub struct View {
+    pub pod: Arc<Pod>,
+    pub claims: Vec<Arc<ResourceClaim>>,
+    pub templates: Vec<Arc<ResourceClaimTemplate>>,
+}
+
+#[derive(Debug, PartialEq)]
+pub enum Action {
+    Create(Box<ResourceClaim>),
+    /// Say in the pod's status which claim an entry stands for.
+    Record {
+        entry: String,
+        claim: String,
+    },
+    /// Add the pod to the claim's consumers.
+    Reserve(Arc<ResourceClaim>),
+    /// Tell why a claim can't be made.
+    Refuse(String),
+}
+
+pub struct Rule;
+
+impl Reconcile for Rule {
+    type View = View;
+    type Action = Action;
+
+    fn reconcile(&self, view: &View, _now: Timestamp) -> Plan<Action> {
+        let entries = entries(&view.pod).filter(|_| is_active(&view.pod));
+        let step = |entry: &PodResourceClaim| match &entry.resource_claim_template_name {
+            Some(_) if !needs_claim(&view.pod, entry) => None,
+            Some(template) => view.generate(entry, template),
+            None => view.reserve(view.claim(entry.resource_claim_name.as_ref()?)?),
+        };
+        Plan::of(entries.filter_map(step).collect())
+    }
+}
+
+impl View {
+    fn claim(&self, wanted: &str) -> Option<&Arc<ResourceClaim>> {
+        self.claims.iter().find(|claim| name(&claim.metadata) == wanted)
+    }
+
+    /// The next step for an entry that names a template.
+    fn generate(&self, entry: &PodResourceClaim, template: &str) -> Option<Action> {
+        let pod = &self.pod;
+        let is_recorded =
+            |claim: &ResourceClaim| claim_name(pod, entry) == Some(name(&claim.metadata));
+        let is_own = |claim: &&Arc<ResourceClaim>| {
+            is_made_for(claim, pod)
+                && (is_recorded(claim) || annotation(&claim.metadata, ENTRY) == Some(&entry.name))
+        };
+        match names(pod, entry).filter_map(|name| self.claim(&name)).find(is_own) {
+            Some(claim) if is_recorded(claim) => self.reserve(claim),
+            Some(claim) => Some(Action::Record {
+                entry: entry.name.clone(),
+                claim: name(&claim.metadata).to_owned(),
+            }),
+            None => Some(match self.new_claim(entry, template) {
+                Ok(claim) => Action::Create(Box::new(claim)),
+                Err(why) => Action::Refuse(format!("PodResourceClaim {}: {why}", entry.name)),
+            }),
+        }
+    }
+
+    fn new_claim(&self, entry: &PodResourceClaim, template: &str) -> Result<ResourceClaim, String> {
+        let found = self.templates.iter().find(|known| name(&known.metadata) == template);
+        let found = found.ok_or_else(|| format!("ResourceClaimTemplate {template:?} not found"))?;
+        let template = found.spec.clone().unwrap_or_default();
+        let ObjectMeta { labels, mut annotations, .. } = template.metadata.unwrap_or_default();
+        annotations.get_or_insert_default().insert(ENTRY.into(), entry.name.clone());
+        let free = names(&self.pod, entry).find(|name| self.claim(name).is_none());
+        let metadata = ObjectMeta {
+            name: Some(free.ok_or("all names for its claim are taken")?),
+            namespace: self.pod.metadata.namespace.clone(),
+            owner_references: Some(vec![controlled_by(&self.pod.metadata, "v1", "Pod")]),
+            annotations,
+            labels,
+            ..ObjectMeta::default()
+        };
+        Ok(ResourceClaim { metadata, spec: template.spec, status: None })
+    }
+
+    fn reserve(&self, claim: &Arc<ResourceClaim>) -> Option<Action> {
+        let has_it = is_reserved_for(claim, uid(&self.pod.metadata));
+        let is_open = allocation(claim).is_some() && claim.metadata.deletion_timestamp.is_none();
+        (is_bound(&self.pod) && is_open && !has_it).then(|| Action::Reserve(claim.clone()))
+    }
+}
+
+/// The names that an entry's claim has or may get. They follow from the pod, so that the API server refuses a
+/// second claim that a late cache or a lost answer would have us make.
+fn names(pod: &Pod, entry: &PodResourceClaim) -> impl Iterator<Item = String> {
+    let base = format!("{}-{}", name(&pod.metadata), entry.name);
+    let generated = (0..NAMES).map(move |attempt| {
+        let hash = fnv32([&[attempt], uid(&pod.metadata).as_bytes(), entry.name.as_bytes()]);
+        generated_name(&base, &suffix_of(hash))
+    });
+    claim_name(pod, entry).map(str::to_owned).into_iter().chain(generated)
+}
+
+struct Shell {
+    ctx: Context,
+    pods: Store<Pod>,
+    claims: Store<ResourceClaim>,
+    templates: Store<ResourceClaimTemplate>,
+    events: Recorder,
+}
+
+pub async fn start(ctx: &Context) {
+    let queue = WorkQueue::new("resource_claim_pod", &ctx.metrics);
+    let (pods, claims) = (ctx.caches.store::<Pod>(), ctx.caches.store::<ResourceClaim>());
+    let templates = ctx.caches.store::<ResourceClaimTemplate>();
+    templates.wait_synced().await;
+    queue.feed(&pods, |change: &Change<Pod>| {
+        let entry = change.new.as_ref().and_then(|pod| entries(pod).next());
+        entry.map(|_| change.key.clone()).into_iter().collect()
+    });
+    let all = pods.clone();
+    queue.feed(&claims, move |change: &Change<ResourceClaim>| {
+        match change.latest().and_then(|claim| owner(claim)) {
+            Some(pod) => vec![pod],
+            None if change.old.as_deref().and_then(allocation).is_some() => Vec::new(),
+            None => naming(&all, &change.key, |entry| &entry.resource_claim_name),
+        }
+    });
+    let all = pods.clone();
+    queue.feed(&templates, move |change: &Change<ResourceClaimTemplate>| {
+        naming(&all, &change.key, |entry| &entry.resource_claim_template_name)
+    });
+    let events = ctx.recorder("resource_claim");
+    ctx.run(Shell { ctx: ctx.clone(), pods, claims, templates, events }, queue, 4).await;
+}
+
+/// The pods that name an object in this field of an entry.
+fn naming(
+    pods: &Store<Pod>,
+    object: &ObjectKey,
+    field: fn(&PodResourceClaim) -> &Option<String>,
+) -> Vec<ObjectKey> {
+    let near = pods.in_namespace(&object.namespace).into_iter();
+    let found = near.filter(|pod| entries(pod).any(|e| field(e).as_ref() == Some(&object.name)));
+    found.map(|pod| ObjectKey::of(&pod.metadata)).collect()
+}
+
+#[async_trait]
+impl Controller for Shell {
+    type Key = ObjectKey;
+    type Rule = Rule;
+
+    fn name(&self) -> &'static str {
+        "resourceclaim"
+    }
+
+    fn rule(&self) -> &Rule {
+        &Rule
+    }
+
+    fn view(&self, key: &ObjectKey) -> Option<View> {
+        let pod = self.pods.get(key)?;
+        let claims = entries(&pod).flat_map(|entry| names(&pod, entry));
+        let claims = claims.filter_map(|name| self.claims.named(&key.namespace, &name)).collect();
+        let templates = entries(&pod).flat_map(|entry| &entry.resource_claim_template_name);
+        let templates = templates.filter_map(|name| self.templates.named(&key.namespace, name));
+        Some(View { claims, templates: templates.collect(), pod })
+    }
+
+    async fn act(&self, key: &ObjectKey, view: &View, action: Action) -> Result<(), ActError> {
+        let (client, pod) = (&self.ctx.client, view.pod.as_ref());
+        let tell = |message: &str| {
+            self.events.event(pod, EventType::Warning, "FailedResourceClaimCreation", message);
+        };
+        match action {
+            Action::Create(claim) => {
+                // If the name is taken, a later attempt sees by whom.
+                client.create(claim.as_ref()).await.inspect_err(|error| {
+                    if !error.is_already_exists() && !error.is_namespace_terminating() {
+                        tell(&error.to_string());
+                    }
+                })?;
+            }
+            Action::Record { entry, claim } => {
+                let patch = json!({"metadata": {"uid": pod.metadata.uid}, "status": {
+                    "resourceClaimStatuses": [{"name": entry, "resourceClaimName": claim}]}});
+                unless_gone(client.patch_status::<Pod>(key, Patch::Strategic(patch)).await)?;
+            }
+            Action::Reserve(claim) => {
+                let (name, uid) = (key.name.clone(), uid(&pod.metadata).to_owned());
+                let new = Consumer { api_group: None, resource: "pods".into(), name, uid };
+                let all = [consumers(&claim), &[new]].concat();
+                let patch = if_unchanged(&claim, json!({"status": {"reservedFor": all}}));
+                client
+                    .patch_status::<ResourceClaim>(&ObjectKey::of(&claim.metadata), patch)
+                    .await?;
+            }
+            Action::Refuse(message) => tell(&message),
+        }
+        Ok(())
+    }
+}

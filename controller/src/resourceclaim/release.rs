@@ -1,0 +1,159 @@
+//! Pods that will never run again lose their reservations. With the last one a claim gives its devices back, and if it
+//! was made for that pod it is deleted.
+
+use super::{Consumer, if_unchanged, is_bound, owner};
+use crate::{
+    claim::unless_gone,
+    common::{is_terminal, uid},
+    context::Context,
+};
+use async_trait::async_trait;
+use jiff::Timestamp;
+use k8s_openapi::api::{core::v1::Pod, resource::v1::ResourceClaim};
+use kube::{
+    ResourceExt,
+    api::{DeleteParams, Preconditions},
+};
+use rkube_runtime::{
+    ActError, Change, ClientError, Controller, Index, ObjectKey, Plan, Reconcile, Store, WorkQueue,
+    resource_claim::{FINALIZER, consumers, entries, is_made_for},
+};
+use serde_json::json;
+use std::sync::Arc;
+
+/// A claim, and the pods under the names of its consumers and its owner.
+pub struct View {
+    pub claim: Arc<ResourceClaim>,
+    pub pods: Vec<Arc<Pod>>,
+}
+
+#[derive(Debug, PartialEq)]
+pub enum Action {
+    /// Go no further unless the API server too says that this pod is over: the cache may not have heard of it yet.
+    Confirm(Consumer),
+    /// Only these stay in `reservedFor`.
+    Keep(Vec<Consumer>),
+    /// Remove consumers and allocation, then the finalizer.
+    Deallocate,
+    Delete,
+}
+
+pub struct Rule;
+
+impl Reconcile for Rule {
+    type View = View;
+    type Action = Action;
+
+    fn reconcile(&self, View { claim, pods }: &View, _now: Timestamp) -> Plan<Action> {
+        let stays = |one: &Consumer| !is_pod(one) || pods.iter().any(|pod| needs(pod, one));
+        let (kept, over): (Vec<_>, Vec<_>) = consumers(claim).iter().cloned().partition(stays);
+        let (is_unused, has_lost) = (kept.is_empty(), !over.is_empty());
+        let is_deleted = claim.metadata.deletion_timestamp.is_some();
+        // Without the finalizer the allocation is somebody else's. With nothing but the finalizer, the scheduler
+        // is about to allocate.
+        let is_protected = claim.finalizers().iter().any(|name| name == FINALIZER);
+        let mut plan = Plan::of(over.into_iter().map(Action::Confirm).collect());
+        if is_unused && is_protected && (has_lost || is_deleted) {
+            plan.push(Action::Deallocate);
+        } else if has_lost {
+            plan.push(Action::Keep(kept));
+        } else if is_unused
+            && !is_deleted
+            && pods.iter().any(|p| is_made_for(claim, p) && is_done(p))
+        {
+            // That of a pod that is gone is left to the garbage collector.
+            plan.push(Action::Delete);
+        }
+        plan
+    }
+}
+
+fn is_pod(consumer: &Consumer) -> bool {
+    consumer.resource == "pods" && consumer.api_group.as_ref().is_none_or(String::is_empty)
+}
+
+/// Whether nothing of the pod runs or ever will. That is for good, so no cache is too late to say it.
+fn is_done(pod: &Pod) -> bool {
+    is_terminal(pod) || pod.metadata.deletion_timestamp.is_some() && !is_bound(pod)
+}
+
+fn needs(pod: &Pod, reservation: &Consumer) -> bool {
+    uid(&pod.metadata) == reservation.uid && !is_done(pod)
+}
+
+struct Shell {
+    ctx: Context,
+    pods: Store<Pod>,
+    claims: Store<ResourceClaim>,
+}
+
+pub async fn start(ctx: &Context) {
+    let queue = WorkQueue::new("resource_claim", &ctx.metrics);
+    let (pods, claims) = (ctx.caches.store::<Pod>(), ctx.caches.store::<ResourceClaim>());
+    queue.feed(&claims, |change: &Change<ResourceClaim>| vec![change.key.clone()]);
+    let all = claims.clone();
+    queue.feed(&pods, move |change: &Change<Pod>| {
+        let named = change.both().flat_map(|pod| entries(pod)).flat_map(|e| &e.resource_claim_name);
+        let owned = change.both().flat_map(|pod| all.by_index(Index::Owner, uid(&pod.metadata)));
+        let named = named.map(|name| ObjectKey::new(&change.key.namespace, name));
+        named.chain(owned.map(|claim| ObjectKey::of(&claim.metadata))).collect()
+    });
+    ctx.run(Shell { ctx: ctx.clone(), pods, claims }, queue, 4).await;
+}
+
+impl Shell {
+    /// A finalizer that a failure in between leaves behind goes when the claim is deleted.
+    async fn deallocate(&self, key: &ObjectKey, claim: &ResourceClaim) -> Result<(), ClientError> {
+        let client = &self.ctx.client;
+        let patch = json!({"status": {"reservedFor": null, "allocation": null, "devices": null}});
+        let claim: ResourceClaim = client.patch_status(key, if_unchanged(claim, patch)).await?;
+        let others: Vec<_> = claim.finalizers().iter().filter(|name| *name != FINALIZER).collect();
+        let patch = if_unchanged(&claim, json!({"metadata": {"finalizers": others}}));
+        client.patch::<ResourceClaim>(key, patch).await.map(drop)
+    }
+}
+
+#[async_trait]
+impl Controller for Shell {
+    type Key = ObjectKey;
+    type Rule = Rule;
+
+    fn name(&self) -> &'static str {
+        "resourceclaim"
+    }
+
+    fn rule(&self) -> &Rule {
+        &Rule
+    }
+
+    fn view(&self, key: &ObjectKey) -> Option<View> {
+        let claim = self.claims.get(key)?;
+        let users = consumers(&claim).iter().map(|one| ObjectKey::new(&key.namespace, &one.name));
+        let pods = users.chain(owner(&claim)).filter_map(|pod| self.pods.get(&pod)).collect();
+        Some(View { claim, pods })
+    }
+
+    async fn act(&self, key: &ObjectKey, view: &View, action: Action) -> Result<(), ActError> {
+        let (client, claim) = (&self.ctx.client, view.claim.as_ref());
+        match action {
+            Action::Confirm(consumer) => {
+                let pod = ObjectKey::new(&key.namespace, &consumer.name);
+                if client.get_live::<Pod>(&pod).await?.is_some_and(|pod| needs(&pod, &consumer)) {
+                    return Err(format!("the cache does not know pod {pod} yet").into());
+                }
+            }
+            Action::Keep(kept) => {
+                let patch = if_unchanged(claim, json!({"status": {"reservedFor": kept}}));
+                unless_gone(client.patch_status::<ResourceClaim>(key, patch).await)?;
+            }
+            Action::Deallocate => unless_gone(self.deallocate(key, claim).await)?,
+            Action::Delete => {
+                let same =
+                    Preconditions { uid: claim.uid(), resource_version: claim.resource_version() };
+                let params = DeleteParams::default().preconditions(same);
+                unless_gone(client.delete::<ResourceClaim>(key, &params).await)?;
+            }
+        }
+        Ok(())
+    }
+}
