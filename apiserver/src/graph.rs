@@ -17,7 +17,7 @@ impl Graph {
         Graph(view)
     }
 
-    /// Whether there is such a pod on a node, by its name and spec. Those that don't hold the text at all
+    /// Whether there is such a pod on a node, by its name and object. Those that don't hold the text at all
     /// are left out: looking for it is cheaper than parsing.
     fn any_pod(
         &self,
@@ -31,14 +31,14 @@ impl Graph {
         near.any(|pod| {
             contains(&pod.json, text.as_bytes())
                 && serde_json::from_slice::<Value>(&pod.json)
-                    .is_ok_and(|object| is_wanted(&pod.key.name, &object["spec"]))
+                    .is_ok_and(|object| is_wanted(&pod.key.name, &object))
         })
     }
 
     /// Whether a pod of the node mounts the claim.
     fn mounts(&self, node: &str, namespace: &str, claim: &str) -> bool {
-        self.any_pod(node, namespace, "\"volumes\"", |pod, spec| {
-            claims_of(pod, spec).iter().any(|mounted| mounted == claim)
+        self.any_pod(node, namespace, "\"volumes\"", |name, pod| {
+            claims_of(name, &pod["spec"]).iter().any(|mounted| mounted == claim)
         })
     }
 
@@ -138,16 +138,20 @@ impl NodeGraph for Graph {
         match resource {
             "persistentvolumes" => self.mounts_volume(node, name),
             "persistentvolumeclaims" => self.mounts(node, namespace, name),
+            "resourceclaims" => self.any_pod(node, namespace, "\"resourceClaims\"", |_, pod| {
+                has_resource_claim(pod, name)
+            }),
             "volumeattachments" => {
                 let object = self.get("volumeattachments.storage.k8s.io", "", name);
                 object.is_some_and(|object| object["spec"]["nodeName"] == node)
             }
             _ => {
                 let quoted = format!("\"{name}\"");
-                self.any_pod(node, namespace, &quoted, |_, spec| refers(spec, resource, name))
-                    || resource == "secrets"
-                        && (self.opens_volume(node, namespace, name)
-                            || self.is_certificate(node, namespace, name))
+                self.any_pod(node, namespace, &quoted, |_, pod| {
+                    refers(&pod["spec"], resource, name)
+                }) || resource == "secrets"
+                    && (self.opens_volume(node, namespace, name)
+                        || self.is_certificate(node, namespace, name))
             }
         }
     }
@@ -161,6 +165,12 @@ fn claims_of(pod: &str, spec: &Value) -> Vec<String> {
         Some(_) => Some(format!("{pod}-{}", volume["name"].as_str()?)),
     });
     claims.collect()
+}
+
+/// Whether a pod names the ResourceClaim, or has got it from a template.
+fn has_resource_claim(pod: &Value, claim: &str) -> bool {
+    let lists = [&pod["spec"]["resourceClaims"], &pod["status"]["resourceClaimStatuses"]];
+    lists.into_iter().filter_map(Value::as_array).flatten().any(|e| e["resourceClaimName"] == claim)
 }
 
 fn names_certificate(ingress: &Value, secret: &str) -> bool {

@@ -81,6 +81,9 @@ const OWN_LABELS: [&str; 12] = [
     "node.kubernetes.io/windows-build",
 ];
 
+/// Fields of a pod's status that name its ResourceClaims.
+const CLAIM_STATUSES: [&str; 2] = ["resourceClaimStatuses", "extendedResourceClaimStatus"];
+
 /// Holds a write by a node against what a node may write; everybody else passes.
 ///
 /// # Errors
@@ -115,6 +118,14 @@ pub fn node_restriction(
                 Some(old) if differs(old, "labels") || differs(old, "ownerReferences") => {
                     forbidden(format!(
                         "node {node:?} is not allowed to change a pod's labels or owners"
+                    ))
+                }
+                // By these it would get to read the claims of others.
+                Some(old)
+                    if CLAIM_STATUSES.iter().any(|f| old["status"][f] != new["status"][f]) =>
+                {
+                    forbidden(format!(
+                        "node {node:?} is not allowed to change a pod's resource claims"
                     ))
                 }
                 Some(_) => Ok(()),

@@ -11,6 +11,7 @@ use crate::authn::{Identity, MASTERS};
 use crate::rbac::Index;
 use rkube_api::authority::ROOT_CA;
 use rkube_api::gateway::{self, Kind};
+use rkube_api::selector::FieldSelector;
 use rkube_api::{ApiError, Reason, balancer};
 
 /// Namespace and name of the ConfigMaps for what is on every node: whom cluster DNS asks, and where Ingresses are
@@ -23,7 +24,7 @@ pub trait NodeGraph {
     fn is_bound(&self, node: &str, namespace: &str, pod: &str) -> bool;
 
     /// Whether a pod bound to the node refers to this object (`secrets`, `configmaps`,
-    /// `serviceaccounts`, `persistentvolumeclaims`; `persistentvolumes` by their claims), or an attachment
+    /// `serviceaccounts`, `resourceclaims`, `persistentvolumeclaims`; `persistentvolumes` by their claims), or an attachment
     /// is to it (`volumeattachments`), or the node serves an Ingress or a Gateway with this certificate (`secrets`).
     fn is_referenced(&self, node: &str, resource: &str, namespace: &str, name: &str) -> bool;
 }
@@ -82,6 +83,11 @@ fn authorize_node(node: &str, asked: &Attributes<'_>, graph: &dyn NodeGraph) -> 
         }
         ("storage.k8s.io", "csinodes") => return own_csi_node(node, asked),
         ("storage.k8s.io", "volumeattachments") => return mounted(node, asked, graph),
+        ("resource.k8s.io", "resourceclaims") => return mounted(node, asked, graph),
+        // Drivers publish their devices themselves; a node takes back those of one that has left.
+        ("resource.k8s.io", "resourceslices") => {
+            asked.verb == "deletecollection" && selects_own(node, asked)
+        }
         ("authentication.k8s.io", "tokenreviews") => asked.verb == "create",
         ("authorization.k8s.io", "subjectaccessreviews" | "localsubjectaccessreviews") => {
             asked.verb == "create"
@@ -113,11 +119,16 @@ fn own_node(node: &str, asked: &Attributes<'_>) -> Result<(), String> {
     }
 }
 
+/// Whether a request for a collection reaches only what is on the node.
+fn selects_own(node: &str, asked: &Attributes<'_>) -> bool {
+    let selector = FieldSelector::parse(asked.field_selector);
+    selector.is_ok_and(|selector| selector.exact("spec.nodeName") == Some(node))
+}
+
 fn own_pods(node: &str, asked: &Attributes<'_>, graph: &dyn NodeGraph) -> Result<(), String> {
     match (asked.verb, asked.subresource) {
         ("list" | "watch", "") => {
-            let own = format!("spec.nodeName={node}");
-            if asked.field_selector.split(',').any(|t| t.replace("==", "=") == own) {
+            if selects_own(node, asked) {
                 Ok(())
             } else {
                 Err("can only list/watch pods with spec.nodeName field selector".into())
@@ -161,8 +172,8 @@ fn referenced(node: &str, asked: &Attributes<'_>, graph: &dyn NodeGraph) -> Resu
     }
 }
 
-/// A node reads the claims, volumes and attachments of its pods, and those alone. Claims it may watch one by
-/// one, and it says itself how they grow.
+/// A node reads the claims, volumes and attachments of its pods, and those alone. Claims for volumes it may
+/// watch one by one, and it says itself how they grow.
 fn mounted(node: &str, asked: &Attributes<'_>, graph: &dyn NodeGraph) -> Result<(), String> {
     let verb_fits = match (asked.resource, asked.subresource) {
         ("persistentvolumeclaims", "") if !asked.name.is_empty() => {

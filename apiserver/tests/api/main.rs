@@ -29,6 +29,7 @@ mod proxy;
 mod rbac;
 mod reads;
 mod requests;
+mod resource_claims;
 mod resource_proxy;
 mod security;
 mod stateful_sets;
