@@ -2,10 +2,12 @@
 
 use std::error::Error;
 
-const FILES: [&str; 9] = [
+const FILES: [&str; 11] = [
     "proto/cri.proto",
     "proto/csi.proto",
     "proto/devices.proto",
+    "proto/dra.proto",
+    "proto/dra_v1beta1.proto",
     "proto/events.proto",
     "proto/peer.proto",
     "proto/plugins.proto",

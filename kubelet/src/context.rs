@@ -5,6 +5,7 @@ use crate::cgroup::Cgroups;
 use crate::config::KubeletConfig;
 use crate::csi::Csi;
 use crate::devices::Devices;
+use crate::dra::Dra;
 use crate::eviction::signal::Pressure;
 use crate::images::Images;
 use crate::local::Volumes;
@@ -97,6 +98,8 @@ pub struct Context {
     pub csi: Arc<Csi>,
     /// Device plugins and their devices.
     pub devices: Arc<Devices>,
+    /// Claims for devices and their drivers.
+    pub dra: Dra,
     /// What the node is short of, with what a person should know.
     pub pressures: watch::Sender<BTreeMap<Pressure, String>>,
     /// Whether the machine shuts down.
@@ -140,6 +143,7 @@ impl Context {
             volumes: Arc::new(Volumes::new(&config)),
             csi: Arc::new(csi),
             devices: Arc::new(Devices::new(&config, &boot_id())),
+            dra: Dra::new(&config, client.clone(), &boot_id()),
             pressures: watch::Sender::default(),
             leaving: watch::Sender::default(),
             starts: Arc::new(Semaphore::new(STARTS)),

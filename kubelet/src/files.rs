@@ -1,5 +1,7 @@
 //! Small files that outlive the machine's power.
 
+use serde::de::DeserializeOwned;
+use serde_json::Value;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
@@ -23,4 +25,37 @@ pub fn write_whole(path: &Path, content: &[u8]) -> io::Result<()> {
 /// The disk's.
 pub fn sync(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
+}
+
+/// Removes a file, unless it is gone already.
+///
+/// # Errors
+/// The disk's.
+pub fn remove_if_there(file: &Path) -> io::Result<()> {
+    fs::remove_file(file).or_else(|error| if is_missing(&error) { Ok(()) } else { Err(error) })
+}
+
+fn is_missing(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
+}
+
+/// Reads JSON whose field `version` has to be `known`; none if there is no such file.
+///
+/// # Errors
+/// Why it can't be used, with its path.
+pub fn read_versioned<T: DeserializeOwned>(file: &Path, known: u32) -> Result<Option<T>, String> {
+    let parse = |text: Vec<u8>| {
+        let content: Value = serde_json::from_slice(&text)?;
+        let version = &content["version"];
+        if *version != known {
+            let why = format!("it is of version {version}, and this agent knows {known}");
+            return Err(io::Error::other(why));
+        }
+        Ok(serde_json::from_value(content)?)
+    };
+    match fs::read(file).and_then(parse) {
+        Ok(content) => Ok(Some(content)),
+        Err(error) if is_missing(&error) => Ok(None),
+        Err(error) => Err(format!("{}: {error}", file.display())),
+    }
 }

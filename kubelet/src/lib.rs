@@ -12,6 +12,7 @@ pub mod context;
 mod credentials;
 mod csi;
 mod devices;
+mod dra;
 mod eviction;
 mod files;
 mod gc;
@@ -31,6 +32,7 @@ pub mod processes;
 mod recorder;
 pub mod server;
 pub mod shutdown;
+mod turns;
 mod usage;
 
 pub use config::KubeletConfig;
@@ -142,6 +144,11 @@ async fn run_node(
     let (offered, root) = (context.devices.clone(), context.config.kubelet_root_dir.clone());
     let _devices = tasks
         .spawn("device-plugins", move || devices::socket::serve(offered.clone(), root.clone()));
+    let of = context.clone();
+    let _slices = tasks.spawn("resource-slices", move || {
+        let (node, drivers) = (of.config.node_name.clone(), of.dra.drivers.watch());
+        dra::slices::withdraw(of.client.clone(), node, drivers, dra::slices::GRACE)
+    });
     let _eviction = tasks.spawn("eviction", move || {
         eviction::run(watched.0.clone(), watched.1.clone(), order.clone())
     });

@@ -57,6 +57,7 @@ async fn try_follow(context: &Arc<Context>, dir: &Path) -> io::Result<Infallible
         for driver in context.csi.forget(|socket| !sockets.contains_key(socket)) {
             leaving.spawn(context.csi.clone().withdraw(driver));
         }
+        context.dra.drivers.forget(|socket| !sockets.contains_key(socket));
         known.retain(|socket, (sign, _)| sockets.get(socket) == Some(sign));
         for (socket, sign) in sockets {
             let work = (context.clone(), socket.clone());
@@ -105,6 +106,9 @@ async fn install(context: &Context, socket: &Path, info: &PluginInfo) -> Result<
     let endpoint = if info.endpoint.is_empty() { socket } else { Path::new(&info.endpoint) };
     match Kind::parse(&info.r#type).map_err(Failure::Theirs)? {
         Kind::Storage => csi::install(&context.csi, socket, endpoint, info).await,
+        Kind::Claims => {
+            context.dra.drivers.register(socket, endpoint, info).map_err(Failure::Theirs)
+        }
         Kind::Devices => {
             let versions = &info.supported_versions;
             context.devices.register(&info.name, versions, endpoint).map_err(Failure::Theirs)
@@ -116,6 +120,7 @@ async fn install(context: &Context, socket: &Path, info: &PluginInfo) -> Result<
 enum Kind {
     Storage,
     Devices,
+    Claims,
 }
 
 impl Kind {
@@ -123,8 +128,9 @@ impl Kind {
         match name {
             "CSIPlugin" => Ok(Kind::Storage),
             "DevicePlugin" => Ok(Kind::Devices),
+            "DRAPlugin" => Ok(Kind::Claims),
             other => Err(format!(
-                "plugins of type {other:?} are not supported: CSIPlugin and DevicePlugin are"
+                "plugins of type {other:?} are not supported: CSIPlugin, DevicePlugin and DRAPlugin are"
             )),
         }
     }
@@ -136,7 +142,7 @@ mod tests {
 
     #[test]
     fn another_type_is_refused_by_its_name() {
-        let why = "plugins of type \"DRAPlugin\" are not supported: CSIPlugin and DevicePlugin are";
-        assert_eq!(Kind::parse("DRAPlugin").err().as_deref(), Some(why));
+        let why = "plugins of type \"Other\" are not supported: CSIPlugin, DevicePlugin and DRAPlugin are";
+        assert_eq!(Kind::parse("Other").err().as_deref(), Some(why));
     }
 }

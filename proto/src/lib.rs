@@ -41,6 +41,21 @@ pub mod devices {
     tonic::include_proto!("v1beta1");
 }
 
+/// Drivers for dynamic resource allocation.
+pub mod dra {
+    #![allow(clippy::all, clippy::pedantic)]
+
+    /// The service and its messages.
+    pub mod v1 {
+        tonic::include_proto!("k8s.io.kubelet.pkg.apis.dra.v1");
+    }
+
+    /// The service under its earlier name.
+    pub mod v1beta1 {
+        tonic::include_proto!("k8s.io.kubelet.pkg.apis.dra.v1beta1");
+    }
+}
+
 /// How plugins of a node make themselves known to its agent.
 pub mod plugins {
     #![allow(clippy::all, clippy::pedantic)]

@@ -24,6 +24,7 @@ pub use volumes::{Published, Wanted};
 use crate::config::KubeletConfig;
 use crate::objects::Objects;
 use crate::recorder::Recorder;
+use crate::turns::Turns;
 use driver::Driver;
 use folders::Folders;
 use kube::Client;
@@ -35,7 +36,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OwnedMutexGuard, watch};
+use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
 /// So long a pod waits for something that may come at any moment, before its user hears why; it goes on
@@ -63,7 +64,7 @@ pub struct Csi {
     /// Volumes that this agent had staged; for those of one before it is asked again.
     staged: Mutex<BTreeSet<String>>,
     /// Held while a volume's driver works on it.
-    turns: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
+    turns: Turns,
     /// Volumes that must not be detached, and those of which the API knows it.
     in_use: watch::Sender<BTreeSet<String>>,
     told_in_use: watch::Sender<BTreeSet<String>>,
@@ -97,7 +98,7 @@ impl Csi {
             folders: Folders::new(&config.kubelet_root_dir),
             drivers: watch::Sender::default(),
             staged: Mutex::default(),
-            turns: Mutex::default(),
+            turns: Turns::default(),
             in_use: watch::Sender::new(records.in_use()),
             told_in_use: watch::Sender::default(),
             attached: watch::Sender::default(),
@@ -186,16 +187,6 @@ impl Csi {
         found.ok_or_else(|| {
             format!("driver name {name} not found in the list of registered CSI drivers")
         })
-    }
-
-    /// Waits until nobody else works on a volume.
-    async fn turn(&self, id: &str) -> OwnedMutexGuard<()> {
-        let turn = {
-            let mut turns = self.turns.lock();
-            turns.retain(|_, turn| Arc::strong_count(turn) > 1);
-            turns.entry(id.to_owned()).or_default().clone()
-        };
-        turn.lock_owned().await
     }
 }
 

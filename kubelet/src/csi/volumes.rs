@@ -66,7 +66,7 @@ impl Csi {
         let group = wanted.group.filter(|_| group_by == GroupBy::Driver);
         let capability = volume.capability(&driver.abilities, group);
 
-        let _turn = self.turn(&id).await;
+        let _turn = self.turns.take(&id).await;
         self.note(volume, |record| {
             record.staged = record.staged.take().or_else(|| staging.clone());
             let place = Place { volume: wanted.name.to_owned(), path: target.clone() };
@@ -111,7 +111,7 @@ impl Csi {
     /// Says that a volume is going to be used here, and waits until it is attached.
     async fn await_attachment(&self, wanted: &Wanted<'_>) -> Result<Texts, String> {
         let (volume, uid) = (&wanted.volume, wanted.pod.uid().unwrap_or_default());
-        let turn = self.turn(&volume.id()).await;
+        let turn = self.turns.take(&volume.id()).await;
         self.note(volume, |record| {
             record.is_attached = true;
             record.published.entry(uid).or_default();
@@ -167,7 +167,7 @@ impl Csi {
     }
 
     async fn unpublish(&self, id: &str, uid: &str) -> Result<(), String> {
-        let _turn = self.turn(id).await;
+        let _turn = self.turns.take(id).await;
         let record = self.records.lock().get(id).cloned();
         let Some(mut record) = record else { return Ok(()) };
         if let Some(Place { path, .. }) = record.published.remove(uid).flatten() {
@@ -215,7 +215,7 @@ impl Csi {
     }
 
     async fn unstage(&self, id: &str) -> Result<(), String> {
-        let _turn = self.turn(id).await;
+        let _turn = self.turns.take(id).await;
         let record = self.records.lock().get(id).cloned();
         let Some(record) = record.filter(|record| record.published.is_empty()) else {
             return Ok(());

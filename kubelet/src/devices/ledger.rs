@@ -5,10 +5,8 @@
 //! machine's next boot, after which nothing runs and devices may go by other names.
 
 use super::grant::Grant;
-use crate::files::write_whole;
-use serde::de::DeserializeOwned;
+use crate::files::{read_versioned, remove_if_there, write_whole};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -42,12 +40,12 @@ pub struct Ledger {
 impl Ledger {
     pub fn open(data_dir: &Path, pods_dir: &Path, boot: &str) -> Self {
         let file = data_dir.join(FILE);
-        let node = read::<OfNode>(&file).unwrap_or_else(|error| {
+        let node = read_versioned::<OfNode>(&file, VERSION).unwrap_or_else(|error| {
             tracing::error!(error, "resources are not known until their device plugins register");
             None
         });
         let of_pod = |folder: fs::DirEntry| {
-            let found = read::<OfPod>(&folder.path().join(FILE)).transpose()?;
+            let found = read_versioned::<OfPod>(&folder.path().join(FILE), VERSION).transpose()?;
             let grants = found.map(|pod| if pod.boot == boot { pod.grants } else { Vec::new() });
             Some((folder.file_name().into_string().ok()?, grants))
         };
@@ -111,36 +109,13 @@ impl Ledger {
     }
 
     pub fn remove(&mut self, uid: &str) -> io::Result<()> {
-        match fs::remove_file(self.pods_dir.join(uid).join(FILE)) {
-            Err(error) if !is_missing(&error) => return Err(error),
-            _ => self.pods.remove(uid),
-        };
+        remove_if_there(&self.pods_dir.join(uid).join(FILE))?;
+        self.pods.remove(uid);
         Ok(())
     }
 
     fn of_pod(&self, uid: &str) -> impl Iterator<Item = &Grant> {
         self.pods.get(uid).into_iter().flatten().flatten()
-    }
-}
-
-fn is_missing(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
-}
-
-fn read<T: DeserializeOwned>(file: &Path) -> Result<Option<T>, String> {
-    let parse = |text: Vec<u8>| {
-        let content: Value = serde_json::from_slice(&text)?;
-        let version = &content["version"];
-        if *version != VERSION {
-            let why = format!("it is of version {version}, and this agent knows {VERSION}");
-            return Err(io::Error::other(why));
-        }
-        Ok(serde_json::from_value(content)?)
-    };
-    match fs::read(file).and_then(parse) {
-        Ok(content) => Ok(Some(content)),
-        Err(error) if is_missing(&error) => Ok(None),
-        Err(error) => Err(format!("{}: {error}", file.display())),
     }
 }
 

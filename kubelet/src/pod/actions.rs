@@ -158,7 +158,9 @@ impl Job {
         self.track();
         made.inspect_err(|message| self.warn("FailedMount", message))?;
         let assigned = self.context.devices.assign(&self.pod).await;
-        assigned.inspect_err(|message| self.warn("FailedDevices", message))
+        assigned.inspect_err(|message| self.warn("FailedDevices", message))?;
+        let prepared = self.context.dra.prepare(&self.pod).await;
+        prepared.inspect_err(|message| self.warn("FailedPrepareDynamicResources", message))
     }
 
     fn warn(&self, reason: &str, message: impl AsRef<str>) {
@@ -441,6 +443,7 @@ impl Job {
         }
         let runtime = context.runtime.as_ref();
         context.devices.equip(&self.uid(), &spec.name, runtime, &mut config).await?;
+        context.dra.equip(&self.pod, spec, runtime, &mut config).await?;
         Ok(config)
     }
 
@@ -640,6 +643,11 @@ impl Job {
         if let Err(message) = &result {
             self.warn("FailedUnmount", message);
         }
+        let unprepared = self.context.dra.release(&self.uid()).await;
+        if let Err(message) = &unprepared {
+            self.warn("FailedUnprepareDynamicResources", message);
+        }
+        let result = result.and(unprepared);
         pause_if_failed(&result).await;
         result
     }
@@ -650,7 +658,7 @@ impl Job {
     }
 }
 
-/// Takes all devices and volumes away from a pod without processes, so that others may have them.
+/// Takes volumes and the devices of plugins away from a pod without processes, so that others may have them.
 async fn release(context: &Context, uid: &str) -> Result<(), String> {
     context.devices.release(uid)?;
     let dir = context.config.pod_dir(uid);
@@ -668,6 +676,7 @@ pub async fn clean(
     context.objects.track(&uid, &Default::default());
     context.disown(&uid);
     release(&context, &uid).await?;
+    context.dra.release(&uid).await?;
     volumes::image::let_go(context.runtime.as_ref(), &context.config.pod_dir(&uid), &uid).await?;
     let remove = move || -> Result<(), String> {
         let config = &context.config;

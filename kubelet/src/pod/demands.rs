@@ -155,8 +155,6 @@ fn of_spec(spec: &PodSpec, found: &mut Found) {
     never(os, "os.name", "this node runs Linux");
     let users = spec.host_users == Some(false);
     never(users, "hostUsers", "user namespaces are not supported");
-    let claims = spec.resource_claims.as_ref().is_some_and(|claims| !claims.is_empty());
-    never(claims, "resourceClaims", "resource claims are not supported");
     let group = spec.scheduling_group.is_some();
     never(group, "schedulingGroup", "pods are not scheduled in groups");
     let Some(security) = &spec.security_context else { return };
@@ -252,7 +250,6 @@ mod tests {
         let cases = [
             ("hostUsers", json!(false), false),
             ("os", json!({"name": "windows"}), false),
-            ("resourceClaims", json!([{"name": "gpu"}]), false),
             ("schedulingGroup", json!({"podGroupName": "g"}), false),
             ("securityContext.supplementalGroupsPolicy", json!("Strict"), true),
             ("securityContext.appArmorProfile", profile.clone(), true),

@@ -9,8 +9,8 @@ use super::restarts::restarts_after;
 use super::state::{Ending, ImageState, State, Volumes, after, may_run};
 use super::status::{self, status};
 use super::{resize, volumes};
-use crate::devices;
 use crate::pod::containers::{Role, ephemeral, find, specs};
+use crate::{devices, dra};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container, PodStatus};
 use rkube_cri::{self as cri, ContainerState};
@@ -210,6 +210,10 @@ impl Draft<'_> {
         }
     }
 
+    fn is_prepared(&self) -> bool {
+        matches!(self.state.volumes, Volumes::Ready | Volumes::Outdated)
+    }
+
     fn sandbox(&mut self) {
         let attempt = match &self.state.sandbox {
             Some(sandbox) if sandbox.ready => return,
@@ -226,6 +230,10 @@ impl Draft<'_> {
             }
             None => 0,
         };
+        // Drivers of network devices put them into the sandbox while it is made.
+        if dra::has_claims(&self.state.pod) && !self.is_prepared() {
+            return;
+        }
         let failures = self.state.sandbox_error.as_ref();
         let due = failures.map_or(self.now, |error| error.due);
         // A name stays reserved for a while after a failure: a new attempt takes a new one.
@@ -329,7 +337,7 @@ impl Draft<'_> {
     fn start(&mut self, name: &str, target: Option<String>) {
         let state = self.state;
         let Some(ImageState::Present(image)) = state.images.get(name) else { return };
-        if !matches!(state.volumes, Volumes::Ready | Volumes::Outdated) {
+        if !self.is_prepared() {
             return;
         }
         let error_due = state.start_errors.get(name).map_or(self.now, |error| error.due);
@@ -491,7 +499,9 @@ impl Draft<'_> {
         }
         // Of a pod without an object nobody knows its volumes.
         let is_unknown = state.ending == Some(Ending::Gone);
-        let has_any = volumes::has_others(&state.pod) || devices::may_ask(&state.pod);
+        let has_any = volumes::has_others(&state.pod)
+            || devices::may_ask(&state.pod)
+            || dra::has_claims(&state.pod);
         let is_released = state.released || !(is_unknown || has_any);
         if !is_released && !state.busy("prepare") {
             self.push(Action::Release);

@@ -6,6 +6,7 @@ use super::resize;
 use super::resources::qos_class;
 use super::restarts::restarts_after;
 use super::state::{Ending, ImageState, State, Volumes, after, may_run, time};
+use crate::dra;
 use crate::pod::containers::{Role, ephemeral, init_role, specs};
 use crate::pod::labels::MOUNTS;
 use jiff::Timestamp;
@@ -185,6 +186,11 @@ fn phase(state: &State) -> String {
     if let Some(last @ ("Succeeded" | "Failed")) = before {
         return last.to_owned();
     }
+    let unfinished = if has_run_main(state) { "Running" } else { "Pending" };
+    // A final phase hands the pod's claimed devices to others.
+    if dra::has_claims(&state.pod) && !state.released {
+        return unfinished.to_owned();
+    }
     let over = state.ending.is_some() && state.running().next().is_none();
     let phase = match is_terminal(state) {
         _ if matches!(
@@ -199,8 +205,7 @@ fn phase(state: &State) -> String {
             _ => ended_phase(state),
         },
         true => ended_phase(state),
-        false if has_run_main(state) => "Running",
-        false => "Pending",
+        false => unfinished,
     };
     phase.to_owned()
 }

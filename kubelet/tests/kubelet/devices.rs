@@ -32,9 +32,13 @@ async fn has(node: &Node, capacity: usize, allocatable: usize) {
     node.api.until("/api/v1/nodes/n1", &format!("with {wanted}"), is_so).await;
 }
 
-async fn waits(node: &Node, pod: &str, why: &str) {
+pub async fn is_told(node: &Node, why: &str) {
     let says = |event: &Value| event["message"].as_str().is_some_and(|text| text.contains(why));
     eventually(why, || node.api.writes("/events").iter().any(says)).await;
+}
+
+pub async fn waits(node: &Node, pod: &str, why: &str) {
+    is_told(node, why).await;
     assert_eq!(phase(node.api.get(pod).as_ref()), "Pending");
 }
 

@@ -3,6 +3,7 @@
 mod containers;
 mod csi;
 mod devices;
+mod dra;
 mod eviction;
 mod images;
 mod limits;

@@ -1,6 +1,8 @@
 //! A small device plugin. Its devices are files in a folder of the node: a container finds those that it got
 //! in `/dev` and their names in `WIDGETS`. It prefers the last ones, and notes what it is asked.
+//! Beside it stands a driver for claims ([`dra`]).
 
+pub mod dra;
 mod serve;
 
 pub use serve::Serving;

@@ -25,6 +25,15 @@ const POLL: Duration = Duration::from_millis(20);
 /// A running plugin. Dropped, it is as dead as a killed process.
 pub struct Serving(Option<Runtime>);
 
+impl Serving {
+    pub(crate) fn start(work: impl Future<Output = ()> + Send + 'static) -> Self {
+        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
+        let runtime = runtime.expect("a runtime");
+        runtime.spawn(work);
+        Self(Some(runtime))
+    }
+}
+
 impl Drop for Serving {
     fn drop(&mut self) {
         if let Some(runtime) = self.0.take() {
@@ -37,16 +46,14 @@ impl Widgets {
     /// Runs in a folder of the kubelet's: in `device-plugins` it registers, in `plugins_registry` it waits to
     /// be found. It begins anew whenever its socket is taken away.
     pub fn serve(&self, dir: &Path) -> Serving {
-        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
-        let (runtime, plugin, dir) = (runtime.expect("a runtime"), self.clone(), dir.to_owned());
-        runtime.spawn(async move {
+        let (plugin, dir) = (self.clone(), dir.to_owned());
+        Serving::start(async move {
             loop {
                 // An error means that no agent is there yet.
                 let _ = plugin.serve_once(&dir).await;
                 tokio::time::sleep(POLL).await;
             }
-        });
-        Serving(Some(runtime))
+        })
     }
 
     async fn serve_once(&self, dir: &Path) -> Result<(), Box<dyn Error>> {

@@ -1,0 +1,166 @@
+//! Which claims a pod may have, and which of their devices each container gets: pure.
+
+use k8s_openapi::api::core::v1::{Container, Pod, PodResourceClaim};
+use k8s_openapi::api::resource::v1::ResourceClaim;
+use kube::ResourceExt;
+use rkube_runtime::resource_claim::{
+    allocation, claim_name, entries, is_made_for, is_reserved_for, needs_claim,
+};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+/// A claim that a pod has, with all that it takes to unprepare it once the object is gone.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Claim {
+    pub namespace: String,
+    pub name: String,
+    pub uid: String,
+    pub drivers: BTreeSet<String>,
+    /// None while it is not certain that the claim is prepared.
+    pub devices: Option<Vec<Device>>,
+}
+
+/// A prepared device.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Device {
+    /// The claim's requests that it is for; none stands for all.
+    pub requests: Vec<String>,
+    pub cdi: Vec<String>,
+}
+
+impl Claim {
+    /// What is to be prepared for an entry of the pod's `resourceClaims`.
+    ///
+    /// # Errors
+    /// The pod may not use the claim, or not yet.
+    pub fn of(pod: &Pod, entry: &PodResourceClaim, claim: &ResourceClaim) -> Result<Self, String> {
+        let uid = pod.uid().unwrap_or_default();
+        if entry.resource_claim_template_name.is_some() && !is_made_for(claim, pod) {
+            return Err("it was not made for this pod".into());
+        }
+        let allocation = allocation(claim).ok_or("it is not allocated")?;
+        if !is_reserved_for(claim, &uid) {
+            return Err("it is not reserved for this pod".into());
+        }
+        let results = allocation.devices.iter().flat_map(|devices| &devices.results).flatten();
+        Ok(Self {
+            namespace: claim.namespace().unwrap_or_default(),
+            name: claim.name_any(),
+            uid: claim.uid().unwrap_or_default(),
+            drivers: results.map(|result| result.driver.clone()).collect(),
+            devices: None,
+        })
+    }
+}
+
+impl Device {
+    /// A driver may name the alternative that was chosen, as `request/subrequest`.
+    fn serves(&self, request: &str) -> bool {
+        let is_it = |own: &String| own == request || own.split('/').next() == Some(request);
+        request.is_empty() || self.requests.is_empty() || self.requests.iter().any(is_it)
+    }
+}
+
+/// Whether drivers have a part in the pod's start and end.
+pub fn has_claims(pod: &Pod) -> bool {
+    entries(pod).next().is_some()
+}
+
+/// The pod's entries that need a claim, each with that claim's name.
+///
+/// # Errors
+/// One is not known yet.
+pub fn names(pod: &Pod) -> Result<Vec<(&PodResourceClaim, &str)>, String> {
+    if pod.status.as_ref().is_some_and(|status| status.extended_resource_claim_status.is_some()) {
+        return Err("status.extendedResourceClaimStatus is not supported".into());
+    }
+    let named = |entry| match claim_name(pod, entry) {
+        Some(name) => Ok((entry, name)),
+        None => Err(format!("the ResourceClaim for {:?} is not made yet", entry.name)),
+    };
+    entries(pod).filter(|entry| needs_claim(pod, entry)).map(named).collect()
+}
+
+/// The CDI devices of the claims and requests that a container names.
+///
+/// # Errors
+/// A claim is not among those that the pod has prepared.
+pub fn cdi_devices(
+    pod: &Pod,
+    container: &Container,
+    held: &[Claim],
+) -> Result<Vec<String>, String> {
+    let (names, mut all) = (names(pod)?, Vec::new());
+    for used in container.resources.iter().flat_map(|resources| resources.claims.iter().flatten()) {
+        if entries(pod).all(|entry| entry.name != used.name) {
+            return Err(format!("{:?} is not among the pod's resourceClaims", used.name));
+        }
+        let Some((_, name)) = names.iter().find(|(entry, _)| entry.name == used.name) else {
+            continue;
+        };
+        let devices = held.iter().filter(|c| c.name == *name).find_map(|c| c.devices.as_ref());
+        let devices = devices.ok_or_else(|| format!("ResourceClaim {name} is not prepared"))?;
+        let request = used.request.as_deref().unwrap_or("");
+        if !devices.is_empty() && !devices.iter().any(|device| device.serves(request)) {
+            return Err(format!("ResourceClaim {name} has no device for the request {request:?}"));
+        }
+        // In the driver's order: later edits win.
+        for id in devices.iter().filter(|device| device.serves(request)).flat_map(|d| &d.cdi) {
+            if !all.contains(id) {
+                all.push(id.clone());
+            }
+        }
+    }
+    Ok(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, from_value, json};
+
+    fn pod() -> Pod {
+        let entries = json!([{"name": "gpu", "resourceClaimTemplateName": "t"}]);
+        from_value(json!({"metadata": {"uid": "u"},
+            "spec": {"containers": [], "resourceClaims": entries},
+            "status": {"resourceClaimStatuses": [{"name": "gpu", "resourceClaimName": "c"}]}}))
+        .unwrap()
+    }
+
+    fn claim(owner: &str, consumer: &str) -> Result<Claim, String> {
+        let claim = json!({
+            "metadata": {"name": "c", "ownerReferences": [{"uid": owner, "controller": true}]},
+            "status": {"allocation": {}, "reservedFor": [{"uid": consumer}]}});
+        let pod = pod();
+        Claim::of(&pod, entries(&pod).next().unwrap(), &from_value(claim).unwrap())
+    }
+
+    #[test]
+    fn a_pod_does_not_get_the_claim_of_another() {
+        assert_eq!(claim("other", "u").unwrap_err(), "it was not made for this pod");
+        assert_eq!(claim("u", "other").unwrap_err(), "it is not reserved for this pod");
+    }
+
+    #[test]
+    fn a_container_gets_what_it_names_or_does_not_start() {
+        let got = |devices: &Value, used: Value| {
+            let held = Claim { devices: from_value(devices.clone()).unwrap(), ..claim("u", "u")? };
+            let container = from_value(json!({"resources": {"claims": used}})).unwrap();
+            cdi_devices(&pod(), &container, &[held]).map(|all| all.join(" "))
+        };
+        let two = json!([{"requests": ["a"], "cdi": ["ctl", "0"]},
+            {"requests": ["b/small"], "cdi": ["ctl", "1"]}]);
+        let request = |name: &str| json!([{"name": "gpu", "request": name}]);
+        assert_eq!(got(&two, json!([])).unwrap(), "");
+        assert_eq!(got(&two, json!([{"name": "gpu"}])).unwrap(), "ctl 0 1");
+        assert_eq!(got(&two, request("b")).unwrap(), "ctl 1");
+        assert_eq!(got(&json!([{"requests": [], "cdi": ["0"]}]), request("b")).unwrap(), "0");
+        for (devices, used, why) in [
+            (&two, request("x"), "ResourceClaim c has no device for the request \"x\""),
+            (&two, json!([{"name": "x"}]), "\"x\" is not among the pod's resourceClaims"),
+            (&Value::Null, request("a"), "ResourceClaim c is not prepared"),
+        ] {
+            assert_eq!(got(devices, used).unwrap_err(), why);
+        }
+    }
+}

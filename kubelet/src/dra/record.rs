@@ -1,0 +1,137 @@
+//! Which claims drivers may have prepared for a pod: `resource-claims.json` in the pod's folder.
+
+use super::claim::Claim;
+use crate::files::{read_versioned, remove_if_there, write_whole};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+const FILE: &str = "resource-claims.json";
+const VERSION: u32 = 1;
+
+#[derive(Serialize, Deserialize)]
+struct Record {
+    version: u32,
+    boot: String,
+    claims: Vec<Claim>,
+}
+
+impl Record {
+    /// A boot undoes what was prepared, but drivers may remember it: either call is still due.
+    fn claims_in(mut self, boot: &str) -> Vec<Claim> {
+        if self.boot != boot {
+            self.claims.iter_mut().for_each(|claim| claim.devices = None);
+        }
+        self.claims
+    }
+}
+
+/// The files, and what they say.
+pub struct Records {
+    pods_dir: PathBuf,
+    boot: String,
+    /// By uid: what a pod has, or why that is not known.
+    pods: BTreeMap<String, Result<Vec<Claim>, String>>,
+}
+
+impl Records {
+    pub fn open(pods_dir: &Path, boot: &str) -> Self {
+        let of_pod = |folder: fs::DirEntry| {
+            let found = read_versioned::<Record>(&folder.path().join(FILE), VERSION).transpose()?;
+            Some((folder.file_name().into_string().ok()?, found.map(|r| r.claims_in(boot))))
+        };
+        let folders = fs::read_dir(pods_dir).into_iter().flatten().flatten();
+        let pods = folders.filter_map(of_pod).collect();
+        Self { pods_dir: pods_dir.to_owned(), boot: boot.to_owned(), pods }
+    }
+
+    pub fn of_pod(&self, pod: &str) -> Vec<Claim> {
+        self.pods.get(pod).into_iter().flatten().flatten().cloned().collect()
+    }
+
+    /// Whether another pod has the claim too.
+    ///
+    /// # Errors
+    /// It is not known of one, until that is prepared anew or has ended.
+    pub fn is_shared(&self, pod: &str, claim: &Claim) -> Result<bool, String> {
+        for (other, claims) in self.pods.iter().filter(|(other, _)| *other != pod) {
+            let claims =
+                claims.as_ref().map_err(|why| format!("pod {other} may have it: {why}"))?;
+            if claims.iter().any(|held| held.uid == claim.uid) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    pub fn put(&mut self, pod: &str, claim: &Claim) -> Result<(), String> {
+        let mut claims = self.of_pod(pod);
+        if claims.contains(claim) {
+            return Ok(());
+        }
+        claims.retain(|held| held.uid != claim.uid);
+        claims.push(claim.clone());
+        self.write(pod, claims)
+    }
+
+    pub fn remove(&mut self, pod: &str, claim: &Claim) -> Result<(), String> {
+        let mut claims = self.of_pod(pod);
+        claims.retain(|held| held.uid != claim.uid);
+        self.write(pod, claims)
+    }
+
+    /// Removes the file of a pod that has no claims left that we know of.
+    pub fn forget(&mut self, pod: &str) -> Result<(), String> {
+        if let Some(Err(error)) = self.pods.remove(pod) {
+            tracing::error!(error, pod, "the claims of an ended pod may stay prepared");
+        }
+        let file = self.pods_dir.join(pod).join(FILE);
+        remove_if_there(&file).map_err(|error| format!("remove {}: {error}", file.display()))
+    }
+
+    fn write(&mut self, pod: &str, claims: Vec<Claim>) -> Result<(), String> {
+        let file = self.pods_dir.join(pod).join(FILE);
+        let record = Record { version: VERSION, boot: self.boot.clone(), claims };
+        let write = || write_whole(&file, &serde_json::to_vec(&record)?);
+        write().map_err(|error| format!("write {}: {error}", file.display()))?;
+        self.pods.insert(pod.to_owned(), Ok(record.claims));
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FIRST_VERSION: &str = r#"{"version": 1, "boot": "b1", "claims": [{
+        "namespace": "n", "name": "c", "uid": "c1", "drivers": ["a.b"],
+        "devices": [{"requests": ["r"], "cdi": ["a.b/gpu=x"]}]}]}"#;
+
+    fn with_pods(pods: &[(&str, &str)]) -> tempfile::TempDir {
+        let dir = tempfile::tempdir().unwrap();
+        for (uid, text) in pods {
+            fs::create_dir(dir.path().join(uid)).unwrap();
+            fs::write(dir.path().join(uid).join(FILE), text).unwrap();
+        }
+        dir
+    }
+
+    #[test]
+    fn after_a_boot_a_claim_is_still_the_pods_but_not_prepared() {
+        let dir = with_pods(&[("u1", FIRST_VERSION)]);
+        let [same, next] = ["b1", "b2"].map(|boot| Records::open(dir.path(), boot).of_pod("u1"));
+        assert_eq!(same[0].devices.as_ref().unwrap()[0].cdi, ["a.b/gpu=x"]);
+        assert_eq!(next, [Claim { devices: None, ..same[0].clone() }]);
+    }
+
+    #[test]
+    fn a_pod_whose_file_cannot_be_read_may_have_any_claim() {
+        let dir = with_pods(&[("u1", FIRST_VERSION), ("u2", r#"{"version": 2}"#)]);
+        let mut records = Records::open(dir.path(), "b1");
+        let claim = records.of_pod("u1").remove(0);
+        assert!(records.is_shared("u1", &claim).unwrap_err().starts_with("pod u2 may have it"));
+        records.forget("u2").unwrap();
+        assert_eq!(records.is_shared("u1", &claim), Ok(false));
+    }
+}

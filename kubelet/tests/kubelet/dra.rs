@@ -1,0 +1,117 @@
+//! Claims for devices, while driver and agent come and go. The test plays the scheduler.
+
+use crate::devices::{is_told, waits};
+use crate::support::eventually;
+use crate::{Node, container, phase};
+use rkube_cri::Call;
+use rkube_device_driver::Serving;
+use rkube_device_driver::dra::{DRIVER, Gadgets, Mode};
+use serde_json::{Value, json};
+
+const CLAIM: &str = "/apis/resource.k8s.io/v1/namespaces/default/resourceclaims/c";
+
+/// A node whose runtime uses CDI, and a claim that is reserved for the pods `first` and `second`.
+async fn start() -> (Node, Gadgets) {
+    let node = Node::start().await;
+    node.runtime.script(|script| script.features.cdi = true);
+    let status = json!({"reservedFor": [{"uid": "first"}, {"uid": "second"}],
+        "allocation": {"devices": {"results": [{"driver": DRIVER}]}}});
+    node.api.put(CLAIM, json!({"metadata": {"uid": "c1"}, "status": status}));
+    let gadgets = Gadgets::new(node.dir.path().join("cdi"));
+    (node, gadgets)
+}
+
+fn plug(node: &Node, gadgets: &Gadgets) -> Serving {
+    gadgets.serve(&node.dir.path().join("kubelet"))
+}
+
+fn claiming(node: &Node, name: &str) -> String {
+    let path = format!("/api/v1/namespaces/default/pods/{name}");
+    let spec = json!({"nodeName": "n1", "restartPolicy": "OnFailure",
+        "resourceClaims": [{"name": "g", "resourceClaimName": "c"}],
+        "containers": [{"name": "app", "image": "web:1", "resources": {"claims": [{"name": "g"}]}}]});
+    let pod = json!({"metadata": {"uid": name}, "spec": spec, "status": {"phase": "Pending"}});
+    node.api.put(&path, pod);
+    path
+}
+
+async fn has_device(node: &Node, pod: &str) {
+    let names = node.made(pod).await.cdi_devices.into_iter().map(|device| device.name);
+    assert_eq!(Vec::from_iter(names), [format!("{DRIVER}/gadget=c1")]);
+}
+
+async fn delete(node: &Node, pod: &str) {
+    node.api.delete(pod, 30);
+    node.api.until(pod, "gone", |pod| pod.is_none()).await;
+}
+
+#[tokio::test]
+async fn a_shared_claim_outlives_restarts_and_is_unprepared_after_its_last_pod() {
+    let (mut node, gadgets) = start().await;
+    let serving = plug(&node, &gadgets);
+    let [first, second] = ["first", "second"].map(|name| claiming(&node, name));
+    has_device(&node, &first).await;
+    has_device(&node, &second).await;
+
+    drop(serving);
+    node.restart().await;
+    delete(&node, &first).await;
+    node.runtime.exit(&node.running(&second).await, 1, "Error");
+    node.api.until(&second, "restarted", |pod| container(pod, 0)["restartCount"] == 1).await;
+    has_device(&node, &second).await;
+
+    let _serving = plug(&node, &gadgets);
+    delete(&node, &second).await;
+    assert_eq!(gadgets.calls(), ["Prepare c", "Prepare c", "Unprepare c"]);
+}
+
+#[tokio::test]
+async fn a_pod_neither_starts_nor_ends_before_its_driver_agrees() {
+    let (node, gadgets) = start().await;
+    gadgets.set(Mode::Fails);
+    let _serving = plug(&node, &gadgets.clone().beta());
+    let pod = claiming(&node, "first");
+    waits(&node, &pod, "Prepare is jammed").await;
+    assert!(!node.runtime.calls().iter().any(|call| matches!(call, Call::RunSandbox(..))));
+    gadgets.set(Mode::Works);
+    has_device(&node, &pod).await;
+
+    gadgets.set(Mode::Fails);
+    node.runtime.exit(&node.running(&pod).await, 0, "Completed");
+    is_told(&node, "Unprepare is jammed").await;
+    let has_exited = |pod: Option<&Value>| container(pod, 0)["state"]["terminated"].is_object();
+    assert_eq!(phase(Some(&node.api.until(&pod, "exited", has_exited).await)), "Running");
+    gadgets.set(Mode::Works);
+    node.api.until(&pod, "ended", |pod| phase(pod) == "Succeeded").await;
+}
+
+#[tokio::test]
+async fn the_next_agent_undoes_a_call_that_was_never_answered() {
+    let (mut node, gadgets) = start().await;
+    gadgets.set(Mode::Hangs);
+    let _serving = plug(&node, &gadgets);
+    let pod = claiming(&node, "first");
+    eventually("the driver is asked", || !gadgets.calls().is_empty()).await;
+    node.stop().await;
+    gadgets.set(Mode::Works);
+    node.api.delete(CLAIM, 0);
+    node.run();
+    delete(&node, &pod).await;
+    assert_eq!(gadgets.calls(), ["Prepare c", "Unprepare c"]);
+}
+
+#[tokio::test]
+async fn a_pod_whose_driver_never_came_can_be_deleted() {
+    let (node, _) = start().await;
+    let pod = claiming(&node, "first");
+    waits(&node, &pod, &format!("DRA driver {DRIVER} is not registered")).await;
+    delete(&node, &pod).await;
+}
+
+#[tokio::test]
+async fn no_container_is_left_to_a_runtime_that_would_drop_its_device() {
+    let (node, gadgets) = start().await;
+    node.runtime.script(|script| script.features.cdi = false);
+    let _serving = plug(&node, &gadgets);
+    waits(&node, &claiming(&node, "first"), "does not use CDI, and no spec in").await;
+}

@@ -1,0 +1,183 @@
+//! A small driver for dynamic resource allocation. It has one device, so it needs no word from the API on what a claim
+//! was allocated: a container finds it at `/dev/gadget`, and the claim's name in `GADGET_CLAIM`.
+
+use crate::{Answer, Serving};
+use rkube_proto::dra::v1::dra_plugin_server as v1;
+use rkube_proto::dra::v1::*;
+use rkube_proto::dra::v1beta1::dra_plugin_server as v1beta1;
+use rkube_proto::plugins::registration_server::{Registration, RegistrationServer};
+use rkube_proto::plugins::{
+    InfoRequest, PluginInfo, RegistrationStatus, RegistrationStatusResponse,
+};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::{fs, io};
+use tokio::net::UnixListener;
+use tokio_stream::wrappers::UnixListenerStream;
+use tonic::transport::Server;
+use tonic::{Request, Response};
+
+/// Its name in slices and allocations.
+pub const DRIVER: &str = "gadgets.test.rkube.io";
+
+/// What the driver does with calls.
+#[derive(Clone, Copy, Default)]
+pub enum Mode {
+    /// Carries them out.
+    #[default]
+    Works,
+    /// Answers that the claim has failed.
+    Fails,
+    /// Never answers.
+    Hangs,
+}
+
+/// The driver; clones share mode and notes.
+#[derive(Clone, Default)]
+pub struct Gadgets {
+    cdi_dir: PathBuf,
+    is_beta: bool,
+    mode: Arc<Mutex<Mode>>,
+    calls: Arc<Mutex<Vec<String>>>,
+}
+
+impl Gadgets {
+    /// One that writes its CDI specs into this folder.
+    pub fn new(cdi_dir: impl Into<PathBuf>) -> Self {
+        Self { cdi_dir: cdi_dir.into(), ..Self::default() }
+    }
+
+    /// The same with the service `v1beta1` in place of `v1`.
+    pub fn beta(self) -> Self {
+        Self { is_beta: true, ..self }
+    }
+
+    /// Says what it does from now on.
+    pub fn set(&self, mode: Mode) {
+        *self.mode.lock().unwrap() = mode;
+    }
+
+    /// What it was asked so far, as `Prepare CLAIM`.
+    pub fn calls(&self) -> Vec<String> {
+        self.calls.lock().unwrap().clone()
+    }
+
+    /// Waits to be found by the agent whose kubelet folder this is.
+    pub fn serve(&self, kubelet_root: &Path) -> Serving {
+        let (driver, dir) = (self.clone(), kubelet_root.join("plugins_registry"));
+        Serving::start(async move {
+            let socket = dir.join("gadgets.sock");
+            fs::create_dir_all(&dir).and_then(|()| remove(&socket)).expect("a place for a socket");
+            let calls = UnixListenerStream::new(UnixListener::bind(socket).expect("a socket"));
+            let server = Server::builder().add_service(RegistrationServer::new(driver.clone()));
+            let server = match driver.is_beta {
+                true => server.add_service(v1beta1::DraPluginServer::new(driver)),
+                false => server.add_service(v1::DraPluginServer::new(driver)),
+            };
+            server.serve_with_incoming(calls).await.expect("a server");
+        })
+    }
+
+    /// Does some work on the file of a claim's spec; gives the error of the answer.
+    async fn attempt(
+        &self,
+        call: &str,
+        claim: &Claim,
+        work: impl FnOnce(&Path) -> io::Result<()>,
+    ) -> String {
+        let mode = *self.mode.lock().unwrap();
+        self.calls.lock().unwrap().push(format!("{call} {}", claim.name));
+        let file = self.cdi_dir.join(format!("{DRIVER}-{}.yaml", claim.uid));
+        match mode {
+            Mode::Works => work(&file).err().map(|error| error.to_string()).unwrap_or_default(),
+            Mode::Fails => format!("{call} is jammed"),
+            Mode::Hangs => std::future::pending().await,
+        }
+    }
+}
+
+fn spec(Claim { uid, name, .. }: &Claim) -> String {
+    format!(
+        "cdiVersion: 0.5.0
+kind: {DRIVER}/gadget
+devices:
+- name: '{uid}'
+  containerEdits:
+    env: [GADGET_CLAIM={name}]
+    deviceNodes:
+    - path: /dev/gadget
+      hostPath: /dev/zero
+"
+    )
+}
+
+fn remove(file: &Path) -> io::Result<()> {
+    if file.exists() { fs::remove_file(file) } else { Ok(()) }
+}
+
+#[tonic::async_trait]
+impl v1::DraPlugin for Gadgets {
+    async fn node_prepare_resources(
+        &self,
+        request: Request<NodePrepareResourcesRequest>,
+    ) -> Answer<NodePrepareResourcesResponse> {
+        fs::create_dir_all(&self.cdi_dir)?;
+        let mut answer = NodePrepareResourcesResponse::default();
+        for claim in request.into_inner().claims {
+            let error = self.attempt("Prepare", &claim, |file| fs::write(file, spec(&claim))).await;
+            let cdi_device_ids = vec![format!("{DRIVER}/gadget={}", claim.uid)];
+            let devices = vec![Device { request_names: Vec::new(), cdi_device_ids }];
+            answer.claims.insert(claim.uid, NodePrepareResourceResponse { devices, error });
+        }
+        Ok(Response::new(answer))
+    }
+
+    async fn node_unprepare_resources(
+        &self,
+        request: Request<NodeUnprepareResourcesRequest>,
+    ) -> Answer<NodeUnprepareResourcesResponse> {
+        let mut answer = NodeUnprepareResourcesResponse::default();
+        for claim in request.into_inner().claims {
+            let error = self.attempt("Unprepare", &claim, remove).await;
+            answer.claims.insert(claim.uid, NodeUnprepareResourceResponse { error });
+        }
+        Ok(Response::new(answer))
+    }
+}
+
+#[tonic::async_trait]
+impl v1beta1::DraPlugin for Gadgets {
+    async fn node_prepare_resources(
+        &self,
+        request: Request<NodePrepareResourcesRequest>,
+    ) -> Answer<NodePrepareResourcesResponse> {
+        v1::DraPlugin::node_prepare_resources(self, request).await
+    }
+
+    async fn node_unprepare_resources(
+        &self,
+        request: Request<NodeUnprepareResourcesRequest>,
+    ) -> Answer<NodeUnprepareResourcesResponse> {
+        v1::DraPlugin::node_unprepare_resources(self, request).await
+    }
+}
+
+#[tonic::async_trait]
+impl Registration for Gadgets {
+    async fn get_info(&self, _: Request<InfoRequest>) -> Answer<PluginInfo> {
+        let service = if self.is_beta { "v1beta1.DRAPlugin" } else { "v1.DRAPlugin" };
+        Ok(Response::new(PluginInfo {
+            r#type: "DRAPlugin".into(),
+            name: DRIVER.into(),
+            endpoint: String::new(),
+            supported_versions: vec![service.into()],
+        }))
+    }
+
+    async fn notify_registration_status(
+        &self,
+        _: Request<RegistrationStatus>,
+    ) -> Answer<RegistrationStatusResponse> {
+        Ok(Response::new(RegistrationStatusResponse {}))
+    }
+}
