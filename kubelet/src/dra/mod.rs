@@ -24,6 +24,7 @@ use parking_lot::Mutex;
 use record::Records;
 use rkube_cri::Runtime;
 use rkube_cri::config::ContainerConfig;
+use std::collections::BTreeSet;
 
 /// A node's drivers, and which pod has which claims.
 pub struct Dra {
@@ -32,13 +33,21 @@ pub struct Dra {
     records: Mutex<Records>,
     /// By a claim's uid: no pod takes it between the look at who else has it and its driver's answer.
     turns: Turns,
+    /// Uids of pods whose release has begun and not succeeded yet.
+    releasing: Mutex<BTreeSet<String>>,
 }
 
 impl Dra {
     /// As the agent before has left it; drivers register anew.
     pub fn new(config: &KubeletConfig, client: Client, boot_id: &str) -> Self {
         let records = Mutex::new(Records::open(&config.pods_dir(), boot_id));
-        Self { drivers: Drivers::default(), client, records, turns: Turns::default() }
+        Self {
+            drivers: Drivers::default(),
+            client,
+            records,
+            turns: Turns::default(),
+            releasing: Mutex::default(),
+        }
     }
 
     /// Has those of a pod's claims prepared that are not yet. Its folder is there.
@@ -107,11 +116,18 @@ impl Dra {
     /// # Errors
     /// One may still be prepared, and stays the pod's.
     pub async fn release(&self, pod: &str) -> Result<(), String> {
+        self.releasing.lock().insert(pod.to_owned());
         let held = self.records.lock().of_pod(pod);
         for mut claim in held {
             self.release_one(pod, &mut claim).await.map_err(|why| about(&claim.name, why))?;
         }
+        self.releasing.lock().remove(pod);
         self.records.lock().forget(pod)
+    }
+
+    /// Whether a pod has ended but for its drivers, whatever its phase says.
+    pub fn is_releasing(&self, pod: &str) -> bool {
+        self.releasing.lock().contains(pod)
     }
 
     async fn release_one(&self, pod: &str, claim: &mut Claim) -> Result<(), String> {

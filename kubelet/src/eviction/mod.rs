@@ -137,6 +137,7 @@ impl Manager {
         let active: Vec<Arc<Pod>> = pods
             .iter()
             .filter(|pod| !already_terminal(pod) && pod.metadata.deletion_timestamp.is_none())
+            .filter(|pod| !self.context.dra.is_releasing(&pod.uid().unwrap_or_default()))
             .cloned()
             .collect();
         if self.end_excess(&active).await {

@@ -1,11 +1,13 @@
 //! Claims for devices, while driver and agent come and go. The test plays the scheduler.
 
 use crate::devices::{is_told, waits};
+use crate::eviction::pairs;
 use crate::support::eventually;
 use crate::{Node, container, phase};
 use rkube_cri::Call;
 use rkube_device_driver::Serving;
 use rkube_device_driver::dra::{DRIVER, Gadgets, Mode};
+use rkube_kubelet::KubeletConfig;
 use serde_json::{Value, json};
 
 const CLAIM: &str = "/apis/resource.k8s.io/v1/namespaces/default/resourceclaims/c";
@@ -114,4 +116,23 @@ async fn no_container_is_left_to_a_runtime_that_would_drop_its_device() {
     node.runtime.script(|script| script.features.cdi = false);
     let _serving = plug(&node, &gadgets);
     waits(&node, &claiming(&node, "first"), "does not use CDI, and no spec in").await;
+}
+
+#[tokio::test]
+async fn an_evicted_pod_that_waits_for_its_driver_does_not_shield_the_next() {
+    let (mut node, gadgets) = start().await;
+    let serving = plug(&node, &gadgets);
+    let first = claiming(&node, "first");
+    let spec = json!({"priority": 1, "containers": [{"name": "other", "image": "web:1"}]});
+    let next = node.pod("next", spec);
+    has_device(&node, &first).await;
+    node.running(&next).await;
+    drop(serving);
+    node.settings =
+        |config| KubeletConfig { eviction_hard: pairs("pid.available", "1Ei"), ..config };
+    node.restart().await;
+    node.api.until(&next, "evicted", |pod| phase(pod) == "Failed").await;
+    assert_eq!(phase(node.api.get(&first).as_ref()), "Running");
+    let _serving = plug(&node, &gadgets);
+    node.api.until(&first, "evicted", |pod| phase(pod) == "Failed").await;
 }

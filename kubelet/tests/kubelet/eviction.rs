@@ -7,7 +7,7 @@ use rkube_kubelet::KubeletConfig;
 use serde_json::{Value, json};
 use std::time::Duration;
 
-fn pairs(name: &str, value: &str) -> Vec<(String, String)> {
+pub fn pairs(name: &str, value: &str) -> Vec<(String, String)> {
     vec![(name.to_owned(), value.to_owned())]
 }
 
