@@ -2,9 +2,10 @@
 
 use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
 use k8s_openapi::api::resource::v1::{
-    AllocationResult, DeviceRequestAllocationResult, ResourceClaim, ResourceClaimConsumerReference,
+    AllocationResult, DeviceRequestAllocationResult, ResourceClaim,
 };
 use rkube_runtime::ObjectKey;
+use rkube_runtime::resource_claim::{claim_name, consumers, entries, is_reserved_for, needs_claim};
 use std::sync::Arc;
 
 /// An entry of a pod's `resourceClaims`.
@@ -21,17 +22,14 @@ pub enum ClaimRef {
 impl ClaimRef {
     /// All of a pod, but those of which its status says that no claim is needed.
     pub(crate) fn all(pod: &Pod, namespace: &str) -> Box<[ClaimRef]> {
-        let resolve = |entry: &PodResourceClaim| {
-            if let Some(name) = &entry.resource_claim_name {
-                return Some(ClaimRef::Named(ObjectKey::new(namespace, name)));
-            }
-            let mut made = pod.status.iter().flat_map(|s| &s.resource_claim_statuses).flatten();
-            let Some(made) = made.find(|made| made.name == entry.name) else {
-                return Some(ClaimRef::Pending(entry.name.clone()));
-            };
-            Some(ClaimRef::Generated(ObjectKey::new(namespace, made.resource_claim_name.as_ref()?)))
+        let resolve = |entry: &PodResourceClaim| match claim_name(pod, entry)
+            .map(|name| ObjectKey::new(namespace, name))
+        {
+            Some(key) if entry.resource_claim_name.is_some() => ClaimRef::Named(key),
+            Some(key) => ClaimRef::Generated(key),
+            None => ClaimRef::Pending(entry.name.clone()),
         };
-        pod.spec.iter().flat_map(|s| &s.resource_claims).flatten().filter_map(resolve).collect()
+        entries(pod).filter(|entry| needs_claim(pod, entry)).map(resolve).collect()
     }
 
     /// The key of its claim, once there is one.
@@ -59,22 +57,10 @@ impl Reservation {
     }
 }
 
-pub(crate) fn allocation(claim: &ResourceClaim) -> Option<&AllocationResult> {
-    claim.status.as_ref()?.allocation.as_ref()
-}
-
 pub(crate) fn results(
     of: &AllocationResult,
 ) -> impl Iterator<Item = &DeviceRequestAllocationResult> {
     of.devices.iter().flat_map(|devices| &devices.results).flatten()
-}
-
-pub(crate) fn consumers(claim: &ResourceClaim) -> &[ResourceClaimConsumerReference] {
-    claim.status.as_ref().and_then(|status| status.reserved_for.as_deref()).unwrap_or_default()
-}
-
-pub(crate) fn is_reserved_for(claim: &ResourceClaim, pod: &str) -> bool {
-    consumers(claim).iter().any(|consumer| consumer.uid == pod)
 }
 
 /// Whether the pod of this uid is or may become one of the claim's consumers.

@@ -22,7 +22,7 @@ use k8s_openapi::api::resource::v1::{
 };
 use pools::{Device, DeviceId, Pools};
 use request::Class;
-use rkube_runtime::ObjectKey;
+use rkube_runtime::{ObjectKey, resource_claim};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
@@ -45,10 +45,10 @@ pub struct Devices {
 impl Devices {
     /// A claim as it is; None if it is gone.
     pub fn set_claim(&mut self, key: &ObjectKey, claim: Option<Arc<ResourceClaim>>) {
-        if let Some(old) = self.claims.remove(key).as_deref().and_then(claim::allocation) {
+        if let Some(old) = self.claims.remove(key).as_deref().and_then(resource_claim::allocation) {
             self.count(old, -1);
         }
-        if let Some(new) = claim.as_deref().and_then(claim::allocation) {
+        if let Some(new) = claim.as_deref().and_then(resource_claim::allocation) {
             self.count(new, 1);
         }
         self.claims.extend(claim.map(|claim| (key.clone(), claim)));
@@ -121,14 +121,15 @@ impl Devices {
 
     /// The claim of this key, if its status names the pod.
     pub(crate) fn reserved(&self, key: &ObjectKey, pod: &str) -> Option<Reservation> {
-        let claim = self.claims.get(key).filter(|claim| claim::is_reserved_for(claim, pod))?;
+        let claim =
+            self.claims.get(key).filter(|claim| resource_claim::is_reserved_for(claim, pod))?;
         Some(Reservation::of(claim, self.allocation(claim)?))
     }
 
     /// What a claim has, or is about to get.
     fn allocation(&self, claim: &ResourceClaim) -> Option<Arc<AllocationResult>> {
         let assumed = || self.assumed.get(claim.metadata.uid.as_ref()?)?.first().cloned();
-        claim::allocation(claim).cloned().map(Arc::new).or_else(assumed)
+        resource_claim::allocation(claim).cloned().map(Arc::new).or_else(assumed)
     }
 
     fn is_taken(&self, device: &Device) -> bool {

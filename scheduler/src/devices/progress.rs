@@ -3,13 +3,11 @@
 //! Each write names the version that it was decided on. So it happens at most once, never after somebody
 //! else's, and once the claim shows another version no copy of it can happen any more.
 
-use super::claim::{Reservation, admits, allocation, consumers, is_reserved_for};
+use super::claim::{Reservation, admits};
 use crate::pod::PodInfo;
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimConsumerReference};
+use rkube_runtime::resource_claim::{FINALIZER, allocation, consumers, is_reserved_for};
 use serde_json::{Value, json};
-
-/// It keeps a claim until the claim controller has taken its devices back.
-pub(crate) const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
 
 /// What a claim needs next.
 #[derive(Clone, Debug, PartialEq)]

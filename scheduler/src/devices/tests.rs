@@ -361,13 +361,14 @@ impl Model {
         let mut owners = HashMap::new();
         for (name, live) in &self.live {
             let live: ResourceClaim = from_value(live.clone()).unwrap();
-            for result in claim::allocation(&live).into_iter().flat_map(claim::results) {
+            for result in resource_claim::allocation(&live).into_iter().flat_map(claim::results) {
                 assert_eq!(owners.insert(DeviceId::of(result), name), None, "{name}: {result:?}");
             }
             let named = claim::ClaimRef::Named(ObjectKey::of(&live.metadata));
             for pod in self.bound.iter().filter(|pod| pod.resource_claims.contains(&named)) {
                 assert!(
-                    claim::is_reserved_for(&live, &pod.uid) && claim::allocation(&live).is_some()
+                    resource_claim::is_reserved_for(&live, &pod.uid)
+                        && resource_claim::allocation(&live).is_some()
                 );
             }
         }

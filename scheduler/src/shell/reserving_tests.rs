@@ -1,9 +1,9 @@
 //! Pods with resource claims, from the decision to the Binding. The watch shows no write of the scheduler.
 
 use super::*;
-use crate::devices::progress::FINALIZER;
 use crate::devices::tests::{claim, class, gpus, one, slice, using, write};
 use k8s_openapi::api::resource::v1::{DeviceClass, ResourceClaim, ResourceSlice};
+use rkube_runtime::resource_claim::FINALIZER;
 use serde_json::from_value;
 
 /// The resource claims of the API server.
