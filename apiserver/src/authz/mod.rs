@@ -350,6 +350,8 @@ mod tests {
             (Method::POST, "/apis/apps/v1/namespaces/a/deployments"),
             (Method::PATCH, "/apis/networking.k8s.io/v1/namespaces/a/ingresses/x/status"),
             (Method::DELETE, "/apis/networking.k8s.io/v1/ingressclasses/rkube"),
+            // An escaped comma parts no terms.
+            (Method::GET, "/api/v1/pods?fieldSelector=metadata.name!%3Dx%5C,spec.nodeName%3Dn1"),
             (Method::POST, "/rkube/v1/tokens"),
             (Method::POST, "/rkube/v1/keys"),
             (Method::GET, "/metrics"),
