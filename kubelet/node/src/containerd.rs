@@ -29,6 +29,8 @@ const FIRST_PAUSE: Duration = Duration::from_millis(500);
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 /// One that has run for this long is started again without a pause.
 const GOOD_RUN: Duration = Duration::from_secs(5);
+/// The plugin of the Node Resource Interface, which is on from containerd 2.
+const NRI: &str = "io.containerd.nri.v1.nri";
 
 /// A containerd below one folder.
 pub struct Containerd {
@@ -259,13 +261,15 @@ impl Containerd {
         let mut files: Vec<_> =
             files.filter(|f| f.extension().is_some_and(|e| e == "toml")).collect();
         files.sort();
-        let mut config = config(&self.dir, self.selinux);
+        let mut added = String::new();
         for file in files {
             let text = std::fs::read_to_string(&file)
                 .with_context(|| format!("reading {}", file.display()))?;
-            config += tables(&text).with_context(|| format!("{}", file.display()))?;
+            added += tables(&text).with_context(|| format!("{}", file.display()))?;
         }
-        Ok(config)
+        // A table may stand only once.
+        let nri = if added.contains(NRI) { String::new() } else { nri(&self.dir) };
+        Ok(format!("{}{nri}{added}", config(&self.dir, self.selinux)))
     }
 }
 
@@ -300,6 +304,11 @@ fn next_pause(last: Option<Duration>, ran: Duration) -> Duration {
         Some(last) if ran < GOOD_RUN => (last * 2).clamp(FIRST_PAUSE, LONGEST_PAUSE),
         _ => Duration::ZERO,
     }
+}
+
+/// Left to itself it would take the socket away from the machine's own containerd.
+fn nri(dir: &Path) -> String {
+    format!("[plugins.\"{NRI}\"]\n  socket_path = \"{}/nri/nri.sock\"\n", dir.display())
 }
 
 /// The configuration file. Nothing is shared with another containerd on the machine.
@@ -370,7 +379,9 @@ mod tests {
         add("# mine\nversion = 2\n\n[plugins.x]\n  a = 1\n");
         assert!(containerd.write_config().unwrap());
         let written = std::fs::read_to_string(dir.path().join("config.toml")).unwrap();
-        assert!(written.ends_with("/run/runc\"\n[plugins.x]\n  a = 1\n"), "{written}");
+        assert!(written.ends_with("/nri/nri.sock\"\n[plugins.x]\n  a = 1\n"), "{written}");
+        add(&format!("[plugins.'{NRI}']\n  disable = true\n"));
+        assert_eq!(containerd.config().unwrap().matches(NRI).count(), 1, "it replaces ours");
         add("root = '/'\n[x]\n");
         let told = format!("{:#}", containerd.write_config().unwrap_err());
         assert!(told.contains("vm.toml: \"root = '/'\" stands in no table"), "{told}");
