@@ -2,7 +2,7 @@
 //! machine back as it was before. The data stays unless told otherwise.
 //!
 //! What is rkube's is known by that directory and by names that only rkube gives, so nothing of
-//! Docker or of another containerd is touched.
+//! Docker or of another containerd is touched but the node's own pods.
 
 use crate::cli::{CleanupArgs, DATA_DIR};
 use crate::{config_file, up};
@@ -24,7 +24,7 @@ pub async fn run(args: CleanupArgs) -> Result<()> {
     let dir = absolute(&args.data.data_dir)?;
     let mut done = end_rkube(&dir).await?;
     done.extend(up::remove_leftovers(&dir).await?);
-    done.extend(clear_node(&dir.join("agent"), &args.cgroup_root).await?);
+    done.extend(clear_node(&dir.join("agent"), &args.cgroup_root, args.delete_data).await?);
     if args.delete_data && dir.exists() {
         std::fs::remove_dir_all(&dir).with_context(|| format!("removing {}", dir.display()))?;
         done.push(format!("removed {}", dir.display()));

@@ -1,8 +1,11 @@
 //! The cgroup of each pod, on v1, hybrid and v2 alike.
 //!
 //! The runtime puts containers below the pod's cgroup but sets no limits on it and never removes
-//! it; both are done here.
+//! it; both are done here: in its files, or by systemd where it is a slice.
 
+pub mod names;
+mod pressure;
+mod systemd;
 mod usage;
 
 pub use usage::{Limits, Usage};
@@ -54,6 +57,10 @@ impl Cgroups {
 
     /// Makes a pod's cgroup with its limits. Shares come later, see [`Cgroups::share`].
     pub fn create(&self, cgroup: &str, limits: &PodLimits) -> io::Result<()> {
+        if names::slice(cgroup).is_some() {
+            systemd::start(cgroup)?;
+            return self.limit(cgroup, limits);
+        }
         if self.v1.is_empty() {
             return self.v2.as_deref().map_or(Ok(()), |root| create_v2(root, cgroup, limits));
         }
@@ -73,6 +80,9 @@ impl Cgroups {
             && let Some(used) = self.usage(cgroup)
         {
             resize::fits_memory("the pod", used.working_set, limit).map_err(io::Error::other)?;
+        }
+        if let Some(slice) = names::slice(cgroup) {
+            return systemd::set(slice, &systemd::limits(limits));
         }
         if self.v1.is_empty() {
             return self
@@ -96,6 +106,9 @@ impl Cgroups {
     /// # Errors
     /// Also where no hierarchy counts them.
     pub fn limit_pids(&self, cgroup: &str, most: i64) -> io::Result<()> {
+        if let Some(slice) = names::slice(cgroup) {
+            return systemd::set(slice, &[("TasksMax", Some(most))]);
+        }
         let dir = self.v1_dir("pids", cgroup).or_else(|| Some(below(self.v2.as_ref()?, cgroup)));
         let dir = dir.ok_or_else(|| io::Error::other("no cgroup counts processes"))?;
         fs::create_dir_all(&dir)?;
@@ -106,6 +119,9 @@ impl Cgroups {
     /// does for them runs in this cgroup, and a pod that asks for nothing would start last of all
     /// on a busy node.
     pub fn share(&self, cgroup: &str, shares: i64) -> io::Result<()> {
+        if let Some(slice) = names::slice(cgroup) {
+            return systemd::set(slice, &[("CPUWeight", Some(weight(shares)))]);
+        }
         if let Some(dir) = self.v1_dir("cpu", cgroup) {
             return fs::write(dir.join("cpu.shares"), shares.to_string());
         }
@@ -122,6 +138,11 @@ impl Cgroups {
     /// # Errors
     /// When processes are still in it after a while.
     pub fn remove(&self, cgroup: &str) -> io::Result<()> {
+        if let Some(slice) = names::slice(cgroup)
+            && self.roots().any(|root| below(root, cgroup).exists())
+        {
+            systemd::stop(slice)?;
+        }
         let mut result = Ok(());
         for root in self.roots() {
             let dir = below(root, cgroup);
@@ -141,12 +162,16 @@ impl Cgroups {
 
     /// Uids of all pods that have a cgroup below `root`.
     pub fn pods(&self, root: &str) -> Vec<String> {
-        let names = self.children(root).into_iter();
-        names.filter_map(|name| Some(name.strip_prefix("pod")?.to_owned())).collect()
+        self.children(root).iter().filter_map(|name| names::pod_uid(name)).collect()
+    }
+
+    /// Ids of the containers that have a cgroup below a pod's.
+    pub fn containers(&self, pod: &str) -> BTreeSet<String> {
+        self.children(pod).iter().map(|name| names::container_id(name).to_owned()).collect()
     }
 
     /// Names of the cgroups right below one, in whichever hierarchy.
-    pub fn children(&self, cgroup: &str) -> BTreeSet<String> {
+    fn children(&self, cgroup: &str) -> BTreeSet<String> {
         let folders = self.roots().filter_map(|root| fs::read_dir(below(root, cgroup)).ok());
         let folders = folders.flatten().flatten().filter(is_dir);
         folders.filter_map(|entry| entry.file_name().into_string().ok()).collect()

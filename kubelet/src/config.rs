@@ -1,5 +1,6 @@
 //! What a kubelet is told: flags, `RKUBE_…` environment variables and keys of the configuration file.
 
+use crate::cgroup::names;
 use rkube_api::family::Dual;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -211,7 +212,7 @@ impl KubeletConfig {
         if self.cgroup_root.is_empty() {
             return String::new();
         }
-        format!("{}/pod{uid}", self.cgroup_root.trim_end_matches('/'))
+        names::of_pod(&self.cgroup_root, uid)
     }
 
     /// Time between renewals of the lease.

@@ -35,6 +35,7 @@ pub mod shutdown;
 mod turns;
 mod usage;
 
+pub use cgroup::names::as_slice;
 pub use config::KubeletConfig;
 pub use context::{NoPodNetwork, PodNetwork};
 pub use node::status::VERSION;

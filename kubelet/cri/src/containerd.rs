@@ -148,15 +148,24 @@ fn readiness(conditions: &[wire::RuntimeCondition], kind: &str) -> Readiness {
     }
 }
 
+/// What the runtime tells of its configuration; null if nothing.
+pub(crate) fn configuration(info: &Map) -> serde_json::Value {
+    info.get("config").and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+}
+
+fn systemd_cgroups(info: &Map) -> bool {
+    let config = &configuration(info)["containerd"];
+    let usual = config["defaultRuntimeName"].as_str().unwrap_or_default();
+    config["runtimes"][usual]["options"]["SystemdCgroup"] == true
+}
+
 /// The image of all sandboxes, in what the runtime tells of its configuration.
 fn sandbox_image(info: &BTreeMap<String, String>) -> Option<String> {
-    let config: serde_json::Value = serde_json::from_str(info.get("config")?).ok()?;
-    config["sandboxImage"].as_str().map(str::to_owned)
+    configuration(info)["sandboxImage"].as_str().map(str::to_owned)
 }
 
 fn features(status: wire::StatusResponse, handler: &str) -> Features {
-    let config = status.info.get("config").and_then(|text| serde_json::from_str(text).ok());
-    let config: serde_json::Value = config.unwrap_or_default();
+    let config = configuration(&status.info);
     let mut handlers = status.runtime_handlers.into_iter();
     let of_handler = handlers.find(|known| known.name == handler).and_then(|h| h.features);
     Features {
@@ -184,6 +193,15 @@ fn event(envelope: Envelope) -> Option<Event> {
 }
 
 impl Containerd {
+    /// Whether its usual handler has systemd make the cgroups. CRI's call for this came only with
+    /// containerd 2.
+    ///
+    /// # Errors
+    /// When it does not answer.
+    pub async fn has_systemd_cgroups(&self) -> Result<bool> {
+        Ok(systemd_cgroups(&self.runtime_info().await?))
+    }
+
     /// What the runtime tells of itself beside its state.
     pub(crate) async fn runtime_info(&self) -> Result<Map> {
         let message = wire::StatusRequest { verbose: true };
@@ -523,6 +541,16 @@ mod tests {
         for silent in [info("{}"), info("no JSON"), BTreeMap::new()] {
             assert_eq!(sandbox_image(&silent), None);
         }
+    }
+
+    #[test]
+    fn the_usual_handler_says_who_makes_cgroups() {
+        let with = |usual: &str| {
+            let config = serde_json::json!({"containerd": {"defaultRuntimeName": usual,
+                "runtimes": {"crun": {"options": {"SystemdCgroup": true}}, "runc": {}}}});
+            systemd_cgroups(&Map::from([("config".to_owned(), config.to_string())]))
+        };
+        assert_eq!([with("crun"), with("runc")], [true, false]);
     }
 
     #[test]

@@ -1,6 +1,8 @@
 //! Images' files for pods, from containerd's snapshots: its CRI can mount images only from version 2.1 on.
 
-use crate::containerd::{CHANGE_TIMEOUT, Containerd, QUERY_TIMEOUT, gone_is_done, in_namespace};
+use crate::containerd::{
+    CHANGE_TIMEOUT, Containerd, QUERY_TIMEOUT, configuration, gone_is_done, in_namespace,
+};
 use crate::types::{Map, View};
 use crate::{Code, CriError, Result};
 use rkube_proto::containerd::snapshots::{
@@ -54,9 +56,7 @@ impl Containerd {
     }
 
     async fn snapshotter(&self) -> Result<String> {
-        let info = self.runtime_info().await?;
-        let config: Value =
-            info.get("config").and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
+        let config = configuration(&self.runtime_info().await?);
         let named = config["containerd"]["snapshotter"].as_str().filter(|name| !name.is_empty());
         Ok(named.unwrap_or(USUAL).to_owned())
     }

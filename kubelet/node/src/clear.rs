@@ -2,26 +2,32 @@
 
 use crate::containerd::Containerd;
 use crate::files::NodeFiles;
+use crate::stock;
 use anyhow::{Context, Result};
-use rkube_kubelet::KubeletConfig;
 use rkube_kubelet::leftovers::{Machine, Stopped};
+use rkube_kubelet::{KubeletConfig, as_slice};
 use rkube_net::cni;
 use std::path::Path;
 
 /// Ends the containers of the node that keeps its data in `dir`, if there was one, and takes what
-/// belongs to them off the machine. Says what there was.
-pub async fn clear_node(dir: &Path, cgroup_root: &str) -> Result<Vec<String>> {
-    let config = KubeletConfig {
-        data_dir: dir.to_owned(),
-        cgroup_root: cgroup_root.to_owned(),
-        ..KubeletConfig::default()
-    };
+/// belongs to them off the machine. With `forget` a runtime that is not its own keeps no record of them.
+/// Says what there was.
+pub async fn clear_node(dir: &Path, cgroup_root: &str, forget: bool) -> Result<Vec<String>> {
+    let config = KubeletConfig { data_dir: dir.to_owned(), ..KubeletConfig::default() };
     let membership = NodeFiles::new(dir).membership().ok().flatten();
     let dns = membership.as_ref().map_or(config.cluster_dns[0], |m| m.cluster_dns);
     let pods = membership.map(|m| m.cluster_cidr);
-    let machine = Machine::of_config(&config);
-    let stopped = tokio::task::spawn_blocking(move || machine.stop_all()).await?;
-    let mut done = told(stopped.context("ending the node's containers")?);
+    let mut done = Vec::new();
+    let mut roots = vec![cgroup_root.to_owned()];
+    if let Some(socket) = stock::noted(dir) {
+        done.extend(stop_in_stock(&socket.to_string_lossy(), &config.pods_dir(), forget).await?);
+        roots.extend(as_slice(cgroup_root));
+    }
+    for cgroup_root in roots {
+        let machine = Machine::of_config(&KubeletConfig { cgroup_root, ..config.clone() });
+        let stopped = tokio::task::spawn_blocking(move || machine.stop_all()).await?;
+        done.extend(told(stopped.context("ending the node's containers")?));
+    }
     let network = rkube_net::teardown::remove(dns, pods).await;
     let network = network.context("taking the pod network down")?;
     done.extend(network.into_iter().map(|what| format!("removed {what}")));
@@ -30,6 +36,19 @@ pub async fn clear_node(dir: &Path, cgroup_root: &str) -> Result<Vec<String>> {
         done.push(format!("removed the pod network from {}", cni::STOCK_CONF_DIR));
     }
     Ok(done)
+}
+
+async fn stop_in_stock(socket: &str, pods: &Path, forget: bool) -> Result<Option<String>> {
+    match stock::stop_pods(&rkube_cri::Containerd::new(socket), pods, forget).await {
+        Ok(count) => {
+            Ok((count > 0).then(|| format!("stopped {count} pods of the runtime at {socket}")))
+        }
+        // It may have been uninstalled first.
+        Err(error) if error.code == rkube_cri::Code::Unavailable => {
+            Ok(Some(format!("no runtime answers at {socket}: pods that it has left running go on")))
+        }
+        Err(error) => Err(error).context("stopping the node's pods"),
+    }
 }
 
 fn told(stopped: Stopped) -> Vec<String> {

@@ -21,6 +21,7 @@ mod renewal;
 mod servers;
 mod services;
 mod serving;
+mod stock;
 pub mod token;
 mod words;
 

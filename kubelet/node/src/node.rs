@@ -8,7 +8,7 @@ use crate::ingress::IngressArgs;
 use crate::network::{self, NodeNetwork, PodNetworkArgs};
 use crate::other_cluster::OtherCluster;
 use crate::renewal::Renewal;
-use crate::{clock, join, pod_network, policies, servers, services};
+use crate::{clock, join, pod_network, policies, servers, services, stock};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
 use futures::FutureExt;
@@ -112,9 +112,13 @@ impl Node {
             // In this order: a containerd outlives us, and none must be left by a node that may not join.
             let joined = self.join(token).await?;
             let endpoint = self.start_containerd().await?;
+            let Some(root) = stop.run_until_cancelled(self.cgroup_root(&endpoint)).await else {
+                return Ok(());
+            };
+            let config = self.kubelet_config(&endpoint, root?, &joined);
             image_archives::import_folder(&endpoint, &self.dir.join("images")).await;
             let servers = servers::connect(&self.servers, &self.files, &joined.membership)?;
-            self.work(endpoint, &joined, servers, token, tasks, stop).await
+            self.work(config, &joined, servers, token, tasks, stop).await
         };
         run.boxed()
     }
@@ -143,7 +147,7 @@ impl Node {
     /// Ends what a node left here whose data directory was deleted: nobody else will, and its
     /// containerd, its addresses and its bridge would be in the way.
     async fn clear_earlier(&self) {
-        match clear_node(&self.dir, &self.args.kubelet.cgroup_root).await {
+        match clear_node(&self.dir, &self.args.kubelet.cgroup_root, false).await {
             Ok(done) => done.iter().for_each(|what| tracing::info!("of an earlier node: {what}")),
             Err(error) => tracing::warn!("clearing what an earlier node left: {error:#}"),
         }
@@ -162,17 +166,28 @@ impl Node {
 
     /// The endpoint of the container runtime: the one that was named, or a containerd of our own.
     async fn start_containerd(&self) -> Result<PathBuf> {
-        if let Some(endpoint) = &self.args.container_runtime_endpoint {
-            return Ok(endpoint.strip_prefix("unix://").unwrap_or(endpoint).into());
+        let named = self.args.container_runtime_endpoint.as_deref();
+        let named = named.map(|named| Path::new(named.strip_prefix("unix://").unwrap_or(named)));
+        stock::note(&self.dir, named).context("noting the container runtime")?;
+        if let Some(socket) = named {
+            return Ok(socket.to_owned());
         }
         let containerd = self.containerd()?;
         containerd.ready().await?;
         Ok(containerd.socket())
     }
 
+    async fn cgroup_root(&self, endpoint: &Path) -> Result<String> {
+        let root = &self.args.kubelet.cgroup_root;
+        match self.args.container_runtime_endpoint {
+            Some(_) => stock::cgroup_root(endpoint, root).await,
+            None => Ok(root.clone()),
+        }
+    }
+
     async fn work(
         &self,
-        endpoint: PathBuf,
+        config: KubeletConfig,
         joined: &Joined,
         servers: Endpoints,
         token: Option<&str>,
@@ -196,8 +211,7 @@ impl Node {
             here: watch::Sender::default(),
             paths: watch::Sender::default(),
         };
-        let runtime = Arc::new(rkube_cri::Containerd::new(&endpoint.to_string_lossy()));
-        let config = self.kubelet_config(&endpoint, joined);
+        let runtime = Arc::new(rkube_cri::Containerd::new(&config.container_runtime_endpoint));
         let around = services::Around {
             name: self.name.clone(),
             ips: joined.ips,
@@ -261,6 +275,7 @@ impl Node {
     fn kubelet_config(
         &self,
         endpoint: &Path,
+        cgroup_root: String,
         Joined { membership, ips }: &Joined,
     ) -> KubeletConfig {
         KubeletConfig {
@@ -269,6 +284,7 @@ impl Node {
             kubelet_address: ips.listen_address(self.args.kubelet.kubelet_address),
             data_dir: self.dir.clone(),
             container_runtime_endpoint: endpoint.display().to_string(),
+            cgroup_root,
             tls_cert_file: Some(self.files.certificate()),
             tls_private_key_file: Some(self.files.key()),
             client_ca_file: Some(self.files.ca()),

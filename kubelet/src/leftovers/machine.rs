@@ -2,7 +2,7 @@
 //! that does not lie below the node's own directories and cgroup.
 
 use super::{Found, Trace};
-use crate::cgroup::Cgroups;
+use crate::cgroup::{self, Cgroups};
 use crate::config::KubeletConfig;
 use crate::csi;
 use crate::mounts;
@@ -81,7 +81,7 @@ impl Machine {
         let of_cgroups = self.own_pods(&all);
         let mut containers: BTreeSet<String> = of_cgroups
             .iter()
-            .flat_map(|uid| self.cgroups.children(&self.cgroup_of(uid)))
+            .flat_map(|uid| self.cgroups.containers(&self.cgroup_of(uid)))
             .chain(BUNDLES.iter().flat_map(|dir| names(&self.containerd.join(dir))).map(unhidden))
             .chain(self.addresses().into_iter().map(|(_, id)| id))
             .chain(all.iter().filter_map(|process| self.container_of(process)))
@@ -161,7 +161,7 @@ impl Machine {
         let mut pods = self.cgroups.pods(&self.cgroup_root);
         pods.retain(|uid| {
             let cgroup = self.cgroup_of(uid);
-            let containers = self.cgroups.children(&cgroup);
+            let containers = self.cgroups.containers(&cgroup);
             !containers.iter().any(|id| others.contains(id.as_str()))
                 && !self.cgroups.is_strangers(&cgroup)
         });
@@ -192,12 +192,12 @@ impl Machine {
     /// The cgroups of a container: one, below its pod's.
     fn cgroups_of(&self, id: &str, all: &[Process]) -> Vec<String> {
         let pods = self.own_pods(all).into_iter().map(|uid| self.cgroup_of(&uid));
-        let with_it = pods.filter(|pod| self.cgroups.children(pod).contains(id));
-        with_it.map(|pod| format!("{pod}/{id}")).collect()
+        let with_it = pods.filter(|pod| self.cgroups.containers(pod).contains(id));
+        with_it.map(|pod| cgroup::names::of_container(&pod, id)).collect()
     }
 
     fn cgroup_of(&self, uid: &str) -> String {
-        format!("{}/pod{uid}", self.cgroup_root.trim_end_matches('/'))
+        cgroup::names::of_pod(&self.cgroup_root, uid)
     }
 
     /// The container or sandbox for which this process of the runtime works.

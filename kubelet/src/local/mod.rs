@@ -22,7 +22,7 @@ mod record;
 mod room;
 #[cfg(test)]
 mod tests;
-mod tools;
+pub(crate) mod tools;
 mod users;
 
 use crate::config::KubeletConfig;

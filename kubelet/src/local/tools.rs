@@ -28,6 +28,7 @@ pub fn run<S: AsRef<OsStr>>(
     let package = match tool {
         "mkfs.ext4" | "resize2fs" | "e2fsck" | "chattr" => "e2fsprogs",
         "setquota" => "quota",
+        "busctl" => "systemd",
         _ => "mount",
     };
     let output = Command::new(tool)

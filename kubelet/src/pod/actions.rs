@@ -11,6 +11,7 @@ use super::security::{Seccomp, see_processes_of, verify_non_root, with_image_use
 use super::start::{self, Parts, container_config, log_path};
 use super::state::after;
 use super::{demands, lifecycle, mounted, resize, views, volumes};
+use crate::cgroup::Cgroups;
 use crate::context::Context;
 use crate::mounts::unmount_below;
 use crate::node::machine::most_tasks;
@@ -208,11 +209,10 @@ impl Job {
             self.warn("FieldWithoutEffect", message);
         }
         let limits = resources::pod_limits(&self.pod);
-        context
-            .cgroups
-            .create(&context.config.cgroup_of(&uid), &limits)
+        self.change_cgroup(move |cgroups, pod| cgroups.create(pod, &limits))
+            .await
             .map_err(|e| format!("make cgroup of pod {uid}: {e}"))?;
-        self.limit_pids().map_err(|e| format!("limit processes of pod {uid}: {e}"))?;
+        self.limit_pids().await.map_err(|e| format!("limit processes of pod {uid}: {e}"))?;
         let resolv = fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
         let config = sandbox_config(&self.pod, attempt, &context.config, &resolv)?;
         fs::create_dir_all(&config.log_directory)
@@ -232,13 +232,32 @@ impl Job {
         Ok(sandbox)
     }
 
+    /// On another thread, since it may wait for systemd.
+    async fn change_cgroup(
+        &self,
+        change: impl FnOnce(&Cgroups, &str) -> std::io::Result<()> + Send + 'static,
+    ) -> std::io::Result<()> {
+        let (context, cgroup) = (self.context.clone(), self.context.config.cgroup_of(&self.uid()));
+        tokio::task::spawn_blocking(move || change(&context.cgroups, &cgroup)).await?
+    }
+
+    async fn limit(&self, limits: PodLimits) -> Result<(), String> {
+        let set = self.change_cgroup(move |cgroups, pod| cgroups.limit(pod, &limits)).await;
+        set.map_err(|error| format!("set limits of pod {}: {error}", self.uid()))
+    }
+
+    async fn share(&self) -> Result<(), String> {
+        let shares = resources::pod_limits(&self.pod).shares;
+        let set = self.change_cgroup(move |cgroups, pod| cgroups.share(pod, shares)).await;
+        set.map_err(|error| format!("set CPU shares of pod {}: {error}", self.uid()))
+    }
+
     /// A limit that nobody asked for keeps no pod from running where it can't be set.
-    fn limit_pids(&self) -> std::io::Result<()> {
-        let (config, cgroups) = (&self.context.config, &self.context.cgroups);
-        let limit = |most| cgroups.limit_pids(&config.cgroup_of(&self.uid()), most);
-        match (config.pod_max_pids, most_tasks()) {
-            (Some(most @ 1..), _) => limit(most),
-            (None, Some(all)) => limit(all / 2).or(Ok(())),
+    async fn limit_pids(&self) -> std::io::Result<()> {
+        let limit = |most| self.change_cgroup(move |cgroups, pod| cgroups.limit_pids(pod, most));
+        match (self.context.config.pod_max_pids, most_tasks()) {
+            (Some(most @ 1..), _) => limit(most).await,
+            (None, Some(all)) => limit(all / 2).await.or(Ok(())),
             _ => Ok(()),
         }
     }
@@ -330,9 +349,8 @@ impl Job {
         let resolv = fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
         let sandbox_config = sandbox_config(&self.pod, sandbox.attempt, &context.config, &resolv)
             .map_err(|message| fail("CreateContainerConfigError", message))?;
-        let cgroup = context.config.cgroup_of(&self.uid());
-        if let Err(error) = context.cgroups.limit(&cgroup, &resources::pod_limits(&self.pod)) {
-            tracing::warn!(%error, cgroup, "set limits");
+        if let Err(error) = self.limit(resources::pod_limits(&self.pod)).await {
+            tracing::warn!("{error}");
         }
         let created = context.runtime.create_container(&sandbox.id, &config, &sandbox_config).await;
         let id = match created {
@@ -360,9 +378,8 @@ impl Job {
             });
         }
         event(EventType::Normal, "Started", &format!("Container started: {}", spec.name));
-        if let Err(error) = context.cgroups.share(&cgroup, resources::pod_limits(&self.pod).shares)
-        {
-            tracing::warn!(%error, cgroup, "set CPU shares");
+        if let Err(error) = self.share().await {
+            tracing::warn!("{error}");
         }
         self.post_start(spec, &id).await;
         let found = self.look(&id, spec).await;
@@ -458,32 +475,23 @@ impl Job {
 
     /// The pod's cgroup has to leave room for its containers at every moment.
     async fn resize(self, containers: Vec<(String, String)>, before: PodLimits) -> Outcome {
-        let cgroup = self.context.config.cgroup_of(&self.uid());
         let after = resources::pod_limits(&self.pod);
-        let limit = |limits: &PodLimits| {
-            let set = self.context.cgroups.limit(&cgroup, limits);
-            set.map_err(|error| format!("set limits of cgroup {cgroup}: {error}"))
-        };
         let mut done = Vec::new();
-        let mut result =
-            self.memory_allows(&containers).await.and_then(|()| limit(&before.or(after)));
-        for (name, id) in containers {
-            let Some((spec, _)) = find_any(&self.pod, &name) else { continue };
-            let amounts =
-                resources::linux_resources(&self.pod, &spec, self.context.place.node_memory);
-            if result.is_ok() {
+        let steps = async {
+            self.memory_allows(&containers).await?;
+            self.limit(before.or(after)).await?;
+            for (name, id) in containers {
+                let Some((spec, _)) = find_any(&self.pod, &name) else { continue };
+                let amounts =
+                    resources::linux_resources(&self.pod, &spec, self.context.place.node_memory);
                 let updated = self.context.runtime.update_container(&id, &amounts).await;
-                result = updated.map_err(|error| error.message);
-            }
-            if result.is_ok() {
+                updated.map_err(|error| error.message)?;
                 done.push((id, spec.resources.clone().unwrap_or_default()));
             }
-        }
-        let shares = || {
-            let set = self.context.cgroups.share(&cgroup, after.shares);
-            set.map_err(|error| format!("set CPU shares of cgroup {cgroup}: {error}"))
+            self.limit(after).await?;
+            self.share().await
         };
-        let result = result.and_then(|()| limit(&after)).and_then(|()| shares());
+        let result = steps.await;
         Outcome::Resized { done, result }
     }
 

@@ -79,7 +79,13 @@ pub async fn summary(shared: &Shared) -> Response<Body> {
     let (context, known) = (&shared.context, &shared.known);
     let (measured, volumes) = tokio::join!(measure(context, known), usage::volumes(context, known));
     match measured {
-        Ok(measured) => json(&usage::summary(&measured, &volumes, &shared.rates, &context.config)),
+        Ok(measured) => json(&usage::summary(
+            &measured,
+            &volumes,
+            &shared.rates,
+            &context.cgroups,
+            &context.config,
+        )),
         Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, error),
     }
 }

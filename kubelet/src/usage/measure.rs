@@ -3,7 +3,7 @@
 //!
 //! Of containers the runtime says it; of pods their cgroups do, which hold the sandbox too.
 
-use crate::cgroup::Usage;
+use crate::cgroup::{Usage, names};
 use crate::context::Context;
 use crate::node::machine::meminfo;
 use crate::pod::containers::find_any;
@@ -139,7 +139,7 @@ fn container(
     Container {
         name,
         id: stats.container.clone(),
-        cgroup: format!("{pod_cgroup}/{}", stats.container),
+        cgroup: names::of_container(pod_cgroup, &stats.container),
         image: image.unwrap_or_default(),
         started_at: running.and_then(|one| time(one.created_at).ok()).unwrap_or_default(),
         at: time(stats.timestamp).ok().filter(|_| is_told).unwrap_or_else(Timestamp::now),

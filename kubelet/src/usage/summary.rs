@@ -3,7 +3,7 @@
 use super::measure::{Container, Interface, Measured, Pod};
 use super::rates::Rates;
 use super::volumes::{Volume, summarized};
-use crate::cgroup::Usage;
+use crate::cgroup::{Cgroups, Usage};
 use crate::config::KubeletConfig;
 use crate::node::machine::{meminfo, storage};
 use jiff::Timestamp;
@@ -15,9 +15,10 @@ pub fn summary(
     measured: &Measured,
     volumes: &[Volume],
     rates: &Rates,
+    cgroups: &Cgroups,
     config: &KubeletConfig,
 ) -> Value {
-    let rates = Figures { rates: rates.since_earlier(measured.at, cpu_times(measured)) };
+    let rates = Figures { rates: rates.since_earlier(measured.at, cpu_times(measured)), cgroups };
     let mut node = rates.usage("/", measured.at, &measured.node);
     node["nodeName"] = config.node_name.clone().into();
     let available = meminfo("MemTotal").saturating_sub(measured.node.working_set);
@@ -51,19 +52,27 @@ fn time(at: Timestamp) -> String {
     at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
-/// Writes figures, with the rates that belong to them.
-struct Figures {
+/// Writes figures, with the rates and the pressure that belong to them.
+struct Figures<'a> {
+    cgroups: &'a Cgroups,
     rates: BTreeMap<String, u64>,
 }
 
-impl Figures {
+impl Figures<'_> {
     fn usage(&self, cgroup: &str, at: Timestamp, usage: &Usage) -> Value {
         let mut cpu = json!({"time": time(at), "usageCoreNanoSeconds": usage.cpu_nanoseconds});
         if let Some(rate) = self.rates.get(cgroup) {
             cpu["usageNanoCores"] = (*rate).into();
         }
-        json!({"cpu": cpu, "memory": {"time": time(at), "usageBytes": usage.memory,
-            "workingSetBytes": usage.working_set, "rssBytes": usage.rss}})
+        let mut all = json!({"cpu": cpu, "memory": {"time": time(at), "usageBytes": usage.memory,
+            "workingSetBytes": usage.working_set, "rssBytes": usage.rss}});
+        for resource in ["cpu", "memory", "io"] {
+            if let Some(psi) = self.cgroups.pressure(cgroup, resource) {
+                all[resource]["time"] = time(at).into();
+                all[resource]["psi"] = json!(psi);
+            }
+        }
+        all
     }
 
     fn pod(&self, at: Timestamp, pod: &Pod) -> Value {

@@ -1,0 +1,98 @@
+//! A containerd that is not the node's own: somebody else configures and starts it, and others may
+//! use it too.
+
+use anyhow::{Context, Result};
+use rkube_cri::{Containerd, Runtime};
+use rkube_kubelet::as_slice;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, io};
+
+/// In the node's folder: leads to the socket, for who clears the node without knowing its flags.
+const LINK: &str = "runtime.sock";
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// Notes which runtime the node with this folder uses; none for its own.
+pub fn note(dir: &Path, socket: Option<&Path>) -> io::Result<()> {
+    let link = dir.join(LINK);
+    if link.is_symlink() {
+        fs::remove_file(&link)?;
+    }
+    socket.map_or(Ok(()), |socket| std::os::unix::fs::symlink(std::path::absolute(socket)?, link))
+}
+
+/// The socket that was noted.
+pub fn noted(dir: &Path) -> Option<PathBuf> {
+    fs::read_link(dir.join(LINK)).ok()
+}
+
+/// Waits for the runtime, and gives the pods' cgroup in the form that it takes.
+pub async fn cgroup_root(socket: &Path, root: &str) -> Result<String> {
+    let runtime = Containerd::new(&socket.to_string_lossy());
+    loop {
+        match runtime.has_systemd_cgroups().await {
+            Ok(false) => return Ok(root.to_owned()),
+            Ok(true) => {
+                return as_slice(root)
+                    .context("--cgroup-root: a runtime with SystemdCgroup needs a name");
+            }
+            Err(error) => tracing::warn!(%error, "waiting for the runtime at {}", socket.display()),
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// Stops the sandboxes of the pods that have a folder in `pods`, and with `forget` removes them. Says
+/// how many ran.
+pub async fn stop_pods(
+    runtime: &dyn Runtime,
+    pods: &Path,
+    forget: bool,
+) -> rkube_cri::Result<usize> {
+    let mut sandboxes = runtime.list_sandboxes().await?;
+    sandboxes.retain(|sandbox| !sandbox.uid.is_empty() && pods.join(&sandbox.uid).exists());
+    for sandbox in &sandboxes {
+        runtime.stop_sandbox(&sandbox.id).await?;
+        if forget {
+            runtime.remove_sandbox(&sandbox.id).await?;
+        }
+    }
+    Ok(sandboxes.iter().filter(|sandbox| sandbox.ready).count())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rkube_cri::config::{PodSandboxConfig, PodSandboxMetadata};
+    use rkube_cri::{FakeRuntime, Script};
+
+    #[test]
+    fn the_last_runtime_is_noted() {
+        let dir = tempfile::tempdir().unwrap();
+        for socket in [Some(dir.path().join("a")), Some(dir.path().join("b")), None] {
+            note(dir.path(), socket.as_deref()).unwrap();
+            assert_eq!(noted(dir.path()), socket);
+        }
+    }
+
+    #[tokio::test]
+    async fn the_pods_of_others_go_on() {
+        let (pods, runtime) = (tempfile::tempdir().unwrap(), FakeRuntime::new(Script::default()));
+        fs::create_dir(pods.path().join("ours")).unwrap();
+        for uid in ["ours", "theirs"] {
+            let metadata = Some(PodSandboxMetadata { uid: uid.into(), ..Default::default() });
+            runtime
+                .run_sandbox(&PodSandboxConfig { metadata, ..Default::default() }, "")
+                .await
+                .unwrap();
+        }
+        assert_eq!(stop_pods(&runtime, pods.path(), false).await.unwrap(), 1);
+        assert_eq!(runtime.list_sandboxes().await.unwrap().len(), 2);
+        assert_eq!(stop_pods(&runtime, pods.path(), true).await.unwrap(), 0);
+        let left = runtime.list_sandboxes().await.unwrap();
+        assert_eq!(
+            Vec::from_iter(left.iter().map(|s| (s.uid.as_str(), s.ready))),
+            [("theirs", true)]
+        );
+    }
+}

@@ -1,0 +1,84 @@
+//! What the cgroups of pods and containers are called. As for containerd, a name that ends in `.slice`
+//! is one of systemd's, and so is all below it.
+
+const SLICE: &str = ".slice";
+/// Before and after a container's id.
+const SCOPE: (&str, &str) = ("cri-containerd-", ".scope");
+
+/// The unit that has this cgroup, if that is a slice.
+pub fn slice(cgroup: &str) -> Option<&str> {
+    cgroup.trim_end_matches('/').rsplit('/').next().filter(|name| name.ends_with(SLICE))
+}
+
+/// A cgroup as systemd would have it; none for the top of the hierarchy.
+pub fn as_slice(cgroup: &str) -> Option<String> {
+    if slice(cgroup).is_some() {
+        return Some(cgroup.to_owned());
+    }
+    let mut parts = cgroup.split('/').filter(|part| !part.is_empty());
+    let top = format!("/{}{SLICE}", parts.next()?.replace('-', "_"));
+    Some(parts.fold(top, |parent, name| child(&parent, name)))
+}
+
+/// A slice's name holds those above it, parted by dashes.
+fn child(parent: &str, name: &str) -> String {
+    let parent = parent.trim_end_matches('/');
+    match stem(parent) {
+        Some(above) => format!("{parent}/{above}-{}{SLICE}", name.replace('-', "_")),
+        None => format!("{parent}/{name}"),
+    }
+}
+
+fn stem(cgroup: &str) -> Option<&str> {
+    slice(cgroup)?.strip_suffix(SLICE)
+}
+
+/// The cgroup of a pod.
+pub fn of_pod(root: &str, uid: &str) -> String {
+    child(root, &format!("pod{uid}"))
+}
+
+/// The uid of the pod whose cgroup has this name.
+pub fn pod_uid(name: &str) -> Option<String> {
+    match stem(name) {
+        Some(stem) => Some(stem.rsplit_once("-pod")?.1.replace('_', "-")),
+        None => name.strip_prefix("pod").map(str::to_owned),
+    }
+}
+
+/// The cgroup that the runtime makes for a container, below its pod's.
+pub fn of_container(pod: &str, id: &str) -> String {
+    let (before, after) = slice(pod).map_or(("", ""), |_| SCOPE);
+    format!("{pod}/{before}{id}{after}")
+}
+
+/// The id of the container whose cgroup has this name.
+pub fn container_id(name: &str) -> &str {
+    name.strip_prefix(SCOPE.0).and_then(|rest| rest.strip_suffix(SCOPE.1)).unwrap_or(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_lead_back_to_pod_and_container() {
+        for (root, pod, container) in [
+            ("/rkube", "pod1-2", "c0"),
+            ("/rkube.slice", "rkube-pod1_2.slice", "cri-containerd-c0.scope"),
+        ] {
+            let cgroup = of_container(&of_pod(root, "1-2"), "c0");
+            assert_eq!(cgroup, format!("{root}/{pod}/{container}"));
+            assert_eq!((pod_uid(pod).as_deref(), container_id(container)), (Some("1-2"), "c0"));
+        }
+        assert_eq!(pod_uid("rkube-other.slice"), None);
+    }
+
+    #[test]
+    fn a_path_becomes_nested_slices_once() {
+        let nested = "/my_pods.slice/my_pods-node_1.slice";
+        assert_eq!(as_slice("/my-pods/node-1/").as_deref(), Some(nested));
+        assert_eq!(as_slice(nested).as_deref(), Some(nested));
+        assert_eq!([as_slice("/"), as_slice("")], [None, None]);
+    }
+}

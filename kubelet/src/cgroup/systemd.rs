@@ -1,0 +1,75 @@
+//! Cgroups that are slices of systemd's. It has to be told their limits: what others write into their
+//! files it takes back at its next reload.
+
+use crate::local::tools;
+use crate::pod::resources::{PERIOD, PodLimits};
+use std::io;
+
+/// A unit's property with its value; none is no limit.
+type Property = (&'static str, Option<i64>);
+
+/// Starts a slice and those above it, unless they are there.
+pub fn start(cgroup: &str) -> io::Result<()> {
+    for slice in cgroup.split('/').filter(|name| !name.is_empty()) {
+        // By default a shutdown stops a slice at once, and its containers would not get their grace.
+        let arguments = [slice, "replace", "1", "DefaultDependencies", "b", "false", "0"];
+        match call("StartTransientUnit", "ssa(sv)a(sa(sv))", arguments) {
+            // busctl tells no name of an error.
+            Err(error) if error.to_string().contains("already") => {}
+            started => started?,
+        }
+    }
+    Ok(())
+}
+
+/// Stops a slice; systemd then forgets it.
+pub fn stop(slice: &str) -> io::Result<()> {
+    call("StopUnit", "ss", [slice, "replace"])
+}
+
+/// Sets properties of a slice.
+pub fn set(slice: &str, properties: &[Property]) -> io::Result<()> {
+    let array = array(properties);
+    let arguments = [slice, "true"].into_iter().chain(array.iter().map(String::as_str));
+    call("SetUnitProperties", "sba(sv)", arguments)
+}
+
+/// A pod's limits of CPU and memory.
+pub fn limits(limits: &PodLimits) -> [Property; 2] {
+    // Through a reload systemd keeps whole percents of a CPU, and the pod must not end below its containers.
+    let percent =
+        limits.quota.map(|quota| quota.saturating_mul(100).saturating_add(PERIOD - 1) / PERIOD);
+    [("CPUQuotaPerSecUSec", percent.map(|percent| percent * 10_000)), ("MemoryMax", limits.memory)]
+}
+
+fn array(properties: &[Property]) -> Vec<String> {
+    let words = properties.iter().flat_map(|(name, value)| {
+        [(*name).to_owned(), "t".to_owned(), value.map_or(u64::MAX, i64::unsigned_abs).to_string()]
+    });
+    [properties.len().to_string()].into_iter().chain(words).collect()
+}
+
+/// By `busctl`, since `systemctl` makes no transient slices.
+fn call<'a>(
+    method: &'a str,
+    signature: &'a str,
+    arguments: impl IntoIterator<Item = &'a str>,
+) -> io::Result<()> {
+    let (service, object) = ("org.freedesktop.systemd1", "/org/freedesktop/systemd1");
+    let call = ["call", service, object, "org.freedesktop.systemd1.Manager", method, signature];
+    tools::run("busctl", call.into_iter().chain(arguments)).map(drop).map_err(io::Error::other)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quota_is_rounded_up_and_no_limit_is_the_largest_number() {
+        let told =
+            |quota, memory| array(&limits(&PodLimits { shares: 2, quota, memory })).join(" ");
+        assert_eq!(told(Some(50_000), Some(7)), "2 CPUQuotaPerSecUSec t 500000 MemoryMax t 7");
+        let rounded = format!("2 CPUQuotaPerSecUSec t 130000 MemoryMax t {}", u64::MAX);
+        assert_eq!(told(Some(12_100), None), rounded);
+    }
+}
