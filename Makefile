@@ -15,7 +15,7 @@ TEST_NEEDED := chromium-headless-shell:chromium-headless-shell certutil:libnss3-
 BENCH_NEEDED := etcd:etcd-server haproxy:haproxy wrk:wrk
 
 .PHONY: up build packages images clients test lint audit newest e2e soak soak-members soak-nodes soak-shop vm \
-	package vms test-vms vms-image test-s3 test-upgrade properties mutants cargo-mutants fuzz bench clean
+	package vms test-vms test-node vms-image test-s3 test-upgrade properties mutants cargo-mutants fuzz bench clean
 
 ## A cluster of three nodes on this machine, until Ctrl-C
 up: packages build images
@@ -132,6 +132,11 @@ vms: vms-image
 ## The manual's commands on them, and machines that fail
 test-vms: vms-image
 	tests/vms/run.sh test
+
+## One of them: cgroup v2 and AppArmor with containerd 1.7 and 2, the node's own and a stock one; SETUPS for some
+test-node: vms-image
+	tests/vms/extras.sh target/vms/extras
+	tests/vms/run.sh node $(SETUPS)
 
 vms-image: images package
 	@manifests/packages.sh mmdebstrap:mmdebstrap qemu-system-$(shell uname -m):qemu-system-x86 ssh:openssh-client

@@ -16,12 +16,13 @@ within() {
     done
 }
 
+# wire MACHINE...
 wire() {
     ip link add switch up type bridge
     ip address add 192.168.77.1/24 dev switch
     printf '%s\n' 'User root' "IdentityFile $image/key" 'StrictHostKeyChecking no' 'UserKnownHostsFile /dev/null' \
         'LogLevel ERROR' 'ConnectTimeout 60' 'BatchMode yes' >"$work/ssh"
-    for machine in a b c; do
+    for machine; do
         ip tuntap add "cable-$machine" mode tap
         ip link set "cable-$machine" master switch up
         printf 'Host %s\nHostName %s\n' $machine "$(address $machine)" >>"$work/ssh"

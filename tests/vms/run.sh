@@ -2,12 +2,13 @@
 # run.sh play         a cluster on three emulated machines, set up as the manual says, until Ctrl-C
 # run.sh ssh MACHINE  a shell on one of them
 # run.sh test         the rest of the manual on them, and failures
+# run.sh node [SETUP...]  node.sh on one machine, with these of its runtimes or with all
 # VM_ACCEL=kvm is faster where the machine can do it.
 set -euo pipefail
 root=$(cd "$(dirname "$0")/../.." && pwd)
 image=$root/target/vms/image
 work=$root/target/vms/run
-if [ "${1:?play, ssh or test}" = ssh ]; then
+if [ "${1:?play, ssh, test or node}" = ssh ]; then
     exec nsenter --net --target "$(pgrep -of "pidfile $work/")" ssh -F "$work/ssh" "${@:2}"
 fi
 # The machines reach nothing but each other, and end with this process.
@@ -45,8 +46,17 @@ all_ready() { on a 'rkubectl wait --for=condition=Ready node/a node/b node/c && 
 has_no_trouble() { on a '! rkube member list | grep Unreachable' && all_ready; }
 
 say "booting"
-wire
 skopeo copy -q "oci:$root/target/images/web_1" "docker-archive:$work/web.tar:web:1"
+if [ "$1" = node ]; then
+    wire a
+    power_on a
+    within 600 on a systemctl is-system-running --wait
+    scp -F "$work/ssh" -q "$root"/target/{package,vms/extras}/*.deb "$work/web.tar" "$root"/tests/vms/node.sh a:
+    on a "$(declare -f say within); SECONDS=$SECONDS work=/tmp; . ./node.sh ${*:2}"
+    say "passed"
+    exit
+fi
+wire a b c
 for machine in a b c; do power_on $machine; done
 for machine in a b c; do
     within 600 on $machine systemctl is-system-running --wait

@@ -1,0 +1,26 @@
+#!/bin/sh
+# Fetches the packages that node.sh installs on its way, into the folder that is named.
+set -eu
+mkdir -p "${1:?usage: extras.sh FOLDER}"
+cd "$1"
+state=$(mktemp -d)
+trap 'rm -rf "$state"' EXIT
+
+# This machine's own lists stay as they are.
+apt() {
+    apt-get -qq -o Dir::Etc::SourceList="$state/sources.list" -o Dir::Etc::SourceParts=- -o Dir::State="$state" \
+        -o Dir::State::status=/dev/null -o Dir::Cache="$state" -o Acquire::Languages=none -o APT::Sandbox::User=root "$@"
+}
+
+# fetch PACKAGE RELEASE
+fetch() {
+    [ ! -e "$1.deb" ] || return 0
+    mkdir -p "$state/lists/partial"
+    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org/debian $2 main" >"$state/sources.list"
+    apt update
+    apt download "$1"
+    mv "$1"_*.deb "$1.deb"
+}
+
+fetch apparmor "${RELEASE:-trixie}"
+fetch containerd forky
