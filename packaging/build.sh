@@ -74,7 +74,7 @@ Architecture: $(dpkg --print-architecture)
 Maintainer: The rkube project
 Installed-Size: $(du -sk "$root/usr" | cut -f1)
 Depends: containerd | containerd.io, runc | containerd.io, containernetworking-plugins, nftables, iproute2
-Recommends: iptables, e2fsprogs, ca-certificates
+Recommends: iptables, e2fsprogs, ca-certificates, apparmor
 Suggests: bash-completion
 Section: admin
 Priority: optional
