@@ -15,8 +15,10 @@ apt() {
 # fetch PACKAGE RELEASE
 fetch() {
     [ ! -e "$1.deb" ] || return 0
+    mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | head -n 1)
+    : "${mirror:?apt knows no mirror of Debian; run apt-get update}"
     mkdir -p "$state/lists/partial"
-    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org/debian $2 main" >"$state/sources.list"
+    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror $2 main" >"$state/sources.list"
     apt update
     apt download "$1"
     mv "$1"_*.deb "$1.deb"
