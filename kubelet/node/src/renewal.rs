@@ -69,7 +69,8 @@ impl Renewal<'_> {
                 .borrow_and_update()
                 .as_ref()
                 .is_some_and(|cas| *cas != ca_hashes(&membership.ca));
-            let is_due = is_rotated || certificate.is_due(SystemTime::now());
+            let asked = SystemTime::now();
+            let is_due = is_rotated || certificate.is_due(asked);
             // Before a renewal too: the Node may have been made anew.
             if is_due || !is_named {
                 is_named = self.annotate(&certificate, &membership).await;
@@ -81,7 +82,8 @@ impl Renewal<'_> {
                         certificate = Certificate::parse(&renewed.certificate)?;
                         membership = renewed;
                         is_named = self.annotate(&certificate, &membership).await;
-                        if certificate.is_due(SystemTime::now()) {
+                        // A clock that was set in between is not wrong.
+                        if certificate.is_due(asked) && certificate.is_due(SystemTime::now()) {
                             tokio::time::sleep(WRONG_CLOCK).await;
                         }
                     }
