@@ -17,12 +17,15 @@ pub const CA_HASHES: &str = "rkube.dev/ca-hashes";
 /// The annotation in which a node names its public key.
 pub const NODE_KEY: &str = "rkube.dev/public-key";
 
+/// SHA-256 of a certificate's DER, in hexadecimal: what a join token pins.
+pub fn ca_hash(der: &[u8]) -> String {
+    Sha256::digest(der).iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
 /// What [`CA_HASHES`] says of these certificates in PEM.
 pub fn ca_hashes(bundle: &str) -> String {
-    let hash = |der| Sha256::digest(der).iter().map(|byte| format!("{byte:02x}")).collect();
-    let hashes: Vec<String> =
-        CertificateDer::pem_slice_iter(bundle.as_bytes()).map_while(Result::ok).map(hash).collect();
-    hashes.join(",")
+    let all = CertificateDer::pem_slice_iter(bundle.as_bytes()).map_while(Result::ok);
+    all.map(|der| ca_hash(&der)).collect::<Vec<_>>().join(",")
 }
 
 /// What [`ROOT_CA`] is made as, with the certificate in PEM.

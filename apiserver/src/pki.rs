@@ -21,9 +21,9 @@ use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
     DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType, SerialNumber,
 };
+use rkube_api::authority::ca_hash;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use sha2::{Digest, Sha256};
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -270,7 +270,7 @@ pub fn certificate_hash(pem: &str) -> Result<String, PkiError> {
         what: "decoding a certificate".into(),
         why: e.to_string(),
     })?;
-    Ok(Sha256::digest(&der).iter().map(|b| format!("{b:02x}")).collect())
+    Ok(ca_hash(&der))
 }
 
 /// The CA's certificate in a data directory, PEM; None if there is none.

@@ -8,7 +8,7 @@
 use crate::cipher::{KeySource, random_bytes};
 use crate::codec::{ENTRY_VERSION, Interner, Item, Reader, read_entry};
 use crate::core::CoreConfig;
-use crate::disk::{Disk, RealDisk};
+use crate::disk::{Disk, RealDisk, sync_dir};
 use crate::error::StoreError;
 use crate::files::{self, Bootstrap, Dirs, OpenConfig, Opened};
 use crate::lock::DirLock;
@@ -313,5 +313,5 @@ fn rename(from: &Path, to: &Path) -> Result<(), StoreError> {
     std::fs::rename(from, to).map_err(|source| StoreError::io("rename", from, source))?;
     let parent = to.parent().filter(|parent| !parent.as_os_str().is_empty());
     let parent = parent.unwrap_or(Path::new("."));
-    RealDisk.sync_dir(parent).map_err(|source| StoreError::io("sync directory", parent, source))
+    sync_dir(&RealDisk, parent)
 }

@@ -7,7 +7,7 @@
 use crate::cipher::{Cipher, KeySource};
 use crate::codec::Interner;
 use crate::core::CoreConfig;
-use crate::disk::Disk;
+use crate::disk::{Disk, sync_dir};
 use crate::error::StoreError;
 use crate::member::Identity;
 use crate::rekey;
@@ -126,7 +126,7 @@ fn make_dirs(disk: &dyn Disk, dir: &Path, dirs: &Dirs) -> Result<(), StoreError>
     for made in [&dirs.wal, &dirs.snap] {
         disk.create_dir(made).map_err(|e| StoreError::io("create directory", made, e))?;
     }
-    disk.sync_dir(dir).map_err(|e| StoreError::io("sync directory", dir, e))
+    sync_dir(disk, dir)
 }
 
 /// How the log continues.

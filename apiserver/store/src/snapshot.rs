@@ -9,7 +9,7 @@ pub(crate) mod stream;
 
 use crate::cipher::{self, Cipher};
 use crate::codec::{Interner, Reader, put_bytes, put_u64, write_object, write_remembered};
-use crate::disk::{Disk, DiskFile};
+use crate::disk::{Disk, DiskFile, sync_dir};
 use crate::error::StoreError;
 use crate::member::Identity;
 use crate::object::Object;
@@ -90,7 +90,7 @@ fn cipher_for(kind: u8, cipher: &Cipher) -> Option<&Cipher> {
 /// Renames a durable file to its final name.
 fn publish(disk: &dyn Disk, dir: &Path, from: &Path, to: &Path) -> Result<(), StoreError> {
     disk.rename(from, to).map_err(|source| StoreError::io("rename", from, source))?;
-    disk.sync_dir(dir).map_err(|source| StoreError::io("sync directory", dir, source))
+    sync_dir(disk, dir)
 }
 
 /// Removes the snapshots older than the one at `index`, which must be durable. There may be a newer
@@ -123,7 +123,7 @@ pub(crate) fn load(
 ) -> Result<Option<Snapshot>, StoreError> {
     let Some(path) = newest(disk, dir)? else { return Ok(None) };
     // The last process may have died between the rename and the sync of the directory.
-    disk.sync_dir(dir).map_err(|source| StoreError::io("sync directory", dir, source))?;
+    sync_dir(disk, dir)?;
     let input = RecordReader::open(disk, &path)?;
     let mut decoder = Decoder::default();
     // Reading and decrypting take about as long as decoding, so they run in parallel.

@@ -2,7 +2,10 @@
 
 use k8s_openapi::api::{
     core::v1::{Pod, PodResourceClaim, PodResourceClaimStatus},
-    resource::v1::{AllocationResult, ResourceClaim, ResourceClaimConsumerReference},
+    resource::v1::{
+        AllocationResult, DeviceRequestAllocationResult, ResourceClaim,
+        ResourceClaimConsumerReference,
+    },
 };
 
 /// Set by the scheduler: it keeps a claim until the controller has taken its devices back.
@@ -37,6 +40,16 @@ pub fn is_made_for(claim: &ResourceClaim, pod: &Pod) -> bool {
 /// The devices that the claim has.
 pub fn allocation(claim: &ResourceClaim) -> Option<&AllocationResult> {
     claim.status.as_ref()?.allocation.as_ref()
+}
+
+/// Each device of an allocation.
+pub fn results(of: &AllocationResult) -> impl Iterator<Item = &DeviceRequestAllocationResult> {
+    of.devices.iter().flat_map(|devices| &devices.results).flatten()
+}
+
+/// Whether the claim has the [`FINALIZER`].
+pub fn is_protected(claim: &ResourceClaim) -> bool {
+    claim.metadata.finalizers.iter().flatten().any(|name| name == FINALIZER)
 }
 
 /// Who may use the claim.

@@ -14,9 +14,7 @@ use k8s_openapi::api::{
     core::v1::Pod,
     resource::v1::{ResourceClaim, ResourceClaimConsumerReference as Consumer},
 };
-use kube::api::Patch;
 use rkube_runtime::ObjectKey;
-use serde_json::{Value, json};
 
 /// Runs the controller until the future is dropped, or a half of it falls.
 pub(crate) async fn start(ctx: Context) {
@@ -37,10 +35,4 @@ fn owner(claim: &ResourceClaim) -> Option<ObjectKey> {
     let owner =
         controller_of(&claim.metadata).filter(|o| o.api_version == "v1" && o.kind == "Pod")?;
     Some(ObjectKey::new(namespace(&claim.metadata), &owner.name))
-}
-
-/// A patch that fails unless the claim is still as we know it: the scheduler writes the same fields.
-fn if_unchanged(claim: &ResourceClaim, mut patch: Value) -> Patch<Value> {
-    patch["metadata"]["resourceVersion"] = json!(claim.metadata.resource_version);
-    Patch::Merge(patch)
 }

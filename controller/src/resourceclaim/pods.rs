@@ -1,9 +1,9 @@
 //! A pod gets a claim of its own for each template that it names, and their names in its status. One that came to
 //! its node without the scheduler gets its reservations here too.
 
-use super::{Consumer, if_unchanged, is_bound, owner};
+use super::{Consumer, is_bound, owner};
 use crate::{
-    claim::unless_gone,
+    claim::{of_version, unless_gone},
     common::{annotation, controlled_by, fnv32, generated_name, is_active, name, suffix_of, uid},
     context::Context,
 };
@@ -222,7 +222,7 @@ impl Controller for Shell {
                 let (name, uid) = (key.name.clone(), uid(&pod.metadata).to_owned());
                 let new = Consumer { api_group: None, resource: "pods".into(), name, uid };
                 let all = [consumers(&claim), &[new]].concat();
-                let patch = if_unchanged(&claim, json!({"status": {"reservedFor": all}}));
+                let patch = of_version(&claim.metadata, json!({"status": {"reservedFor": all}}));
                 client
                     .patch_status::<ResourceClaim>(&ObjectKey::of(&claim.metadata), patch)
                     .await?;

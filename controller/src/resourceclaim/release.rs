@@ -1,9 +1,9 @@
 //! Pods that will never run again lose their reservations. With the last one a claim gives its devices back, and if it
 //! was made for that pod it is deleted.
 
-use super::{Consumer, if_unchanged, is_bound, owner};
+use super::{Consumer, is_bound, owner};
 use crate::{
-    claim::unless_gone,
+    claim::{of_version, unless_gone, without_finalizer},
     common::{is_terminal, uid},
     context::Context,
 };
@@ -16,7 +16,7 @@ use kube::{
 };
 use rkube_runtime::{
     ActError, Change, ClientError, Controller, Index, ObjectKey, Plan, Reconcile, Store, WorkQueue,
-    resource_claim::{FINALIZER, consumers, entries, is_made_for},
+    resource_claim::{FINALIZER, consumers, entries, is_made_for, is_protected},
 };
 use serde_json::json;
 use std::sync::Arc;
@@ -51,7 +51,7 @@ impl Reconcile for Rule {
         let is_deleted = claim.metadata.deletion_timestamp.is_some();
         // Without the finalizer the allocation is somebody else's. With nothing but the finalizer, the scheduler
         // is about to allocate.
-        let is_protected = claim.finalizers().iter().any(|name| name == FINALIZER);
+        let is_protected = is_protected(claim);
         let mut plan = Plan::of(over.into_iter().map(Action::Confirm).collect());
         if is_unused && is_protected && (has_lost || is_deleted) {
             plan.push(Action::Deallocate);
@@ -106,9 +106,9 @@ impl Shell {
     async fn deallocate(&self, key: &ObjectKey, claim: &ResourceClaim) -> Result<(), ClientError> {
         let client = &self.ctx.client;
         let patch = json!({"status": {"reservedFor": null, "allocation": null, "devices": null}});
-        let claim: ResourceClaim = client.patch_status(key, if_unchanged(claim, patch)).await?;
-        let others: Vec<_> = claim.finalizers().iter().filter(|name| *name != FINALIZER).collect();
-        let patch = if_unchanged(&claim, json!({"metadata": {"finalizers": others}}));
+        let claim: ResourceClaim =
+            client.patch_status(key, of_version(&claim.metadata, patch)).await?;
+        let patch = without_finalizer(&claim.metadata, FINALIZER);
         client.patch::<ResourceClaim>(key, patch).await.map(drop)
     }
 }
@@ -143,7 +143,7 @@ impl Controller for Shell {
                 }
             }
             Action::Keep(kept) => {
-                let patch = if_unchanged(claim, json!({"status": {"reservedFor": kept}}));
+                let patch = of_version(&claim.metadata, json!({"status": {"reservedFor": kept}}));
                 unless_gone(client.patch_status::<ResourceClaim>(key, patch).await)?;
             }
             Action::Deallocate => unless_gone(self.deallocate(key, claim).await)?,

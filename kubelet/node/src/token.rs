@@ -7,11 +7,11 @@
 use anyhow::{Context, Result, ensure};
 use kube::Client;
 use kube::config::{AuthInfo, Config};
+use rkube_api::authority::ca_hash;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use sha2::{Digest, Sha256};
 use std::time::Duration;
 
 /// How long a server may take to be connected to; there may be another.
@@ -49,7 +49,7 @@ impl Authority {
     pub fn parse(pem: &str) -> Result<Self> {
         let der = CertificateDer::from_pem_slice(pem.as_bytes())
             .map_err(|e| anyhow::anyhow!("the certificate authority: {e:?}"))?;
-        let hash = Sha256::digest(&der).iter().map(|b| format!("{b:02x}")).collect();
+        let hash = ca_hash(&der);
         Ok(Authority { der: der.to_vec(), hash })
     }
 

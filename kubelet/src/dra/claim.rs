@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::{Container, Pod, PodResourceClaim};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use kube::ResourceExt;
 use rkube_runtime::resource_claim::{
-    allocation, claim_name, entries, is_made_for, is_reserved_for, needs_claim,
+    allocation, claim_name, entries, is_made_for, is_reserved_for, needs_claim, results,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -42,12 +42,11 @@ impl Claim {
         if !is_reserved_for(claim, &uid) {
             return Err("it is not reserved for this pod".into());
         }
-        let results = allocation.devices.iter().flat_map(|devices| &devices.results).flatten();
         Ok(Self {
             namespace: claim.namespace().unwrap_or_default(),
             name: claim.name_any(),
             uid: claim.uid().unwrap_or_default(),
-            drivers: results.map(|result| result.driver.clone()).collect(),
+            drivers: results(allocation).map(|result| result.driver.clone()).collect(),
             devices: None,
         })
     }

@@ -89,10 +89,10 @@ async fn accept(
     let mut connections = tokio::task::JoinSet::new();
     while let Some((stream, _, visit)) = shutdown.run_until_cancelled(door.next()).await {
         while connections.try_join_next().is_some() {}
-        let (acceptor, shared) = (files.acceptor(), shared.clone());
+        let (files, shared) = (Arc::clone(&files), shared.clone());
         connections.spawn(async move {
             tokio::select! {
-                () = serve(stream, acceptor, shared, &visit) => {}
+                () = serve(stream, files.acceptor(), shared, &visit) => {}
                 () = visit.is_over() => {}
             }
         });

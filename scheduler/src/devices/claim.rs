@@ -1,9 +1,7 @@
 //! Which resource claims a pod means, and what a claim says of itself.
 
 use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
-use k8s_openapi::api::resource::v1::{
-    AllocationResult, DeviceRequestAllocationResult, ResourceClaim,
-};
+use k8s_openapi::api::resource::v1::{AllocationResult, ResourceClaim};
 use rkube_runtime::ObjectKey;
 use rkube_runtime::resource_claim::{claim_name, consumers, entries, is_reserved_for, needs_claim};
 use std::sync::Arc;
@@ -55,12 +53,6 @@ impl Reservation {
         let uid = claim.metadata.uid.clone().unwrap_or_default();
         Reservation { claim: ObjectKey::of(&claim.metadata), uid, allocation }
     }
-}
-
-pub(crate) fn results(
-    of: &AllocationResult,
-) -> impl Iterator<Item = &DeviceRequestAllocationResult> {
-    of.devices.iter().flat_map(|devices| &devices.results).flatten()
 }
 
 /// Whether the pod of this uid is or may become one of the claim's consumers.

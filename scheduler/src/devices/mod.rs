@@ -138,7 +138,7 @@ impl Devices {
 
     /// Administrative access takes a device from nobody.
     fn count(&mut self, allocation: &AllocationResult, by: isize) {
-        for result in claim::results(allocation).filter(|r| r.admin_access != Some(true)) {
+        for result in resource_claim::results(allocation).filter(|r| r.admin_access != Some(true)) {
             let id = DeviceId::of(result);
             let count = self.taken.remove(&id).unwrap_or(0) + by;
             self.taken.extend((count > 0).then_some((id, count)));

@@ -6,7 +6,9 @@
 use super::claim::{Reservation, admits};
 use crate::pod::PodInfo;
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimConsumerReference};
-use rkube_runtime::resource_claim::{FINALIZER, allocation, consumers, is_reserved_for};
+use rkube_runtime::resource_claim::{
+    FINALIZER, allocation, consumers, is_protected, is_reserved_for,
+};
 use serde_json::{Value, json};
 
 /// What a claim needs next.
@@ -68,10 +70,6 @@ pub(crate) fn release(pod: &PodInfo, claim: &ResourceClaim) -> Step {
 
 fn finalizers(claim: &ResourceClaim) -> impl Iterator<Item = &str> {
     claim.metadata.finalizers.iter().flatten().map(String::as_str)
-}
-
-fn is_protected(claim: &ResourceClaim) -> bool {
-    finalizers(claim).any(|finalizer| finalizer == FINALIZER)
 }
 
 fn precondition(claim: &ResourceClaim) -> Value {

@@ -95,7 +95,7 @@ impl Cluster {
             Decision::Refuse { refusal, .. } => refusal.message(),
             Decision::Bind { pod, node } => {
                 let promised = self.0.devices().promised(&pod.uid).iter();
-                let results = promised.flat_map(|one| claim::results(&one.allocation));
+                let results = promised.flat_map(|one| resource_claim::results(&one.allocation));
                 results.fold(node.to_string(), |all, r| format!("{all} {}={}", r.request, r.device))
             }
         }
@@ -361,7 +361,9 @@ impl Model {
         let mut owners = HashMap::new();
         for (name, live) in &self.live {
             let live: ResourceClaim = from_value(live.clone()).unwrap();
-            for result in resource_claim::allocation(&live).into_iter().flat_map(claim::results) {
+            for result in
+                resource_claim::allocation(&live).into_iter().flat_map(resource_claim::results)
+            {
                 assert_eq!(owners.insert(DeviceId::of(result), name), None, "{name}: {result:?}");
             }
             let named = claim::ClaimRef::Named(ObjectKey::of(&live.metadata));
