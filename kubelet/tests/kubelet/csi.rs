@@ -234,7 +234,8 @@ async fn a_driver_is_known_while_it_is_there() {
 
 #[tokio::test]
 async fn a_claims_volume_comes_to_a_pod_and_leaves_no_trace() {
-    let scene = Scene::start(Options { attach: true, ..Options::default() }).await;
+    // Each refresh asks for stats, and one follows if the claim's watch begins while the volume is being made.
+    let scene = Scene::start(Options { attach: true, no_stats: true, ..Options::default() }).await;
     scene.provision("Filesystem").await;
     let pod = scene.pod(claimed());
     scene.attach().await;

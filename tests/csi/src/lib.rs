@@ -47,6 +47,9 @@ pub struct Options {
     /// The driver gives files to the pod's group by itself.
     #[arg(long)]
     pub mount_group: bool,
+    /// The driver does not offer to tell the use and health of volumes.
+    #[arg(long)]
+    pub no_stats: bool,
 }
 
 impl Default for Options {
@@ -58,6 +61,7 @@ impl Default for Options {
             zone: None,
             max_volumes: 0,
             mount_group: false,
+            no_stats: false,
         }
     }
 }

@@ -379,13 +379,11 @@ impl Node for Driver {
         &self,
         _: Request<csi::NodeGetCapabilitiesRequest>,
     ) -> Result<Response<csi::NodeGetCapabilitiesResponse>, Status> {
-        let mut offers = vec![
-            Offer::StageUnstageVolume,
-            Offer::GetVolumeStats,
-            Offer::ExpandVolume,
-            Offer::VolumeCondition,
-            Offer::SingleNodeMultiWriter,
-        ];
+        let mut offers =
+            vec![Offer::StageUnstageVolume, Offer::ExpandVolume, Offer::SingleNodeMultiWriter];
+        if !self.options.no_stats {
+            offers.extend([Offer::GetVolumeStats, Offer::VolumeCondition]);
+        }
         if self.options.mount_group {
             offers.push(Offer::VolumeMountGroup);
         }
