@@ -48,7 +48,8 @@ pub fn decode(
 /// # Errors
 /// 406 if the kind has none.
 pub fn message(schema: &Schema, kind: &Kind, value: &Value) -> Result<Bytes, ApiError> {
-    Ok(protobuf::encode_message(schema, type_of(schema, kind)?, value)?.into())
+    // It is kept with the object, so without spare capacity.
+    Ok(Bytes::copy_from_slice(&protobuf::encode_message(schema, type_of(schema, kind)?, value)?))
 }
 
 /// The protobuf message of an object's metadata alone.
@@ -63,21 +64,6 @@ pub fn partial_message(schema: &Schema, value: &Value) -> Result<Bytes, ApiError
 /// The envelope around a message.
 pub fn envelope(api_version: &str, kind: &str, message: &[u8]) -> Bytes {
     protobuf::envelope(&GroupVersionKind::new(api_version, kind), message)
-}
-
-/// A list's bytes from the messages of its items.
-///
-/// # Errors
-/// 500 if the schema lacks list metadata.
-pub fn list(
-    schema: &Schema,
-    api_version: &str,
-    list_kind: &str,
-    metadata: &Value,
-    items: &[Bytes],
-) -> Result<Bytes, ApiError> {
-    let gvk = GroupVersionKind::new(api_version, list_kind);
-    protobuf::encode_list(schema, &gvk, metadata, items.iter().map(|i| &**i))
 }
 
 /// Appends one frame of a watch.

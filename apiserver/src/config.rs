@@ -90,7 +90,7 @@ impl ApiServerConfig {
             request_timeout: Duration::from_secs(60),
             event_ttl: Duration::from_secs(3600),
             shutdown_grace: Duration::from_secs(10),
-            max_connections: 10_000,
+            max_connections: 32_000,
             limits: Limits::DEFAULT,
             users: UsersConfig::default(),
             audit: None,

@@ -21,6 +21,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, info};
@@ -63,19 +64,9 @@ async fn serve_one(
 ) {
     let _ = stream.set_nodelay(true);
     let keys = api.keys.now();
-    let handshake = TlsAcceptor::from(Arc::clone(&keys.tls.config)).accept(stream).into_fallible();
-    let stream = match tokio::time::timeout(HANDSHAKE_DEADLINE, handshake).await {
-        Ok(Ok(stream)) => stream,
-        Ok(Err((error, stream))) => {
-            info!(%peer, %error, "TLS handshake failed");
-            let _ = tokio::time::timeout(LINGER, linger(stream)).await;
-            return;
-        }
-        Err(_) => {
-            info!(%peer, "TLS handshake took too long");
-            return;
-        }
-    };
+    let acceptor = TlsAcceptor::from(Arc::clone(&keys.tls.config));
+    // Both boxed, or the task would keep room for several copies of the TLS state.
+    let Some(stream) = Box::pin(handshake(acceptor, stream, peer)).await else { return };
     let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let mut caller = keys.tls.caller(shown, UnixTime::now());
     if let Some(Err(refusal)) = caller.node().map(|name| api.settings.check_node(name)) {
@@ -114,6 +105,22 @@ async fn serve_one(
     if let Err(error) = result {
         debug!(%peer, %error, "connection ended");
     }
+}
+
+async fn handshake(
+    acceptor: TlsAcceptor,
+    stream: TcpStream,
+    peer: SocketAddr,
+) -> Option<Box<TlsStream<TcpStream>>> {
+    match tokio::time::timeout(HANDSHAKE_DEADLINE, acceptor.accept(stream).into_fallible()).await {
+        Ok(Ok(stream)) => return Some(Box::new(stream)),
+        Ok(Err((error, stream))) => {
+            info!(%peer, %error, "TLS handshake failed");
+            let _ = tokio::time::timeout(LINGER, linger(stream)).await;
+        }
+        Err(_) => info!(%peer, "TLS handshake took too long"),
+    }
+    None
 }
 
 /// The client of a connection.

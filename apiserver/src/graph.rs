@@ -187,7 +187,7 @@ fn is_for_node(source: &Value, namespace: &str, secret: &str) -> bool {
 }
 
 fn contains(haystack: &[u8], needle: &[u8]) -> bool {
-    haystack.windows(needle.len()).any(|w| w == needle)
+    memchr::memmem::find(haystack, needle).is_some()
 }
 
 /// Whether a pod's spec refers to an object.

@@ -8,6 +8,8 @@ use rkube_api::ApiError;
 use rkube_api::patch::managed;
 use rkube_api::registry::{Kind, index_terms};
 use rkube_store::{Header, Key, NewObject, Object};
+use serde::Deserialize;
+use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -135,7 +137,7 @@ pub fn json_of(kind: &Kind, object: &Object) -> Result<Bytes, ApiError> {
 /// # Errors
 /// 406 if the kind has no such form.
 pub fn message_of(kind: &Kind, object: &Object) -> Result<Bytes, ApiError> {
-    let make = || codec::message(kind.schema(), kind, &value_of(kind, object)?);
+    let make = || codec::message(kind.schema(), kind, &packed_of(kind, object)?);
     if kind.stored_as.is_some() {
         return make();
     }
@@ -164,10 +166,18 @@ pub fn partial_of(kind: &Kind, object: &Object, meta_version: &str) -> Result<By
     }
     // Metadata is the same in both forms of a kind that is stored as another.
     let made = object.encoding(METADATA, || {
-        let value: Value = serde_json::from_slice(&object.json).unwrap_or_default();
-        partial(&value, "v1").to_string().into()
+        let read = serde_json::from_slice::<OnlyMetadata<'_>>(&object.json);
+        let metadata = read.map_or("null", |object| object.metadata.get());
+        let head = r#"{"apiVersion":"meta.k8s.io/v1","kind":"PartialObjectMetadata","metadata":"#;
+        [head, metadata, "}"].concat().into()
     });
     Ok(made.clone())
+}
+
+#[derive(Deserialize)]
+struct OnlyMetadata<'a> {
+    #[serde(borrow)]
+    metadata: &'a RawValue,
 }
 
 /// `PartialObjectMetadata` of an object.

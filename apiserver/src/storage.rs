@@ -4,8 +4,8 @@ use crate::graph::Graph;
 use crate::ids::HexId;
 use rkube_api::{ApiError, Reason};
 use rkube_store::{
-    Command, Leadership, Member, MemberChange, Object, Outcome, Precondition, Progress, Scope,
-    Status, Store, StoreConfig, StoreError, View, ViewError, Watch, WatchError, Write,
+    Command, Interest, Leadership, Member, MemberChange, Object, Outcome, Precondition, Progress,
+    Scope, Status, Store, StoreConfig, StoreError, View, ViewError, Watch, WatchError, Write,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -67,8 +67,8 @@ impl Storage {
     ///
     /// # Errors
     /// If the history does not go back that far or the revision has not come yet.
-    pub fn watch(&self, scope: Scope, revision: u64) -> Result<Watch, WatchError> {
-        self.store.watch(scope, revision)
+    pub fn watch(&self, interest: impl Into<Interest>, revision: u64) -> Result<Watch, WatchError> {
+        self.store.watch(interest, revision)
     }
 
     /// Waits until a scope may have changed since a revision.
@@ -80,7 +80,8 @@ impl Storage {
         tokio::task::yield_now().await;
     }
 
-    /// Proposes writes under preconditions, in a leader's term if one is given.
+    /// Proposes writes under preconditions, in a leader's term if one is given. Callers on hot paths drop
+    /// their decoded objects first, so that the next request gets that memory while it is in the CPU's cache.
     ///
     /// # Errors
     /// 409 if the term is over, 503 and the like if the store can't; that a precondition does not
@@ -97,6 +98,8 @@ impl Storage {
         }
         let request_id = crate::ids::request_id();
         let command = Command { request_id, term, preconditions, writes };
+        // Requests that are ready run first, so that their writes come together and share a sync.
+        tokio::task::yield_now().await;
         match self.store.propose(command).await.map_err(|e| store_error(&e))? {
             Outcome::Applied { revision, objects } => {
                 tracing::Span::current().record("revision", revision);

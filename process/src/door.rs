@@ -122,7 +122,15 @@ impl Door {
                     }
                     Some(age) => GREETING.saturating_sub(age),
                     // One who is known now may have been a stranger's last chance.
-                    None => Duration::MAX,
+                    None => {
+                        let (connections, descriptors) = (book.all, descriptors::limit());
+                        tracing::warn!(
+                            connections,
+                            descriptors,
+                            "new connections wait until others end"
+                        );
+                        Duration::MAX
+                    }
                 }
             };
             let _ = tokio::time::timeout(patience, left).await;

@@ -11,7 +11,7 @@ use super::fieldset::FieldSet;
 use super::structured::{self, Comparison};
 use super::twins::LAST_APPLIED;
 use crate::error::{ApiError, Cause, Reason};
-use crate::meta::GroupVersionKind;
+use crate::meta::{self, GroupVersionKind};
 use crate::schema::{Schema, TypeId};
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
@@ -76,7 +76,7 @@ pub fn track_update(
             entries.len() - 1
         });
         let entry = entries[own].read();
-        entry.set.union(&diff.changed);
+        entry.set.union(diff.changed);
         entry.time = shown_time(writer.now);
     }
     set_managed_fields(new, encode(entries));
@@ -297,7 +297,8 @@ impl Held {
 
 /// Whether an entry's packed fields have any of the paths; what can't be read has none.
 fn meets(paths: &FieldSet, fields: &str) -> bool {
-    paths.meets(&mut serde_json::Deserializer::from_str(fields)).unwrap_or(false)
+    !paths.is_empty()
+        && paths.meets(&mut serde_json::Deserializer::from_str(fields)).unwrap_or(false)
 }
 
 fn text_of<'v>(entry: &'v Value, key: &str) -> &'v str {
@@ -318,8 +319,8 @@ enum Sent {
 
 impl Sent {
     fn of(new: &Value, old: Option<&Value>) -> Sent {
-        let sent = new.pointer("/metadata/managedFields");
-        if old.is_some_and(|old| old.pointer("/metadata/managedFields") == sent) {
+        let sent = meta::at(new, &["metadata", "managedFields"]);
+        if old.is_some_and(|old| meta::at(old, &["metadata", "managedFields"]) == sent) {
             return Sent::Same;
         }
         match sent {
@@ -335,12 +336,12 @@ impl Sent {
 }
 
 fn raw_entries(object: Option<&Value>) -> Value {
-    object.and_then(|o| o.pointer("/metadata/managedFields")).cloned().unwrap_or(Value::Null)
+    object.and_then(|o| meta::at(o, &["metadata", "managedFields"])).cloned().unwrap_or(Value::Null)
 }
 
 /// The entries, which are about to be replaced.
 fn taken_entries(object: &mut Value) -> Value {
-    object.pointer_mut("/metadata/managedFields").map_or(Value::Null, Value::take)
+    meta::at_mut(object, &["metadata", "managedFields"]).map_or(Value::Null, Value::take)
 }
 
 fn decode(entries: &Value) -> Vec<Entry> {
@@ -378,7 +379,7 @@ fn fold_ancient(entries: &mut Vec<Held>) {
         };
         left -= 1;
         let (gone, into) = (entry.read(), bucket.read());
-        into.set.union(&gone.set);
+        into.set.union(std::mem::take(&mut gone.set));
         into.time = into.time.take().max(gone.time.take());
         into.manager = ANCIENT.into();
         into.subresource = String::new();

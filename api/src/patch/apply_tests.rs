@@ -335,7 +335,7 @@ proptest! {
         let three = updated(Some(&two), edited, writer("e", 2));
         let all = structured::compare(schema, ty, Some(&json!({"metadata": {}})), &three).changed;
         let mut whole = all.clone();
-        whole.union(&structured::field_set(schema, ty, &three).unwrap());
+        whole.union(structured::field_set(schema, ty, &three).unwrap());
         for entry in decode(&raw_entries(Some(&three))) {
             let mut outside = entry.set.clone();
             outside.subtract(&whole);

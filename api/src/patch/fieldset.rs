@@ -36,13 +36,13 @@ impl FieldSet {
     }
 
     /// Adds all paths of the other set.
-    pub fn union(&mut self, other: &FieldSet) {
+    pub fn union(&mut self, other: FieldSet) {
         self.member |= other.member;
-        for (element, theirs) in &other.children {
-            match self.children.get_mut(element) {
+        for (element, theirs) in other.children {
+            match self.children.get_mut(&element) {
                 Some(ours) => ours.union(theirs),
                 None => {
-                    self.children.insert(element.clone(), theirs.clone());
+                    self.children.insert(element, theirs);
                 }
             }
         }
@@ -116,17 +116,11 @@ pub(super) fn item_value(value: &Value) -> Box<str> {
 
 /// The element of an item that these keys tell apart. `keys` must be sorted by name.
 pub(super) fn item_keys<'v>(keys: impl Iterator<Item = (&'v str, &'v Value)>) -> Box<str> {
-    let mut out = String::from("k:{");
-    for (i, (name, value)) in keys.enumerate() {
-        if i > 0 {
-            out.push(',');
-        }
-        out.push_str(&Value::from(name).to_string());
-        out.push(':');
-        out.push_str(&value.to_string());
-    }
-    out.push('}');
-    out.into()
+    let mut out = Vec::with_capacity(64);
+    out.extend_from_slice(b"k:");
+    // Texts and values can always be written, and JSON is UTF-8.
+    let _ = serde_json::Serializer::new(&mut out).collect_map(keys);
+    str::from_utf8(&out).unwrap_or_default().into()
 }
 
 /// An element that a client wrote, in the one form in which elements are compared.
@@ -351,11 +345,11 @@ mod tests {
             let both = a.intersection(&b);
             prop_assert_eq!(&both, &b.intersection(&a));
             let mut union = a.clone();
-            union.union(&b);
+            union.union(b.clone());
             prop_assert_eq!(union.len() + both.len(), a.len() + b.len());
             let mut rest = union.clone();
             rest.subtract(&b);
-            rest.union(&both);
+            rest.union(both.clone());
             prop_assert_eq!(rest.len(), a.len());
             prop_assert_eq!(rest.intersection(&a).len(), a.len());
             let fields = serde_json::to_value(&b).unwrap();

@@ -4,6 +4,7 @@
 //! [`parse`] reads a stored object so, [`pack`] and [`unpack`] turn one form into the other, and
 //! [`Entries`] writes entries of either form as clients see them.
 
+use crate::meta;
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde::ser::{Serialize, SerializeMap, SerializeSeq, Serializer};
 use serde_json::value::RawValue;
@@ -11,14 +12,16 @@ use serde_json::{Map, Value};
 use std::fmt;
 
 /// Where the fields stand in an entry.
-const FIELDS: &str = "fieldsV1";
+pub(crate) const FIELDS: &str = "fieldsV1";
 
 /// Reads an object with its fields packed.
 ///
 /// # Errors
 /// If it is no JSON object, or has metadata or entries that are none.
 pub fn parse(json: &[u8]) -> Result<Value, serde_json::Error> {
-    let mut deserializer = serde_json::Deserializer::from_slice(json);
+    // Checked once for all, not for each string.
+    let text = str::from_utf8(json).map_err(serde_json::Error::custom)?;
+    let mut deserializer = serde_json::Deserializer::from_str(text);
     let value = Level::Object.deserialize(&mut deserializer)?;
     deserializer.end()?;
     Ok(value)
@@ -43,7 +46,8 @@ pub fn unpack(object: &mut Value) {
 }
 
 fn all_fields(object: &mut Value) -> impl Iterator<Item = &mut Value> {
-    let entries = object.pointer_mut("/metadata/managedFields").and_then(Value::as_array_mut);
+    let entries =
+        meta::at_mut(object, &["metadata", "managedFields"]).and_then(Value::as_array_mut);
     entries.into_iter().flatten().filter_map(|entry| entry.get_mut(FIELDS))
 }
 

@@ -83,7 +83,8 @@ pub(super) fn existing<'a>(value: &'a mut Value, key: &str) -> Option<&'a mut Va
 
 /// Sets or removes a key, so that `value` has there what `from` has.
 pub(super) fn carry_over(value: &mut Value, from: &Value, key: &str) {
-    if let Some(map) = value.as_object_mut() {
+    // Mostly it has, and comparing is far cheaper than copying.
+    if let Some(map) = value.as_object_mut().filter(|map| map.get(key) != from.get(key)) {
         match from.get(key) {
             Some(kept) => map.insert(key.into(), kept.clone()),
             None => map.remove(key),

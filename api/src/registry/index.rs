@@ -2,7 +2,7 @@
 
 use super::access::{fields, items, same_field, text};
 use super::{Kind, Target};
-use crate::meta::str_at;
+use crate::meta::{self, str_at};
 use serde_json::Value;
 
 /// The terms by which an object is found without a scan: `owner=<uid>` for each owner; pods
@@ -76,7 +76,7 @@ pub(super) fn differ_beside_status(new: &Value, old: &Value) -> bool {
 /// changed. A kind without generations keeps whatever the old object has. With `old` null (a
 /// creation) it is 1. What comes by `status` desires nothing.
 pub fn bump_generation(kind: &Kind, target: Target, new: &mut Value, old: &Value) {
-    let before = old.pointer("/metadata/generation").and_then(Value::as_i64);
+    let before = meta::at(old, &["metadata", "generation"]).and_then(Value::as_i64);
     let generation = match (kind.has_generation, before) {
         (false, before) => before,
         (true, _) if old.is_null() => Some(1),

@@ -8,14 +8,18 @@ use serde_json::Value;
 pub fn apply_defaults(schema: &Schema, id: TypeId, value: &mut Value) {
     let Value::Object(map) = value else { return };
     let def: &TypeDef = schema.get(id);
+    for (name, value) in map.iter_mut().filter(|(_, v)| v.is_object() || v.is_array()) {
+        match def.fields.get(name) {
+            Some(field) if field.milli => round_up(value),
+            Some(field) => descend(schema, &field.ty, value),
+            None => {}
+        }
+    }
     for (name, field) in def.fields.iter() {
-        match (map.get_mut(name), &field.default) {
-            (Some(amounts), _) if field.milli => round_up(amounts),
-            (Some(value), _) if !value.is_null() => descend(schema, &field.ty, value),
-            (_, Some(default)) => {
-                map.insert(name.to_string(), default.clone());
-            }
-            _ => {}
+        if let Some(default) = &field.default
+            && map.get(name).is_none_or(Value::is_null)
+        {
+            map.insert(name.to_string(), default.clone());
         }
     }
 }

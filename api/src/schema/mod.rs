@@ -245,7 +245,8 @@ impl Fields {
 
     /// The position of the field with this JSON name.
     pub(crate) fn position(&self, name: &str) -> Option<usize> {
-        self.0.binary_search_by(|f| (*f.name).cmp(name)).ok()
+        // Byte by byte: most names differ in the first, sooner than `memcmp` is called.
+        self.0.binary_search_by(|f| f.name.bytes().cmp(name.bytes())).ok()
     }
 
     /// The field at a position.

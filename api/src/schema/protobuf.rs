@@ -10,6 +10,7 @@ use super::{Field, FieldType, Scalar, Schema, Slot, TypeDef, TypeId, scalar, sta
 use crate::GroupVersionKind;
 use crate::duration;
 use crate::error::{ApiError, Reason};
+use crate::patch::managed;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -21,6 +22,8 @@ pub const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
 pub const WATCH_MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf;stream=watch";
 
 const MAGIC: &[u8] = b"k8s\0";
+/// `contentEncoding` and `contentType`, both empty.
+const ENVELOPE_TAIL: &[u8] = b"\x1a\0\x22\0";
 /// Deeper nesting is refused; the deepest type of the API stays far below.
 const MAX_DEPTH: usize = 100;
 /// As in [`super::decode`]: an empty message takes two bytes to send.
@@ -39,7 +42,8 @@ pub fn encode(
     Ok(envelope(gvk, &encode_message(schema, id, value)?))
 }
 
-/// An object's message without the envelope, for lists (see [`encode_list`]).
+/// An object's message without the envelope, for lists (see [`encode_list`]). Managed fields may
+/// be packed.
 ///
 /// # Errors
 /// 406 if the type has no protobuf form.
@@ -59,34 +63,45 @@ pub fn encode_message(schema: &Schema, id: TypeId, value: &Value) -> Result<Vec<
 
 /// The envelope around a message.
 pub fn envelope(gvk: &GroupVersionKind, message: &[u8]) -> Bytes {
-    let mut out = Vec::with_capacity(message.len() + 64);
-    out.extend_from_slice(MAGIC);
-    let mut writer = Writer::after(out);
+    [&envelope_head(gvk, message.len()).finish(), message, ENVELOPE_TAIL].concat().into()
+}
+
+/// What stands before a message of so many bytes.
+fn envelope_head(gvk: &GroupVersionKind, length: usize) -> Writer {
+    let mut writer = Writer::after(MAGIC.to_vec());
     writer.message(1, |w| {
         w.string(1, &gvk.api_version());
         w.string(2, &gvk.kind);
     });
-    writer.bytes(2, message);
-    writer.string(3, "");
-    writer.string(4, "");
-    writer.finish().into()
+    writer.announce(2, length);
+    writer
 }
 
-/// A list with its envelope, from the messages of its items. `gvk` is the list's own (`PodList`).
-pub fn encode_list<'a>(
+/// A list with its envelope, piece by piece, from the messages of its items. `gvk` is the list's own
+/// (`PodList`).
+pub fn encode_list(
     schema: &Schema,
     gvk: &GroupVersionKind,
     metadata: &Value,
-    items: impl Iterator<Item = &'a [u8]>,
-) -> Result<Bytes, ApiError> {
+    items: Vec<Bytes>,
+) -> Result<impl Iterator<Item = Bytes> + use<>, ApiError> {
+    const IN_A_PIECE: usize = 64;
     let id = schema
         .id("meta.v1.ListMeta")
         .ok_or_else(|| ApiError::internal("the schema has no ListMeta"))?;
     let metadata = encode_message(schema, id, metadata)?;
-    let mut writer = Writer::default();
-    writer.bytes(1, &metadata);
-    items.for_each(|item| writer.bytes(2, item));
-    Ok(envelope(gvk, &writer.finish()))
+    // A byte of tag, and the length at seven bits a byte.
+    let size = |field: &[u8]| 2 + field.len().max(1).ilog2() as usize / 7 + field.len();
+    let sizes = move |items: &[Bytes]| items.iter().map(|item| size(item)).sum::<usize>();
+    let mut head = envelope_head(gvk, size(&metadata) + sizes(&items));
+    head.bytes(1, &metadata);
+    let pieces = (0..items.len()).step_by(IN_A_PIECE).map(move |first| {
+        let some = &items[first..items.len().min(first + IN_A_PIECE)];
+        let mut writer = Writer::after(Vec::with_capacity(sizes(some)));
+        some.iter().for_each(|item| writer.bytes(2, item));
+        writer.finish().into()
+    });
+    Ok([head.finish().into()].into_iter().chain(pieces).chain([ENVELOPE_TAIL.into()]))
 }
 
 /// One frame of a watch: four bytes of length, then a `WatchEvent` with an enveloped object.
@@ -152,7 +167,11 @@ fn write_layout(
             Slot::Field(position) => {
                 let field = def.fields.at(position as usize);
                 let value = map.get(&*field.name).unwrap_or(&Value::Null);
-                if !value.is_null() || field.is_always_there() {
+                if let Value::String(packed) = value
+                    && *field.name == *managed::FIELDS
+                {
+                    w.message(number, |w| w.string(1, packed));
+                } else if !value.is_null() || field.is_always_there() {
                     write_field(schema, number, &field.ty, value, w);
                 }
             }

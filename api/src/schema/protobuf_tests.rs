@@ -194,15 +194,15 @@ fn lists_and_watches_carry_messages() {
     let pod = json!({"metadata": {"name": "p"}});
     let message = encode_message(schema, id("core.v1.Pod"), &pod).unwrap();
     let list = GroupVersionKind::new("v1", "PodList");
-    let bytes = encode_list(
-        schema,
-        &list,
-        &json!({"resourceVersion": "7"}),
-        [&message[..], &message[..]].into_iter(),
-    )
-    .unwrap();
+    // Lengths that take one, two and three bytes, in several pieces.
+    let names = (1..200).chain([20_000]).map(|length| "p".repeat(length));
+    let pods: Vec<_> = names.map(|name| json!({"metadata": {"name": name}})).collect();
+    let items =
+        pods.iter().map(|pod| encode_message(schema, id("core.v1.Pod"), pod).unwrap().into());
+    let pieces = encode_list(schema, &list, &json!({"resourceVersion": "7"}), items.collect());
+    let bytes: Vec<u8> = pieces.unwrap().flatten().collect();
     let got = decode(schema, id("core.v1.PodList"), &bytes).unwrap().value;
-    let sent = json!({"apiVersion": "v1", "kind": "PodList", "metadata": {"resourceVersion": "7"}, "items": [pod, pod]});
+    let sent = json!({"apiVersion": "v1", "kind": "PodList", "metadata": {"resourceVersion": "7"}, "items": pods});
     assert!(holds(&got, &sent), "{got}");
     let object = envelope(&GroupVersionKind::new("v1", "Pod"), &message);
     let frame = watch_frame("ADDED", &object);
@@ -375,4 +375,12 @@ proptest! {
         bytes[at] ^= 1 << bit;
         let _ = decode(schema, id, &bytes);
     }
+}
+
+#[test]
+fn packed_fields_give_the_same_message() {
+    let mut pod = json!({"metadata": {"managedFields": [{"fieldsV1": {"f:spec": {}}}]}});
+    let plain = encode_message(builtin(), id("core.v1.Pod"), &pod).unwrap();
+    managed::pack(&mut pod);
+    assert_eq!(encode_message(builtin(), id("core.v1.Pod"), &pod).unwrap(), plain);
 }

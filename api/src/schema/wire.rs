@@ -43,9 +43,14 @@ impl Writer {
     }
 
     pub fn bytes(&mut self, number: u32, value: &[u8]) {
-        self.tag(number, 2);
-        self.varint(value.len() as u64);
+        self.announce(number, value.len());
         self.out.extend_from_slice(value);
+    }
+
+    /// What stands before a field of so many bytes.
+    pub fn announce(&mut self, number: u32, length: usize) {
+        self.tag(number, 2);
+        self.varint(length as u64);
     }
 
     pub fn string(&mut self, number: u32, value: &str) {

@@ -154,20 +154,19 @@ fn mount_token(spec: &mut Value, suffix: &str) {
 fn append(object: &mut Value, key: &str, item: Value) {
     match object[key].as_array_mut() {
         Some(list) => list.push(item),
-        None => object[key] = json!([item]),
+        None => object[key] = Value::Array(vec![item]),
     }
 }
 
 fn token_volume(name: &str) -> Value {
-    let namespace = json!({"path": "namespace",
-        "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}});
     json!({
         "name": name,
         "projected": {"defaultMode": 420, "sources": [
             {"serviceAccountToken": {"expirationSeconds": TOKEN_SECONDS, "path": "token"}},
             {"configMap": {"name": ROOT_CA,
                 "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
-            {"downwardAPI": {"items": [namespace]}},
+            {"downwardAPI": {"items": [{"path": "namespace",
+                "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}}]}},
         ]},
     })
 }

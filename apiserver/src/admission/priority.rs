@@ -97,8 +97,10 @@ fn computed(view: &View, pod: &Value) -> Result<Computed, String> {
 /// The lowest of the classes that are marked as the default.
 fn default_class(view: &View) -> Option<Value> {
     let scope = Scope::all(CLASSES);
-    let classes = view.range(&scope, None).filter_map(|o| serde_json::from_slice(&o.json).ok());
-    classes
+    // Each pod asks, and most classes don't have the field at all.
+    view.range(&scope, None)
+        .filter(|o| memchr::memmem::find(&o.json, b"\"globalDefault\"").is_some())
+        .filter_map(|o| serde_json::from_slice(&o.json).ok())
         .filter(|class: &Value| class["globalDefault"] == true)
         .min_by_key(|class| class["value"].as_i64())
 }

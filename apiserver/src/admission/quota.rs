@@ -43,9 +43,6 @@ pub async fn propose(
     write: Write,
 ) -> Result<Settled, ApiError> {
     let term = a.cx.term;
-    if !concerns(&api.storage.view(), a) {
-        return api.storage.propose(term, preconditions, vec![write]).await;
-    }
     let _lock = api.admission.quota_locks.of(&a.namespace).await?;
     let own = preconditions.len();
     let mut fresh = false;
@@ -98,7 +95,7 @@ pub fn check(api: &Arc<Core>, a: &Attributes<'_>) -> Result<(), ApiError> {
 }
 
 /// Whether there may be a quota for such a write at all.
-fn concerns(view: &View, a: &Attributes<'_>) -> bool {
+pub fn concerns(view: &View, a: &Attributes<'_>) -> bool {
     let handled = match a.operation {
         Operation::Create => a.subresource.is_empty(),
         Operation::Update => true,

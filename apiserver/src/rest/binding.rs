@@ -106,7 +106,9 @@ async fn bind(
     let cx = Cx::new(info, cx.identity.clone(), cx.query.clone(), cx.headers.clone(), cx.now)?
         .in_term(cx.term);
     let dry = cx.dry_run("CreateOptions")?;
-    let change = Change { trusted: true, ..Change::plain(Target::Main, "binding", dry) };
+    // As upstream, nobody comes to manage what a binding sets.
+    let change =
+        Change { trusted: true, managed: true, ..Change::plain(Target::Main, "binding", dry) };
     let conflict = |why: String| ApiError::conflict("", "pods/binding", name, why);
     modify_value(api, &cx, kind, &change, |old| {
         if old["metadata"]["deletionTimestamp"].is_string() {

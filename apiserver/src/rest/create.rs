@@ -131,7 +131,13 @@ pub async fn create_value(
             key.clone(),
             versions::for_store(api, kind, &admitted.object, cx.now).await?,
         );
-        match quota::propose(api, &admitted, conditions.all.clone(), write).await? {
+        let settled = if quota::concerns(&api.storage.view(), &admitted) {
+            quota::propose(api, &admitted, conditions.all.clone(), write).await?
+        } else {
+            admitted.object = Value::Null;
+            api.storage.propose(cx.term, conditions.all.clone(), vec![write]).await?
+        };
+        match settled {
             Settled::Applied(objects) => {
                 let object = objects.into_iter().next().flatten();
                 let object = object.ok_or_else(|| ApiError::internal("nothing was written"))?;
@@ -144,15 +150,13 @@ pub async fn create_value(
                     Failed::Allocated => true,
                     Failed::Namespace | Failed::Definition => false,
                 };
-                if !again || attempt == ATTEMPTS {
-                    return Err(failed.refusal(kind, &key, generated, current.is_some()));
+                match unallocated.as_ref().filter(|_| again && attempt < ATTEMPTS) {
+                    Some(unallocated) => admitted.object.clone_from(unallocated),
+                    None => return Err(failed.refusal(kind, &key, generated, current.is_some())),
                 }
             }
         }
         attempt += 1;
-        if let Some(unallocated) = &unallocated {
-            admitted.object.clone_from(unallocated);
-        }
     }
 }
 

@@ -8,11 +8,12 @@ use crate::admission::{Attributes, Operation};
 use crate::body::Body;
 use crate::context::{Cx, check_dry_run, invalid_option};
 use crate::core::Core;
-use crate::object::{key_of, value_of};
+use crate::object::{key_of, packed_of, value_of};
 use crate::{codec, negotiate, response, served, versions};
 use bytes::Bytes;
 use http::{Response, StatusCode, header};
 use jiff::{SignedDuration, Timestamp};
+use rkube_api::patch::managed;
 use rkube_api::registry::{Kind, crd};
 use rkube_api::schema::{FieldValidation, decode::expect_kind};
 use rkube_api::{ApiError, FieldError, GroupVersionKind};
@@ -221,13 +222,15 @@ pub async fn delete_key(
             continue;
         };
         fits?;
-        let mut value = value_of(kind, &current)?;
+        let mut value = packed_of(kind, &current)?;
         admit(api, cx, kind, deletion, &value).await?;
         let changed = mark(kind, &mut value, deletion, cx.now);
         if deletion.dry {
+            managed::unpack(&mut value);
             return Ok(Some(Deleted::Dry(value)));
         }
         if is_released(kind, &value) {
+            drop(value);
             if let Some(object) = remove(api, cx, key, current.revision).await? {
                 return Ok(Some(Deleted::Gone(object)));
             }
@@ -267,7 +270,7 @@ async fn admit(
 /// Writes into the object that it is going away; says whether that is news.
 fn mark(kind: &Kind, value: &mut Value, deletion: &Deletion, now: Timestamp) -> bool {
     let grace = grace_seconds(kind, value, deletion);
-    let before = value.clone();
+    let before = value["metadata"].clone();
     let decided = metadata::finalizers(value).iter().any(|f| matches!(*f, ORPHAN | FOREGROUND));
     let default = (kind.orphans && !decided).then_some("Orphan");
     propagate(value, deletion.propagation.as_deref().or(default));
@@ -289,7 +292,7 @@ fn mark(kind: &Kind, value: &mut Value, deletion: &Deletion, now: Timestamp) -> 
             _ => {}
         }
     }
-    *value != before
+    value["metadata"] != before
 }
 
 /// How long the object may take. Only a pod that is bound to a node and has not finished has

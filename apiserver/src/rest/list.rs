@@ -13,8 +13,8 @@ use base64::{Engine, alphabet};
 use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode, header};
 use rkube_api::registry::Kind;
-use rkube_api::schema::decode;
-use rkube_api::{ApiError, Reason, json_text};
+use rkube_api::schema::{decode, protobuf};
+use rkube_api::{ApiError, GroupVersionKind, Reason, json_text};
 use rkube_store::{Key, Object, Scope, View};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -36,6 +36,9 @@ struct Continue {
     /// When the first page was given, in seconds since 1970.
     #[serde(default)]
     since: i64,
+    /// How many objects follow: to count them for each page would make a list quadratic.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    remaining: Option<usize>,
 }
 
 const CONTINUE_VERSION: &str = "meta.k8s.io/v1";
@@ -52,12 +55,13 @@ const LENIENT: GeneralPurpose = GeneralPurpose::new(
 const MAX_SECONDS: i64 = 300;
 
 impl Continue {
-    fn encode(revision: i64, last: &Key, since: i64) -> String {
+    fn encode(revision: i64, last: &Key, since: i64, remaining: Option<usize>) -> String {
         let token = Continue {
             v: CONTINUE_VERSION.into(),
             rv: revision,
             start: format!("{}/{}", last.namespace, last.name),
             since,
+            remaining,
         };
         URL_SAFE_NO_PAD.encode(json!(token).to_string())
     }
@@ -169,18 +173,18 @@ async fn page(
     let now = cx.now.as_second();
     let Some(token) = &options.continue_token else {
         let view = options.view(api, &scope.resource).await?;
-        return cut(api, &view, kind, options, scope, None, now).await;
+        return cut(api, &view, kind, options, scope, (None, None), now).await;
     };
     let (token, after) = Continue::decode(token, scope)?;
     let Ok(revision) = u64::try_from(token.rv) else {
         let view = options.latest(api, None).await?;
-        return cut(api, &view, kind, options, scope, Some(&after), now).await;
+        return cut(api, &view, kind, options, scope, (Some(&after), None), now).await;
     };
     if now.saturating_sub(token.since) > MAX_SECONDS {
         return Err(too_late(&after, now));
     }
     let view = page_at(api, revision, scope, &after, now).await?;
-    cut(api, &view, kind, options, scope, Some(&after), token.since).await
+    cut(api, &view, kind, options, scope, (Some(&after), token.remaining), token.since).await
 }
 
 /// The state of a first page that another member may have served.
@@ -203,18 +207,18 @@ fn too_late(after: &Key, now: i64) -> ApiError {
     let mut error = ApiError::expired(
         "The provided continue parameter is too old to display a consistent list result. You can start a new list without the continue parameter, or use the continue token in this response to retrieve the remainder of the results. Continuing with the provided token results in an inconsistent list - objects that were created, modified, or deleted between the time the first chunk was returned and now may show up in the list.",
     );
-    error.continue_token = Some(Continue::encode(-1, after, now));
+    error.continue_token = Some(Continue::encode(-1, after, now, None));
     error
 }
 
-/// The page of a state behind `after`.
+/// The page of a state behind `after`, where so many remain, if that is known.
 async fn cut(
     api: &Core,
     view: &View,
     kind: &Kind,
     options: &ListOptions,
     scope: &Scope,
-    after: Option<&Key>,
+    (after, remaining): (Option<&Key>, Option<usize>),
     since: i64,
 ) -> Result<Page, ApiError> {
     let selection = &options.selection;
@@ -249,9 +253,14 @@ async fn cut(
         objects.truncate(most);
         if let Some(last) = objects.last() {
             let revision = view.revision() as i64;
-            page.continue_token = Some(Continue::encode(revision, &last.key, since));
-            page.remaining =
-                selection.is_everything().then(|| view.range(scope, Some(&last.key)).count());
+            let count = || match after {
+                None => view.count(scope),
+                Some(_) => view.range(scope, after).count(),
+            };
+            let before = selection.is_everything().then(|| remaining.unwrap_or_else(count));
+            page.remaining = before.map(|before| before.saturating_sub(most));
+            page.continue_token =
+                Some(Continue::encode(revision, &last.key, since, page.remaining));
         }
     }
     page.objects = versions::shown(api, kind, objects).await?;
@@ -407,9 +416,10 @@ fn respond_protobuf(
             _ => message_of(kind, object)?,
         });
     }
-    let body = codec::list(api.schema, &api_version, &list_kind, &page.metadata(), &items)?;
-    let size = body.len();
-    Ok(respond_pieces(cx, std::iter::once(Ok(body)), size, Encoding::Protobuf))
+    let size = items.iter().map(Bytes::len).sum();
+    let gvk = GroupVersionKind::new(&api_version, &list_kind);
+    let pieces = protobuf::encode_list(api.schema, &gvk, &page.metadata(), items)?;
+    Ok(respond_pieces(cx, pieces.map(Ok), size, Encoding::Protobuf))
 }
 
 fn respond_table(cx: &Cx, kind: &Kind, page: Page) -> Result<Response<Body>, ApiError> {
@@ -436,7 +446,7 @@ mod tests {
     #[test]
     fn a_token_goes_round_and_stays_in_its_scope() {
         let key = Key::new("pods", "a", "x.y");
-        let token = Continue::encode(7, &key, 9);
+        let token = Continue::encode(7, &key, 9, None);
         let all = Scope::all("pods");
         assert_eq!(read_continue(&token, &all).unwrap(), (7, key));
         assert_eq!(Continue::decode(&token, &all).unwrap().0.since, 9);

@@ -3,6 +3,7 @@
 use crate::ids;
 use jiff::Timestamp;
 use rkube_api::ApiError;
+use rkube_api::meta;
 use rkube_api::registry::Kind;
 use serde_json::{Map, Value};
 
@@ -82,7 +83,8 @@ pub fn prepare_update(value: &mut Value, old: &Value) {
 
 /// Removes duplicate owner references; the warning names their uids.
 pub fn drop_twin_owners(value: &mut Value) -> Option<String> {
-    let owners = value.pointer_mut("/metadata/ownerReferences").and_then(Value::as_array_mut)?;
+    let owners =
+        meta::at_mut(value, &["metadata", "ownerReferences"]).and_then(Value::as_array_mut)?;
     let mut seen: Vec<Value> = Vec::with_capacity(owners.len());
     let mut twins: Vec<String> = Vec::new();
     for owner in std::mem::take(owners) {

@@ -153,6 +153,7 @@ pub async fn patch(
     let changed = modify_value(api, cx, kind, &change, |old| {
         let mut patched = patched(kind.schema(), id, &patch, old.clone())?;
         check_kind(kind, &patch, &mut patched)?;
+        let untouched = take_untouched(kind, &patch, &mut patched);
         let fitted = schema::fit(kind.schema(), id, patched, mode, patch.strict().to_vec());
         let decoded = fitted.map_err(|misfit| {
             match self::patched(kind.schema(), id, &patch, old.clone()) {
@@ -162,12 +163,30 @@ pub async fn patch(
         })?;
         cx.warn(decoded.warnings);
         let mut value = decoded.value;
+        untouched.into_iter().for_each(|(name, part)| value[name] = part);
         check_names(cx, &value)?;
         managed::pack(&mut value);
         Ok(value)
     })
     .await?;
     update::respond_changed(cx, kind, changed)
+}
+
+/// Takes out the parts that a patch does not name: they fitted the schema when they were stored.
+/// That of a custom kind may have changed since.
+fn take_untouched(kind: &Kind, patch: &Patch, object: &mut Value) -> Vec<(String, Value)> {
+    match (patch, object) {
+        (Patch::Merge { value, .. } | Patch::Strategic { value, .. }, Value::Object(object))
+            if kind.custom.is_none() && kind.stored_as.is_none() =>
+        {
+            let parts = ["metadata", "spec", "status"].into_iter();
+            parts
+                .filter(|part| value.get(part).is_none())
+                .filter_map(|part| object.remove_entry(part))
+                .collect()
+        }
+        _ => Vec::new(),
+    }
 }
 
 /// Only an apply can take fields over.

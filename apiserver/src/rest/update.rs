@@ -303,7 +303,10 @@ async fn try_modify(
     preconditions.extend(prepared.wanted);
     let write = Write::Put(key.clone(), new);
     let settled = match quota::measures(api, kind, change.subresource, &key.namespace) {
-        false => api.storage.propose(cx.term, preconditions, vec![write]).await?,
+        false => {
+            drop((old, prepared.value));
+            api.storage.propose(cx.term, preconditions, vec![write]).await?
+        }
         true => {
             let operation = (Operation::Update, change.subresource);
             let charged = Attributes::of(cx, kind, None, operation, prepared.value, false);

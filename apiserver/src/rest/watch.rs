@@ -2,7 +2,7 @@
 //!
 //! States: initial objects being written, the mark behind them if the client waits for one, then
 //! changes. A watcher that is slower than the history is long gets its stream closed. Pending
-//! events are joined into one piece; a JSON line is made once per event for all watchers.
+//! events are joined into one piece.
 //!
 //! Once a request is read and allowed, what is wrong with its revision is told as upstream does: by
 //! 200 and one ERROR event. Clients list anew on that, and on nothing else.
@@ -26,8 +26,7 @@ use jiff::Timestamp;
 use prometheus_client::metrics::counter::Counter;
 use rkube_api::registry::Kind;
 use rkube_api::{ApiError, Reason, json_text};
-use rkube_store::event::json_line;
-use rkube_store::{Event, EventKind, Object, Scope, View, Watch, WatchError, WatchType};
+use rkube_store::{Event, EventKind, Interest, Object, Scope, View, Watch, WatchError, WatchType};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,6 +34,13 @@ use tokio::time::Instant;
 
 /// Bytes of initial objects joined into one piece.
 const PIECE: usize = 64 * 1024;
+/// A write to a socket costs much the same for one event as for many. So after a delivery a watcher
+/// lets events gather, this long for each who watches the same: a crowd then takes a fraction of a
+/// core at any rate of events. The first event after a silence never waits.
+const GATHER: Duration = Duration::from_micros(50);
+const GATHER_AT_MOST: Duration = Duration::from_millis(50);
+/// Fewer watchers than this never wait.
+const CROWD: usize = 40;
 const BOOKMARK_EVERY: Duration = Duration::from_secs(60);
 /// The last bookmark comes this long before the end.
 const BOOKMARK_BEFORE_END: Duration = Duration::from_secs(2);
@@ -88,6 +94,7 @@ pub async fn watch(api: &Arc<Core>, cx: &Cx, kind: &Arc<Kind>) -> Result<Respons
         watch: start.watch,
         options,
         deadline: Instant::now() + life,
+        gathers_until: None,
         out_of_touch: api.contact.subscribe(),
         bookmark_at: Instant::now() + first_bookmark(life),
         // From here on changes are told.
@@ -140,6 +147,7 @@ async fn start(
     options: &ListOptions,
     scope: &Scope,
 ) -> Result<Start, ApiError> {
+    let interest = Interest { scope: scope.clone(), term: options.selection.index_term(kind) };
     let initial_events = options.send_initial_events;
     let view = match (options.revision, initial_events) {
         (None | Some(0), _) | (_, Some(true)) => options.latest(api, options.revision).await?,
@@ -148,11 +156,11 @@ async fn start(
             if let Err(late) = options::reached(api, revision).await {
                 return Err(never_was(api, revision).await.unwrap_or(late));
             }
-            let watch = begin(api, scope, revision)?;
+            let watch = begin(api, interest, revision)?;
             return Ok(Start { initial: Vec::new(), mark: false, watch, revision });
         }
     };
-    let watch = begin(api, scope, view.revision())?;
+    let watch = begin(api, interest, view.revision())?;
     let wanted = initial_events.unwrap_or(true);
     debug_assert!(options.revision_match != Some(Match::Exact));
     let initial =
@@ -195,8 +203,8 @@ async fn never_was(api: &Core, revision: u64) -> Option<ApiError> {
     })
 }
 
-fn begin(api: &Core, scope: &Scope, revision: u64) -> Result<Watch, ApiError> {
-    api.storage.watch(scope.clone(), revision).map_err(|error| match error {
+fn begin(api: &Core, interest: Interest, revision: u64) -> Result<Watch, ApiError> {
+    api.storage.watch(interest, revision).map_err(|error| match error {
         WatchError::Compacted { oldest } => {
             ApiError::expired(format!("too old resource version: {revision} ({oldest})"))
         }
@@ -214,6 +222,8 @@ struct Stream {
     options: ListOptions,
     deadline: Instant,
     bookmark_at: Instant,
+    /// See [`GATHER`].
+    gathers_until: Option<Instant>,
     /// Turns true when no leader was heard of for too long.
     out_of_touch: tokio::sync::watch::Receiver<bool>,
     /// Turns when kinds that definitions make have changed; None for one that is compiled in.
@@ -233,6 +243,9 @@ impl Stream {
         }
         let api = Arc::clone(&self.writer.api);
         loop {
+            if let Some(until) = self.gathers_until.take() {
+                tokio::time::sleep_until(until).await;
+            }
             let batch = tokio::select! {
                 biased;
                 () = api.stopping.cancelled() => return None,
@@ -290,7 +303,7 @@ impl Stream {
         let mut piece = Vec::new();
         while piece.len() < PIECE {
             let Some(object) = self.initial.next() else { break };
-            if let Err(error) = self.writer.write(&mut piece, WatchType::Added, &object, None) {
+            if let Err(error) = self.writer.write(&mut piece, WatchType::Added, &object) {
                 self.over = true;
                 return Some(self.writer.error(&error));
             }
@@ -308,55 +321,48 @@ impl Stream {
 
     /// What the client sees of these events, in its version.
     async fn seen(&mut self, events: Vec<Arc<Event>>) -> Result<Bytes, ApiError> {
+        let bytes = events.iter().map(|event| event.object.json.len()).sum();
+        let pause = gathering(self.watch.watchers(), bytes);
+        self.gathers_until = pause.map(|pause| Instant::now() + pause);
         let events = versions::shown_events(&self.writer.api, &self.writer.kind, events).await?;
-        self.changes(&events)
-    }
-
-    /// What the client sees of these events.
-    fn changes(&mut self, events: &[Arc<Event>]) -> Result<Bytes, ApiError> {
-        if let [event] = events
-            && let Some(line) = self.shared_line(event)
-        {
-            return Ok(line);
-        }
         let mut piece = Vec::new();
-        for event in events {
+        for event in &events {
             self.change(&mut piece, event)?;
         }
         Ok(piece.into())
     }
 
-    /// The line that all watchers share, if this one sees the event as everybody does.
-    fn shared_line(&self, event: &Event) -> Option<Bytes> {
-        let plain = self.writer.is_plain() && self.options.selection.is_everything();
-        plain.then(|| {
-            self.writer.events.inc();
-            event.json_line(event.watch_type())
-        })
-    }
-
     fn change(&mut self, piece: &mut Vec<u8>, event: &Event) -> Result<(), ApiError> {
-        let kind = Arc::clone(&self.writer.kind);
-        let selection = &self.options.selection;
-        let meant = |object: &Object| selection.is_everything() || selection.matches(&kind, object);
+        let (kind, selection) = (&self.writer.kind, &self.options.selection);
+        let meant = |object: &Object| selection.is_everything() || selection.matches(kind, object);
         let before = event.previous.as_deref().is_some_and(&meant);
         let after = event.kind == EventKind::Put && meant(&event.object);
         match (before, after) {
             (false, false) => Ok(()),
-            (false, true) => self.writer.write(piece, WatchType::Added, &event.object, Some(event)),
-            (true, true) => {
-                self.writer.write(piece, WatchType::Modified, &event.object, Some(event))
-            }
+            (false, true) => self.writer.write(piece, WatchType::Added, &event.object),
+            (true, true) => self.writer.write(piece, WatchType::Modified, &event.object),
             (true, false) => match (&event.previous, event.kind) {
                 // Left the selection: its last state inside, at the revision of the change.
                 (Some(previous), EventKind::Put) => {
                     let last = previous.at_revision(event.revision);
-                    self.writer.write(piece, WatchType::Deleted, &last, None)
+                    self.writer.write(piece, WatchType::Deleted, &last)
                 }
-                _ => self.writer.write(piece, WatchType::Deleted, &event.object, Some(event)),
+                _ => self.writer.write(piece, WatchType::Deleted, &event.object),
             },
         }
     }
+}
+
+/// How long events gather after a batch of so many bytes. Who had many may be behind, and goes on.
+fn gathering(watchers: usize, bytes: usize) -> Option<Duration> {
+    (watchers >= CROWD && bytes < PIECE / 2).then(|| GATHER_AT_MOST.min(GATHER * watchers as u32))
+}
+
+/// Appends one line of a JSON stream.
+fn json_line(piece: &mut Vec<u8>, word: &str, object: &[u8]) {
+    let parts = [b"{\"type\":\"", word.as_bytes(), b"\",\"object\":", object, b"}\n"];
+    piece.reserve(parts.iter().map(|part| part.len()).sum());
+    parts.iter().for_each(|part| piece.extend_from_slice(part));
 }
 
 /// Waits until kinds have changed; forever where that is of no concern.
@@ -391,14 +397,10 @@ impl Writer {
         piece: &mut Vec<u8>,
         watch_type: WatchType,
         object: &Object,
-        event: Option<&Event>,
     ) -> Result<(), ApiError> {
         self.events.inc();
         if self.is_plain() {
-            match event {
-                Some(event) => piece.extend_from_slice(&event.json_line(watch_type)),
-                None => piece.extend_from_slice(&json_line(watch_type, &object.json)),
-            }
+            json_line(piece, watch_type.as_str(), &object.json);
             return Ok(());
         }
         let kind = Arc::clone(&self.kind);
@@ -417,19 +419,16 @@ impl Writer {
             }
             (Shape::Metadata | Shape::MetadataList, _) => {
                 let bytes = partial_of(&kind, object, self.accepted.meta_version)?;
-                piece.extend_from_slice(&json_line(watch_type, &bytes));
+                json_line(piece, watch_type.as_str(), &bytes);
             }
             (Shape::Table, _) => {
                 let value = super::value_of(&kind, object)?;
                 let table = self.table(&value);
-                piece.extend_from_slice(&json_line(
-                    watch_type,
-                    json_text::to_string(&table).as_bytes(),
-                ));
+                json_line(piece, watch_type.as_str(), json_text::to_string(&table).as_bytes());
             }
             (Shape::Object, _) => {
                 let value = super::value_of(&kind, object)?;
-                piece.extend_from_slice(&json_line(watch_type, value.to_string().as_bytes()));
+                json_line(piece, watch_type.as_str(), value.to_string().as_bytes());
             }
         }
         Ok(())
@@ -496,12 +495,25 @@ impl Writer {
 
 /// One event of an object that is made here, in the client's encoding.
 fn frame(accepted: Accepted, word: &str, object: &Value) -> Result<Bytes, BoxError> {
+    let mut piece = Vec::new();
     if accepted.encoding == Encoding::Protobuf {
         let body = codec::to_protobuf(object).ok_or("no protobuf form")?;
-        let mut piece = Vec::new();
         codec::watch_frame(&mut piece, word, &body);
-        return Ok(piece.into());
+    } else {
+        json_line(&mut piece, word, json_text::to_string(object).as_bytes());
     }
-    let object = json_text::to_string(object);
-    Ok(Bytes::from(format!("{{\"type\":\"{word}\",\"object\":{object}}}\n")))
+    Ok(piece.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_crowd_that_keeps_up_lets_events_gather() {
+        assert_eq!(gathering(39, 1000), None);
+        assert_eq!(gathering(100, 1000), Some(Duration::from_millis(5)));
+        assert_eq!(gathering(10_000, 1000), Some(Duration::from_millis(50)));
+        assert_eq!(gathering(10_000, 100_000), None);
+    }
 }

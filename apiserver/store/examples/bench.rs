@@ -136,8 +136,7 @@ async fn fan_out(store: &Store) {
         tokio::spawn(async move {
             while let Ok(events) = watch.next_batch().await {
                 for event in events {
-                    let line = event.json_line(event.watch_type());
-                    if heard.send(line.len()).is_err() {
+                    if heard.send(event.object.json.len()).is_err() {
                         return;
                     }
                 }

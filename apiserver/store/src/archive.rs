@@ -23,8 +23,8 @@ use crate::view_cache::set_object;
 use parking_lot::{Mutex, RwLock};
 use std::collections::HashSet;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::{Arc, Once};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
@@ -84,6 +84,13 @@ pub(crate) struct ArchiveReader {
 
 /// Opened by the thread, closed when the archive starts over.
 type Database = Arc<RwLock<Option<sled::Db>>>;
+
+/// With its first database sled allocates 22 MB of histograms that it never uses. They take no memory
+/// if they come from pages that are still fresh, so this is to be called before the log is read.
+pub(crate) fn allocate_early() {
+    static ONCE: Once = Once::new();
+    ONCE.call_once(|| drop(sled::Config::new().temporary(true).flush_every_ms(None).open()));
+}
 
 impl Archive {
     /// Starts the thread, which also calls `on_idle` now and then.

@@ -23,7 +23,8 @@ pub struct StoreConfig {
     pub snapshot_bytes_per_second: usize,
     /// Size of a log file, allocated ahead.
     pub segment_bytes: u64,
-    /// A snapshot is taken when the log has grown by this much since the last one.
+    /// A snapshot is taken when the log has grown by this much since the last one, and by half
+    /// the size of the state.
     pub snapshot_every_bytes: u64,
     /// Most bytes of one log entry, and so of one batch of commands; at most a quarter of
     /// `segment_bytes`.

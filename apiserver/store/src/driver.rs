@@ -299,7 +299,8 @@ impl Driver {
     }
 
     fn begin_snapshot(&mut self) {
-        let due = self.log_bytes.is_due(self.config.snapshot_every_bytes);
+        let state_bytes = self.replica.state().root.bytes;
+        let due = self.log_bytes.is_due(self.config.snapshot_every_bytes, state_bytes);
         if !due || self.snapshot.is_some() || self.closing.is_some() {
             return;
         }

@@ -5,10 +5,13 @@
 //! is older than the last event dropped from its resource has missed something, so its watch must
 //! end. Invariants: an event is in its ring before `revision` reaches its revision, and watchers
 //! are woken after that.
+//!
+//! A topic that is watched lists its own batches too. So an event costs what its watchers cost,
+//! however many others there are: each node of a cluster watches its own pods and its own Node.
 
 use crate::error::WatchError;
 use crate::event::Event;
-use crate::object::{Key, Scope};
+use crate::interest::{Interest, Topic};
 use crate::watch::Watch;
 use parking_lot::{Mutex, RwLock};
 use std::collections::{HashMap, VecDeque};
@@ -57,11 +60,19 @@ pub(crate) struct TopicState {
     /// The newest revision of an event of this topic that was dropped.
     dropped: AtomicU64,
     signal: signal::Sender<u64>,
+    /// The ring's batches after `listed_after` that concern the topic. Changed only under the
+    /// ring's write lock.
+    batches: RwLock<VecDeque<Batch>>,
+    listed_after: u64,
 }
 
 impl TopicState {
     pub(crate) fn subscribe(&self) -> signal::Receiver<u64> {
         self.signal.subscribe()
+    }
+
+    pub(crate) fn watchers(&self) -> usize {
+        self.signal.receiver_count()
     }
 }
 
@@ -76,30 +87,6 @@ struct RingEvents {
 struct Batch {
     revision: u64,
     events: Arc<[Arc<Event>]>,
-}
-
-/// A scope within a resource: watchers of the same one are woken together.
-#[derive(Clone, PartialEq, Eq, Hash)]
-pub(crate) struct Topic {
-    namespace: Option<Arc<str>>,
-    name: Option<Arc<str>>,
-}
-
-impl Topic {
-    fn of(scope: &Scope) -> Self {
-        Self { namespace: scope.namespace.clone(), name: scope.name.clone() }
-    }
-
-    /// The topics of an event on this key.
-    fn all(key: &Key) -> [Self; 4] {
-        let (namespace, name) = (Some(key.namespace.clone()), Some(key.name.clone()));
-        [
-            Self { namespace: None, name: None },
-            Self { namespace: None, name: name.clone() },
-            Self { namespace: namespace.clone(), name: None },
-            Self { namespace, name },
-        ]
-    }
 }
 
 impl History {
@@ -153,7 +140,7 @@ impl History {
         for (resource, events) in by_resource(events) {
             let ring = self.ring(&resource);
             woken.entry(resource).or_default().extend(events.iter().cloned());
-            ring.events.write().batches.push_back(Batch { revision, events: events.into() });
+            ring.push(Batch { revision, events: events.into() });
             rings.push(ring);
         }
         let mut kept = self.kept.lock();
@@ -204,16 +191,17 @@ impl History {
     /// A cursor that stands right after `from`.
     pub(crate) fn watch(
         self: &Arc<Self>,
-        scope: Scope,
+        interest: impl Into<Interest>,
         from: u64,
         current: u64,
     ) -> Result<Watch, WatchError> {
+        let interest = interest.into();
         if from > current {
             return Err(WatchError::Future { current });
         }
-        let ring = self.ring(&scope.resource);
-        let topic = ring.topic(Topic::of(&scope));
-        let watch = Watch::new(self.clone(), ring, topic.clone(), scope, from);
+        let ring = self.ring(&interest.scope.resource);
+        let topic = ring.topic(Topic::of(&interest));
+        let watch = Watch::new(self.clone(), ring, topic.clone(), interest, from);
         let oldest = topic.dropped.load(Ordering::Acquire);
         match from < oldest {
             true => Err(WatchError::Compacted { oldest }),
@@ -270,12 +258,24 @@ impl Ring {
         Self { events, topics: RwLock::default() }
     }
 
+    fn push(&self, batch: Batch) {
+        let mut ring = self.events.write();
+        for_topics(&self.topics.read(), &batch.events, |topic| {
+            let mut own = topic.batches.write();
+            if own.back().is_none_or(|last| last.revision < batch.revision) {
+                own.push_back(batch.clone());
+            }
+        });
+        ring.batches.push_back(batch);
+    }
+
     fn drop_through(&self, revision: u64) {
         let mut ring = self.events.write();
         let topics = self.topics.read();
         while let Some(batch) = ring.batches.pop_front_if(|batch| batch.revision <= revision) {
             for_topics(&topics, &batch.events, |topic| {
                 topic.dropped.fetch_max(batch.revision, Ordering::AcqRel);
+                topic.batches.write().pop_front_if(|own| own.revision <= batch.revision);
             });
         }
         ring.dropped = ring.dropped.max(revision);
@@ -287,6 +287,7 @@ impl Ring {
         ring.dropped = revision;
         for topic in self.topics.read().values() {
             topic.dropped.fetch_max(revision, Ordering::AcqRel);
+            topic.batches.write().clear();
         }
     }
 
@@ -300,7 +301,7 @@ impl Ring {
     /// at most about `limit` events.
     pub(crate) fn read_after(
         &self,
-        scope: &Scope,
+        interest: &Interest,
         topic: &TopicState,
         after: u64,
         until: u64,
@@ -311,10 +312,12 @@ impl Ring {
         if after < oldest {
             return HistoryRead::Dropped { oldest };
         }
-        let from = ring.batches.partition_point(|batch| batch.revision <= after);
+        let own = topic.batches.read();
+        let batches = if after >= topic.listed_after { &*own } else { &ring.batches };
+        let from = batches.partition_point(|batch| batch.revision <= after);
         let mut events = Vec::new();
-        for batch in ring.batches.range(from..).take_while(|batch| batch.revision <= until) {
-            events.extend(batch.events.iter().filter(|e| scope.contains(&e.object.key)).cloned());
+        for batch in batches.range(from..).take_while(|batch| batch.revision <= until) {
+            events.extend(batch.events.iter().filter(|e| interest.covers(e)).cloned());
             if events.len() >= limit {
                 return HistoryRead::Events { events, to: batch.revision };
             }
@@ -328,15 +331,20 @@ impl Ring {
         let ring = self.events.read();
         let new = || {
             let (signal, _) = signal::channel(0);
-            Arc::new(TopicState { dropped: AtomicU64::new(ring.dropped), signal })
+            Arc::new(TopicState {
+                dropped: AtomicU64::new(ring.dropped),
+                signal,
+                batches: RwLock::default(),
+                listed_after: ring.batches.back().map_or(ring.dropped, |last| last.revision),
+            })
         };
         self.topics.write().entry(topic).or_insert_with(new).clone()
     }
 
     /// Removes the scope's topic if it has no other watchers.
-    pub(crate) fn unsubscribe(&self, scope: &Scope) {
+    pub(crate) fn unsubscribe(&self, interest: &Interest) {
         let mut topics = self.topics.write();
-        let topic = Topic::of(scope);
+        let topic = Topic::of(interest);
         if topics.get(&topic).is_some_and(|state| Arc::strong_count(state) == 1) {
             topics.remove(&topic);
         }
@@ -358,6 +366,6 @@ fn for_topics(
     if topics.is_empty() {
         return;
     }
-    let all = events.iter().flat_map(|event| Topic::all(&event.object.key));
+    let all = events.iter().flat_map(|event| Topic::all(event));
     all.filter_map(|topic| topics.get(&topic)).for_each(|state| act(state));
 }

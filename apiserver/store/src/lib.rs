@@ -30,6 +30,7 @@ mod frame;
 mod full_disk_tests;
 mod history;
 mod input;
+mod interest;
 mod lock;
 mod log_thread;
 pub mod member;
@@ -65,9 +66,10 @@ pub use admin::{
 pub use command::{Command, Outcome, Precondition, Write};
 pub use config::StoreConfig;
 pub use error::{Compacted, Lagged, StoreError, ViewError, WatchError};
-pub use event::{Event, EventKind, WatchType, json_line};
+pub use event::{Event, EventKind, WatchType};
 pub use files::Bootstrap;
 pub use frame::FRAME_VERSION;
+pub use interest::Interest;
 pub use member::{
     ELECTION_TIMEOUTS, Identity, Leadership, MAX_LEADER_SILENCE, Member, MemberChange, MemberInfo,
     Role, TICK, Transport,

@@ -117,7 +117,7 @@ impl NewObject {
     /// where it belongs. Managed fields may be packed.
     pub fn encode(value: &Value, header: Header) -> Result<Self, EncodeError> {
         let fields = value.as_object().ok_or(EncodeError::NotAnObject)?;
-        let mut json = Vec::with_capacity(1024);
+        let mut json = Vec::with_capacity(4096);
         let mut splice_at = None;
         json.push(b'{');
         for (name, value) in fields {
@@ -135,7 +135,6 @@ impl NewObject {
         }
         json.push(b'}');
         let splice_at = splice_at.filter(|&at| json[at] != b'}').ok_or(EncodeError::NoMetadata)?;
-        json.shrink_to_fit();
         Ok(Self { json: json.into(), splice_at: splice_at as u32, header })
     }
 }

@@ -13,6 +13,8 @@ use std::sync::Arc;
 #[derive(Clone, Default)]
 pub(crate) struct Root {
     pub(crate) revision: u64,
+    /// Of all objects' JSON.
+    pub(crate) bytes: u64,
     pub(crate) resources: OrdMap<Arc<str>, Resource>,
 }
 
@@ -34,12 +36,15 @@ impl Root {
         if !self.resources.contains_key(&resource) {
             self.resources.insert(resource.clone(), Resource::default());
         }
-        self.resources.get_mut(&resource).and_then(|resource| resource.put(object))
+        self.bytes += object.json.len() as u64;
+        let old = self.resources.get_mut(&resource)?.put(object)?;
+        self.bytes -= old.json.len() as u64;
+        Some(old)
     }
 
     /// Removes and returns the object with this key.
     pub(crate) fn remove(&mut self, key: &Key) -> Option<Arc<Object>> {
-        self.get(key)?;
+        self.bytes -= self.get(key)?.json.len() as u64;
         self.resources.get_mut(&key.resource)?.remove(&key.namespace, &key.name)
     }
 
@@ -75,7 +80,8 @@ impl Resource {
 
     fn put(&mut self, object: Arc<Object>) -> Option<Arc<Object>> {
         let old = self.objects.insert(ByKey(object.clone())).map(|entry| entry.0);
-        if let Some(old) = &old {
+        // Entries under the same terms are replaced.
+        if let Some(old) = old.as_ref().filter(|old| old.header.index != object.header.index) {
             self.remove_terms(old);
         }
         for place in 0..object.header.index.len() {

@@ -1,7 +1,7 @@
 //! The store's handle.
 
 use crate::admin::{self, SnapshotInfo, SnapshotStream};
-use crate::archive::{Archive, ArchiveReader};
+use crate::archive::{self, Archive, ArchiveReader};
 use crate::cipher::{Cipher, KeySource, random_bytes};
 use crate::codec::write_command;
 use crate::command::{Command, Outcome};
@@ -13,11 +13,11 @@ use crate::error::{StoreError, ViewError, WatchError, caught};
 use crate::files::{self, Dirs, OpenConfig, Opened};
 use crate::history::History;
 use crate::input::{Caller, Input, Proposer};
+use crate::interest::Interest;
 use crate::lock::DirLock;
 use crate::log_thread::LogThread;
 use crate::member::{Identity, Leadership, Member, MemberChange, Transport};
 use crate::metrics::{Metrics, add};
-use crate::object::Scope;
 use crate::receive_thread::{Place, ReceiveThread};
 use crate::replica::{Effect, Replica, ReplicaConfig};
 use crate::shared::Shared;
@@ -81,6 +81,7 @@ impl Store {
     /// Opens the store in its directory: locks it, recovers what was acknowledged, and leads at
     /// once if it is the only voter. Blocks for some milliseconds, more with a large log.
     pub fn open(config: StoreConfig) -> Result<Self, StoreError> {
+        archive::allocate_early();
         Self::open_on(config, Arc::new(RealDisk))
     }
 
@@ -164,8 +165,12 @@ impl Store {
     }
 
     /// Watches a scope: all events after `from_revision`, in order, none twice, none left out.
-    pub fn watch(&self, scope: Scope, from_revision: u64) -> Result<Watch, WatchError> {
-        self.handle.shared.history.watch(scope, from_revision, self.view().revision())
+    pub fn watch(
+        &self,
+        interest: impl Into<Interest>,
+        from_revision: u64,
+    ) -> Result<Watch, WatchError> {
+        self.handle.shared.history.watch(interest, from_revision, self.view().revision())
     }
 
     /// Where the store stands.

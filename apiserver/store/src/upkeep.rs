@@ -27,9 +27,10 @@ impl LogBytes {
         self.since_snapshot += written_bytes(entries);
     }
 
-    /// True if the log has grown by so much that a snapshot should be taken.
-    pub(crate) fn is_due(&self, every: u64) -> bool {
-        self.since_snapshot >= every
+    /// True if the log has grown by so much that a snapshot should be taken. A large state
+    /// waits for half its own size, so that snapshots cost a write the same at any size.
+    pub(crate) fn is_due(&self, every: u64, state_bytes: u64) -> bool {
+        self.since_snapshot >= every.max(state_bytes / 2)
     }
 
     /// A snapshot is being taken.

@@ -3,6 +3,7 @@
 use crate::error::Lagged;
 use crate::event::Event;
 use crate::history::{History, HistoryRead, Ring, TopicState};
+use crate::interest::Interest;
 use crate::object::Scope;
 use std::sync::Arc;
 use tokio::sync::watch as signal;
@@ -15,7 +16,7 @@ const BATCH_EVENTS: usize = 256;
 pub struct Watch {
     history: Arc<History>,
     ring: Arc<Ring>,
-    scope: Scope,
+    interest: Interest,
     /// Everything in scope up to this revision has been delivered.
     at: u64,
     /// None only while the watch is dropped.
@@ -28,11 +29,11 @@ impl Watch {
         history: Arc<History>,
         ring: Arc<Ring>,
         topic: Arc<TopicState>,
-        scope: Scope,
+        interest: Interest,
         at: u64,
     ) -> Self {
         let signal = topic.subscribe();
-        Self { history, ring, scope, at, topic: Some(topic), signal }
+        Self { history, ring, interest, at, topic: Some(topic), signal }
     }
 
     /// The next events in order, whole revisions, at least one event. Waits until there are any;
@@ -72,13 +73,18 @@ impl Watch {
 
     /// What is watched.
     pub fn scope(&self) -> &Scope {
-        &self.scope
+        &self.interest.scope
+    }
+
+    /// How many are woken by the same events, this one among them.
+    pub fn watchers(&self) -> usize {
+        self.topic.as_deref().map_or(1, TopicState::watchers)
     }
 
     fn read_after(&self, limit: usize) -> HistoryRead {
         let until = self.history.revision().max(self.at);
         match &self.topic {
-            Some(topic) => self.ring.read_after(&self.scope, topic, self.at, until, limit),
+            Some(topic) => self.ring.read_after(&self.interest, topic, self.at, until, limit),
             None => HistoryRead::Events { events: Vec::new(), to: self.at },
         }
     }
@@ -94,6 +100,6 @@ impl Watch {
 impl Drop for Watch {
     fn drop(&mut self) {
         self.topic = None;
-        self.ring.unsubscribe(&self.scope);
+        self.ring.unsubscribe(&self.interest);
     }
 }

@@ -277,6 +277,7 @@ async fn pods_are_bound_once_and_deleted_with_grace() {
     admin.post("/api/v1/namespaces/default/bindings", &binding).await.refused(409, "Conflict");
     let bound = admin.get(&format!("{PODS}/p")).await.expect(200);
     assert_eq!(bound["spec"]["nodeName"], "n1");
+    assert_eq!(bound["metadata"]["managedFields"], made["metadata"]["managedFields"]);
     assert_eq!(bound["status"]["conditions"][0]["type"], "PodScheduled");
     let eviction =
         json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "p"}});

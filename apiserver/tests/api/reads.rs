@@ -38,6 +38,8 @@ async fn pages_are_one_consistent_list() {
         page = admin.get(&format!("{MAPS}?limit=4&continue={token}")).await.expect(200);
         assert_eq!(page["metadata"]["resourceVersion"], first["metadata"]["resourceVersion"]);
         all.extend(names(&page));
+        let remaining = page["metadata"]["remainingItemCount"].as_u64().unwrap_or(0);
+        assert_eq!(remaining, 11 - all.len() as u64);
     }
     assert_eq!(all.len(), 11);
     assert!(all.contains(&"m09".to_owned()) && !all.contains(&"m05x".to_owned()));
@@ -117,6 +119,30 @@ async fn a_watch_tells_every_change_in_order() {
         let revision: u64 = revision.parse().unwrap();
         assert!(revision > last);
         last = revision;
+    }
+    h.stop().await;
+}
+
+#[tokio::test]
+async fn each_of_a_crowd_that_watches_a_node_is_told_of_all_its_pods_and_of_no_other() {
+    let h = Harness::start().await;
+    let admin = h.admin();
+    let path = format!("{PODS}?watch=1&fieldSelector=spec.nodeName%3Dn0");
+    let mut crowd = Vec::new();
+    for _ in 0..60 {
+        crowd.push(admin.watch(&path, "*/*").await);
+    }
+    for i in 0..10 {
+        admin.post(PODS, &pod(&format!("p{i}"))).await.expect(201);
+        let binding = json!({"target": {"name": format!("n{}", i % 2)}});
+        admin.post(&format!("{PODS}/p{i}/binding"), &binding).await.expect(201);
+        admin.delete(&format!("{PODS}/p{i}?gracePeriodSeconds=0")).await.expect(200);
+    }
+    for mut events in crowd {
+        for name in ["p0", "p2", "p4", "p6", "p8"] {
+            assert_eq!(events.step().await, ("ADDED".into(), name.into()));
+            assert_eq!(events.step().await, ("DELETED".into(), name.into()));
+        }
     }
     h.stop().await;
 }

@@ -112,7 +112,7 @@ fn transferred(entries: &[Value], manager: &str) -> Result<Option<Vec<Value>>> {
         let mut fields = fields_of(taker)?;
         // Paths of another API version may mean other fields.
         for giver in given.iter().filter(|e| e["apiVersion"] == taker["apiVersion"]) {
-            fields.union(&fields_of(giver)?);
+            fields.union(fields_of(giver)?);
         }
         taker["fieldsV1"] = json!(fields);
     }

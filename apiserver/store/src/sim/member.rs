@@ -224,7 +224,8 @@ pub(super) fn info(id: u64) -> MemberInfo {
 impl Process {
     /// Takes the state for a snapshot if one is due; true if so.
     pub(super) fn begin_snapshot(&mut self, every: u64) -> bool {
-        if !self.log_bytes.is_due(every) || self.snapshot.is_some() || self.closing.is_some() {
+        let due = self.log_bytes.is_due(every, self.replica.state().root.bytes);
+        if !due || self.snapshot.is_some() || self.closing.is_some() {
             return false;
         }
         self.log_bytes.begin();

@@ -186,13 +186,8 @@ async fn a_watch_delivers_all_events_in_order_and_whole_revisions() {
     assert_eq!((deleted.kind, deleted.object.revision), (EventKind::Delete, 3));
     assert_eq!(value_of(&deleted.object), "2");
     assert_eq!(deleted.previous.as_ref().unwrap().revision, 2);
-    let line = deleted.json_line(WatchType::Deleted);
-    let read: serde_json::Value = serde_json::from_slice(&line).unwrap();
-    assert_eq!(
-        (&read["type"], &read["object"]["metadata"]["resourceVersion"]),
-        (&"DELETED".into(), &"3".into())
-    );
-    assert_eq!(line.as_ptr(), deleted.json_line(WatchType::Deleted).as_ptr(), "encoded once");
+    let read: serde_json::Value = serde_json::from_slice(&deleted.object.json).unwrap();
+    assert_eq!(read["metadata"]["resourceVersion"], "3");
 
     assert_eq!(one.next_batch().await.unwrap().len(), 1);
     assert_eq!(one.progress(), 3, "nothing more in scope");

@@ -1,7 +1,7 @@
 //! Watchers under load: each stream, replayed, is the state.
 
-use crate::common::{config, delete, pod, put};
-use rkube_store::{EventKind, Outcome, Scope, Store, StoreConfig, Watch};
+use crate::common::{apply, config, delete, pod, put};
+use rkube_store::{EventKind, Interest, Outcome, Scope, Store, StoreConfig, Watch};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -104,4 +104,46 @@ async fn every_stream_replays_to_the_state() {
         let listed = state_of(&past, &Scope::all("pods"));
         assert_eq!(follow(watch, last, listed).await, state_of(&view, &Scope::all("pods")));
     }
+}
+
+#[tokio::test]
+async fn the_watcher_of_a_term_sees_objects_come_and_leave_and_outlasts_the_noise_of_others() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::open(StoreConfig { history_bytes: 16 << 10, ..config(dir.path()) }).unwrap();
+    let of_node = || Interest { scope: Scope::all("pods"), term: Some("node=a".into()) };
+    let revisions = |watch: &mut Watch| -> Vec<u64> {
+        watch.try_batch().unwrap().iter().map(|event| event.revision).collect()
+    };
+    let (mine, other) = (pod("n", "mine"), pod("n", "other"));
+    let noise = async || {
+        for round in 0..100 {
+            apply(&store, put(&other, &format!("b{round}"))).await;
+        }
+    };
+    apply(&store, put(&mine, "")).await;
+    let came = apply(&store, put(&mine, "a")).await;
+    let mut watch = store.watch(of_node(), 0).unwrap();
+    let left = apply(&store, put(&mine, "b")).await;
+    assert_eq!(revisions(&mut watch), [came, left], "from before it began too");
+
+    noise().await;
+    let back = apply(&store, put(&mine, "a")).await;
+    let gone = apply(&store, delete(&mine)).await;
+    assert_eq!(revisions(&mut watch), [back, gone]);
+
+    apply(&store, put(&mine, "a")).await;
+    noise().await;
+    assert!(watch.try_batch().is_err(), "one of its own was dropped");
+}
+
+#[tokio::test]
+async fn snapshots_get_rarer_as_the_state_grows() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::open(StoreConfig { snapshot_every_bytes: 1, ..config(dir.path()) }).unwrap();
+    let mut snapshots = std::collections::BTreeSet::new();
+    for round in 0..500 {
+        apply(&store, put(&pod("n", &format!("o{round}")), &"x".repeat(1000))).await;
+        snapshots.insert(store.status().snapshot_index);
+    }
+    assert!((2..35).contains(&snapshots.len()), "{snapshots:?}");
 }
