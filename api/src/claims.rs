@@ -6,7 +6,7 @@ use crate::affinity::NodeTerm;
 use crate::quantity::Quantity;
 use crate::selector::LabelSelector;
 use k8s_openapi::api::core::v1::{
-    ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod, Volume,
+    ObjectReference, PersistentVolume, PersistentVolumeClaim, Volume,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use std::collections::BTreeMap;
@@ -53,12 +53,10 @@ pub const LOCAL_PROVISIONER: &str = "local.rkube.io";
 pub const LOCAL_FREE: &str = "local.rkube.io/free-bytes";
 
 /// The claim that a volume of a pod stands for.
-pub fn claim_name(pod: &Pod, volume: &Volume) -> Option<String> {
+pub fn claim_name(pod: &ObjectMeta, volume: &Volume) -> Option<String> {
     match (&volume.persistent_volume_claim, &volume.ephemeral) {
         (Some(source), _) => Some(source.claim_name.clone()),
-        (None, Some(_)) => {
-            Some(format!("{}-{}", pod.metadata.name.as_deref().unwrap_or(""), volume.name))
-        }
+        (None, Some(_)) => Some(format!("{}-{}", pod.name.as_deref().unwrap_or(""), volume.name)),
         (None, None) => None,
     }
 }

@@ -164,7 +164,7 @@ pub fn overtaken<K: Cached>(key: &ObjectKey) -> ClientError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use k8s_openapi::api::core::v1::Pod;
+    use rkube_runtime::Pod;
     use std::collections::BTreeMap;
 
     fn pod(name: &str, app: &str, owner: Option<&str>) -> Arc<Pod> {

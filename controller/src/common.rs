@@ -2,13 +2,14 @@
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::{
-    api::core::v1::{Pod, PodCondition},
+    api::core::v1::PodCondition,
     apimachinery::pkg::{
         apis::meta::v1::{ObjectMeta, OwnerReference, Time},
         util::intstr::IntOrString,
     },
 };
 use rkube_api::percent;
+use rkube_runtime::Pod;
 use serde::Serialize;
 use serde_json::{Map, Value};
 

@@ -9,11 +9,11 @@ use crate::{
 };
 use async_trait::async_trait;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::Node;
 use kube::api::{DeleteParams, Patch};
 use parking_lot::Mutex;
 use rkube_runtime::{
-    ActError, Change, ClientError, Controller, ObjectKey, Plan, Reconcile, Store, WorkQueue,
+    ActError, Change, ClientError, Controller, ObjectKey, Plan, Pod, Reconcile, Store, WorkQueue,
     disrupted,
 };
 use serde_json::{Value, json};

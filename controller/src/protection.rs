@@ -9,12 +9,12 @@ use crate::{
 };
 use async_trait::async_trait;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Api;
 use kube::api::ListParams;
 use rkube_runtime::{
-    ActError, Cached, Change, Controller, Index, ObjectKey, Plan, Reconcile, Store, WorkQueue,
+    ActError, Cached, Change, Controller, Index, ObjectKey, Plan, Pod, Reconcile, Store, WorkQueue,
 };
 
 /// What keeps a claim that is in use.

@@ -10,15 +10,15 @@ use crate::context::Context;
 use crate::resources::{Resource, changes, discover, keep_looking};
 use async_trait::async_trait;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceQuota, Service};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, ResourceQuota, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Api;
 use kube::api::{ApiResource, DynamicObject, ListParams};
 use parking_lot::{Mutex, RwLock};
 use rkube_api::quota;
 use rkube_runtime::{
-    ActError, Cached, Change, Controller, Index, MetaSource, ObjectKey, Plan, Reconcile, Store,
-    WorkQueue,
+    ActError, Cached, Change, Controller, Index, MetaSource, ObjectKey, Plan, Pod, Reconcile,
+    Store, WorkQueue,
 };
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};

@@ -5,10 +5,11 @@ use jiff::Timestamp;
 use k8s_openapi::{
     api::{
         apps::v1::{Deployment, ReplicaSet, StatefulSet},
-        core::v1::{Pod, PodCondition},
+        core::v1::PodCondition,
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
+use rkube_runtime::Pod;
 use serde_json::json;
 
 /// A time.
@@ -89,7 +90,7 @@ pub fn pod_of(set: &ReplicaSet, name: &str) -> Pod {
         owner_references: Some(vec![controlled_by(&set.metadata, "apps/v1", "ReplicaSet")]),
         ..Default::default()
     };
-    Pod { metadata, spec: template.spec, status: None }
+    Pod { metadata, spec: template.spec.map(Into::into), status: None }
 }
 
 /// The pod, ready since a time.

@@ -6,15 +6,12 @@
 
 use jiff::Timestamp;
 use k8s_openapi::{
-    api::{
-        apps::v1::{Deployment, ReplicaSet},
-        core::v1::Pod,
-    },
+    api::apps::v1::{Deployment, ReplicaSet},
     apimachinery::pkg::apis::meta::v1::Time,
 };
 use proptest::prelude::*;
 use rkube_controller::{deployment, replicaset};
-use rkube_runtime::Reconcile;
+use rkube_runtime::{Pod, Reconcile};
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, HashMap, HashSet},

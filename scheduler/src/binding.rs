@@ -27,11 +27,10 @@
 
 use crate::pod::PodInfo;
 use crate::resources::is_terminal;
-use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
 use kube::api::PostParams;
 use rkube_runtime::backoff::RECONNECT;
-use rkube_runtime::{Client, ClientError};
+use rkube_runtime::{Client, ClientError, Pod};
 use serde::de::IgnoredAny;
 use serde_json::json;
 use std::sync::Arc;

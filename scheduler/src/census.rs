@@ -98,7 +98,7 @@ impl Question {
             Question::Spread(spread) => {
                 !pod.terminating
                     && spread.namespace == pod.key.namespace
-                    && spread.selector.matches(&pod.labels)
+                    && spread.selector.matches(&*pod.labels)
             }
         }
     }

@@ -33,8 +33,8 @@ pub struct NodeState {
     pub non_zero_requested: (i64, i64),
     /// Ports that its pods take.
     pub ports: Vec<HostPort>,
-    /// How many of its pods belong to each controller, by the controller's uid.
-    pub pods_by_controller: HashMap<Arc<str>, i64>,
+    /// The controller of each of its pods that has one. So few are quicker counted than looked up.
+    pub controllers: Vec<u64>,
     /// Its pods by uid.
     pub pods: HashMap<Arc<str>, Arc<PodInfo>>,
     /// Names of its images, sorted.
@@ -61,7 +61,7 @@ impl NodeState {
             requested: Resources::default(),
             non_zero_requested: (0, 0),
             ports: Vec::new(),
-            pods_by_controller: HashMap::new(),
+            controllers: Vec::new(),
             pods: HashMap::new(),
             nominated: Vec::new(),
             images: Box::default(),
@@ -75,9 +75,7 @@ impl NodeState {
         self.non_zero_requested.0 += pod.non_zero_requests.0;
         self.non_zero_requested.1 += pod.non_zero_requests.1;
         self.ports.extend(pod.ports.iter().cloned());
-        if let Some(controller) = &pod.controller {
-            *self.pods_by_controller.entry(controller.clone()).or_default() += 1;
-        }
+        self.controllers.extend(pod.controller);
         self.pods.insert(pod.uid.clone(), pod.clone());
     }
 
@@ -91,13 +89,8 @@ impl NodeState {
                 self.ports.swap_remove(i);
             }
         }
-        if let Some(controller) = &pod.controller
-            && let Some(count) = self.pods_by_controller.get_mut(controller)
-        {
-            *count -= 1;
-            if *count == 0 {
-                self.pods_by_controller.remove(controller);
-            }
+        if let Some(at) = self.controllers.iter().position(|id| Some(*id) == pod.controller) {
+            self.controllers.swap_remove(at);
         }
     }
 

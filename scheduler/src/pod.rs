@@ -7,16 +7,19 @@ use crate::resize;
 use crate::resources::{self, Resources};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
-    Affinity, Pod, PodAffinity, PodAffinityTerm, PodAntiAffinity, PodSpec, Toleration,
-    TopologySpreadConstraint, WeightedPodAffinityTerm,
+    Affinity, PodAffinity, PodAffinityTerm, PodAntiAffinity, Toleration, TopologySpreadConstraint,
+    WeightedPodAffinityTerm,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use rkube_api::affinity::{self, NodeTerm};
 use rkube_api::claims::claim_name;
 use rkube_api::host_port::HostPort;
 use rkube_api::selector::{LabelSelector, Operator, Requirement};
-use rkube_runtime::ObjectKey;
+use rkube_runtime::pod::Spec;
+use rkube_runtime::{ObjectKey, Pod};
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, HashMap};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
 /// Labels of an object.
@@ -40,8 +43,8 @@ pub struct PodInfo {
     pub preempts: bool,
     /// Of two with one priority the older goes first.
     pub created: Timestamp,
-    /// Its labels.
-    pub labels: Labels,
+    /// Its labels, sorted: a map would take five times the memory.
+    pub labels: Box<[(Box<str>, Box<str>)]>,
     /// It is going away.
     pub terminating: bool,
     /// Where it is bound.
@@ -62,10 +65,10 @@ pub struct PodInfo {
     pub required_nodes: Option<Vec<NodeTerm>>,
     /// Preferred node affinity: terms with their weights.
     pub preferred_nodes: Vec<(i64, NodeTerm)>,
-    /// Taints that it tolerates.
+    /// Taints that it tolerates; none if it has a node.
     pub tolerations: Vec<Toleration>,
-    /// The uid of its controller, such as a ReplicaSet.
-    pub controller: Option<Arc<str>>,
+    /// A hash of the uid of its controller, such as a ReplicaSet; only a score rests on it.
+    pub controller: Option<u64>,
     /// Pod affinity and anti-affinity, if it has any.
     pub affinity_terms: Option<Box<AffinityTerms>>,
     /// Its topology spread constraints.
@@ -141,11 +144,12 @@ impl PodInfo {
     /// Reads a pod that is to be decided about as the profile says.
     pub fn under(profile: &Arc<Profile>, pod: &Pod) -> Self {
         let meta = &pod.metadata;
-        let empty = PodSpec::default();
-        let spec = pod.spec.as_ref().unwrap_or(&empty);
+        let empty = LazyCell::new(Spec::default);
+        let spec = pod.spec.as_ref().unwrap_or_else(|| &empty);
         let labels = meta.labels.clone().unwrap_or_default();
         let key = ObjectKey::of(meta);
         let affinity = spec.affinity.as_ref();
+        let waits = spec.node_name.as_deref().is_none_or(str::is_empty);
         let counted = resize::counted(pod);
         let controller =
             meta.owner_references.iter().flatten().find(|o| o.controller == Some(true));
@@ -164,10 +168,7 @@ impl PodInfo {
                 .map(Into::into),
             requests: Resources::of_pod(&counted),
             non_zero_requests: resources::non_zero_requests(&counted),
-            images: match spec.node_name.as_deref() {
-                None | Some("") => images::of_pod(spec),
-                Some(_) => Box::default(),
-            },
+            images: if waits { images::of_pod(spec) } else { Box::default() },
             ports: HostPort::of(spec),
             node_selector: spec
                 .node_selector
@@ -177,8 +178,9 @@ impl PodInfo {
                 .collect(),
             required_nodes: affinity::required_nodes(affinity),
             preferred_nodes: preferred_nodes(affinity),
-            tolerations: spec.tolerations.clone().unwrap_or_default(),
-            controller: controller.map(|o| o.uid.as_str().into()),
+            tolerations: spec.tolerations.iter().flatten().filter(|_| waits).cloned().collect(),
+            controller: controller
+                .map(|o| BuildHasherDefault::<DefaultHasher>::new().hash_one(&o.uid)),
             affinity_terms: affinity_terms(affinity, &labels, &key.namespace),
             spread_constraints: match spec.topology_spread_constraints.as_deref() {
                 None | Some([]) => default_constraints(profile, controller, &labels),
@@ -193,7 +195,7 @@ impl PodInfo {
             claims: claims_of(pod, &key.namespace),
             resource_claims: ClaimRef::all(pod, &key.namespace),
             refused: refused(pod),
-            labels,
+            labels: labels.into_iter().map(|(key, value)| (key.into(), value.into())).collect(),
             profile: profile.clone(),
             key,
         }
@@ -249,7 +251,7 @@ impl AffinityTerm {
         let by_labels = |s: &LabelSelector| namespaces.get(namespace).is_some_and(|l| s.matches(l));
         (self.namespaces.contains(namespace)
             || self.namespace_selector.as_ref().is_some_and(by_labels))
-            && self.selector.matches(&pod.labels)
+            && self.selector.matches(&*pod.labels)
     }
 }
 
@@ -385,7 +387,7 @@ fn claims_of(pod: &Pod, namespace: &str) -> Box<[PodClaim]> {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     let mut claims: Vec<PodClaim> = Vec::new();
     for volume in volumes {
-        let Some(name) = claim_name(pod, volume) else { continue };
+        let Some(name) = claim_name(&pod.metadata, volume) else { continue };
         if !claims.iter().any(|claim| claim.key.name == name) {
             let is_own = volume.persistent_volume_claim.is_none();
             claims.push(PodClaim { key: ObjectKey::new(namespace, name).into(), is_own });

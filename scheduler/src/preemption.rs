@@ -140,7 +140,7 @@ fn by_budget<'a>(
         let mut violates = false;
         for (key, budget, allowed) in &mut budgets {
             let holds = key.namespace == pod.key.namespace
-                && budget.selector.matches(&pod.labels)
+                && budget.selector.matches(&*pod.labels)
                 && !budget.disrupted.contains(&pod.key.name);
             if holds {
                 *allowed -= 1;

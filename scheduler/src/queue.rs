@@ -50,6 +50,8 @@ pub struct Queue {
     active: BTreeSet<(Reverse<i32>, jiff::Timestamp, Arc<str>)>,
     /// Backing off and unschedulable pods by the time of their next try.
     timed: BTreeSet<(Instant, Arc<str>)>,
+    /// At least the events that unschedulable pods wait for: no other is worth a look at them all.
+    awaited: ClusterEvents,
     event_count: u64,
     /// Events since the oldest taken pod was taken, each with its number.
     log: Vec<(u64, ClusterEvents)>,
@@ -178,14 +180,18 @@ impl Queue {
         if self.taken > 0 {
             self.note(events);
         }
-        let helped: Vec<Arc<str>> = self
-            .timed
-            .iter()
-            .filter(|(_, uid)| {
-                matches!(self.pods.get(uid).map(|e| e.state), Some(State::Unschedulable(_, helped_by)) if helped_by.meets(events))
-            })
-            .map(|(_, uid)| uid.clone())
-            .collect();
+        if !events.meets(self.awaited) {
+            return;
+        }
+        self.awaited = ClusterEvents::default();
+        let mut helped = Vec::new();
+        for (_, uid) in &self.timed {
+            match self.pods.get(uid).map(|entry| entry.state) {
+                Some(State::Unschedulable(_, by)) if by.meets(events) => helped.push(uid.clone()),
+                Some(State::Unschedulable(_, by)) => self.awaited = self.awaited.or(by),
+                _ => {}
+            }
+        }
         for uid in helped {
             self.leave(&uid);
             let next = self.after_backoff(&uid, now);
@@ -254,12 +260,14 @@ impl Queue {
                 self.active.insert((Reverse(entry.pod.priority), entry.pod.created, uid));
                 self.pending.active += 1;
             }
-            State::Backoff(at) | State::Unschedulable(at, _) => {
+            State::Backoff(at) => {
                 self.timed.insert((at, uid));
-                match state {
-                    State::Backoff(_) => self.pending.backoff += 1,
-                    _ => self.pending.unschedulable += 1,
-                }
+                self.pending.backoff += 1;
+            }
+            State::Unschedulable(at, helped_by) => {
+                self.timed.insert((at, uid));
+                self.pending.unschedulable += 1;
+                self.awaited = self.awaited.or(helped_by);
             }
             State::Gated => self.pending.gated += 1,
             State::Taken(_) => self.taken += 1,

@@ -122,3 +122,17 @@ fn a_changed_pod_is_tried_again_and_a_new_status_is_no_change() {
     );
     assert!(q.has_active());
 }
+
+#[test]
+fn an_event_that_helps_one_pod_leaves_another_waiting_for_its_own() {
+    let (mut q, now) = (Queue::default(), Instant::now());
+    for (name, awaited) in [("a", ClusterEvents::ROOM_FREED), ("b", ClusterEvents::POD_ADDED)] {
+        q.put(with(name, |_| {}), now);
+        q.take(1);
+        q.refused(name, awaited, now);
+    }
+    q.event(ClusterEvents::ROOM_FREED, now + seconds(60));
+    assert_eq!(names(&q.take(9)), ["a"]);
+    q.event(ClusterEvents::POD_ADDED, now + seconds(60));
+    assert_eq!(names(&q.take(9)), ["b"]);
+}

@@ -1,9 +1,10 @@
 //! What a pod that is being resized counts for: as long as a container has, or is about to get,
 //! other amounts than its spec says, the largest of them.
 
-use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, PodSpec};
+use k8s_openapi::api::core::v1::{Container, ContainerStatus, PodSpec};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
 use rkube_api::quantity::Quantity;
+use rkube_runtime::Pod;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ type Amounts = BTreeMap<String, Text>;
 pub fn counted(pod: &Pod) -> Cow<'_, PodSpec> {
     let empty = || Cow::Owned(PodSpec::default());
     let Some(spec) = &pod.spec else { return empty() };
-    let mut counted = Cow::Borrowed(spec);
+    let mut counted = Cow::Borrowed(&**spec);
     let Some(status) = &pod.status else { return counted };
     let conditions = status.conditions.iter().flatten();
     let infeasible = conditions

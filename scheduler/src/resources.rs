@@ -1,8 +1,9 @@
 //! Amounts of resources as integers, so that sums on a node cost nothing.
 
-use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, ResourceRequirements};
+use k8s_openapi::api::core::v1::{Container, PodSpec, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
 use rkube_api::quantity::Quantity;
+use rkube_runtime::Pod;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -20,16 +20,19 @@ use crate::profile::{DEFAULT_SCHEDULER, Profile};
 use crate::queue::{Backoff, Queue};
 use crate::reason::ClusterEvents;
 use crate::refusal::Refusal;
+use crate::resize;
 use crate::resources::is_terminal;
 use crate::snapshot::Snapshot;
 use crate::volumes::feed::{self, Feed};
 use claiming::{Claiming, Noted};
 use futures::future::{BoxFuture, join_all};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Namespace, Node, ObjectReference, Pod};
+use k8s_openapi::api::core::v1::{Namespace, Node, ObjectReference};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::Patch;
-use rkube_runtime::{Caches, Client, ClientError, Delta, EventType, Recorder, Subscription, evict};
+use rkube_runtime::{
+    Caches, Client, ClientError, Delta, EventType, Pod, Recorder, Subscription, evict,
+};
 use serde_json::json;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -378,16 +381,14 @@ impl Shell {
         if is_terminal(pod) {
             return self.gone(pod.metadata.uid.as_deref().unwrap_or_default());
         }
-        let node = pod.spec.as_ref().and_then(|s| s.node_name.as_deref()).unwrap_or_default();
+        let node = node_of(pod);
         if !node.is_empty() {
-            if old.is_some_and(|old| same_for_scheduling(old, pod)) {
-                return ClusterEvents::default();
-            }
+            let Some(events) = bound_pod_events(old, pod) else { return ClusterEvents::default() };
             let info = Arc::new(PodInfo::of(pod));
             self.queue.remove(&info.uid);
             self.claiming.remove(&info.uid);
             self.snapshot.place(info, node);
-            return ClusterEvents::POD_ADDED;
+            return events;
         }
         let Some(profile) = self.profile_of(pod) else { return ClusterEvents::default() };
         let info = Arc::new(PodInfo::under(profile, pod));
@@ -654,13 +655,24 @@ fn ended_well(ended: Result<Outcome, JoinError>) -> Outcome {
     }
 }
 
-/// What differs, if anything, is nothing that scheduling looks at in a bound pod.
-fn same_for_scheduling(old: &Pod, new: &Pod) -> bool {
+fn node_of(pod: &Pod) -> &str {
+    pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or_default()
+}
+
+/// What a change of a bound pod may mean to those that wait; None if scheduling looks at nothing of it.
+fn bound_pod_events(old: Option<&Pod>, new: &Pod) -> Option<ClusterEvents> {
+    let was_there =
+        |old: &&Pod| old.metadata.uid == new.metadata.uid && node_of(old) == node_of(new);
+    let Some(old) = old.filter(was_there) else { return Some(ClusterEvents::POD_ADDED) };
     let terminating = |pod: &Pod| pod.metadata.deletion_timestamp.is_some();
-    old.metadata.uid == new.metadata.uid
-        && old.metadata.labels == new.metadata.labels
-        && terminating(old) == terminating(new)
-        && old.spec == new.spec
+    let changes = [
+        (terminating(old) != terminating(new), ClusterEvents::POD_ADDED),
+        (old.metadata.labels != new.metadata.labels, ClusterEvents::POD_REMOVED),
+        // A resize frees room only when the status says that it is done.
+        (resize::counted(old) != resize::counted(new), ClusterEvents::ROOM_FREED),
+    ];
+    let events = changes.into_iter().filter_map(|(changed, events)| changed.then_some(events));
+    Some(events.reduce(ClusterEvents::or)?.or(ClusterEvents::POD_ADDED))
 }
 
 /// Says that the pod has no node and why. The time of the transition stays where the condition was

@@ -461,6 +461,50 @@ async fn a_deleted_pod_makes_room() {
     r.end().await;
 }
 
+#[tokio::test]
+async fn a_pod_that_has_shrunk_makes_room() {
+    let mut r = start(&[]);
+    r.add_node("n", "2");
+    let shrinking = |allocated: &str| {
+        let mut a = pod("a", "1");
+        a["spec"]["nodeName"] = "n".into();
+        a["status"] = json!({"phase": "Running", "containerStatuses": [{
+            "name": a["spec"]["containers"][0]["name"],
+            "state": {"running": {}},
+            "allocatedResources": {"cpu": allocated},
+        }]});
+        a
+    };
+    r.add_pod(shrinking("2"));
+    r.add_pod(pod("b", "1"));
+    assert_eq!(r.events(1).await, pairs(&[("FailedScheduling", "b")]));
+    r.add_pod(shrinking("1"));
+    assert_eq!(r.bound_to("b").await, "n");
+    r.end().await;
+}
+
+#[tokio::test]
+async fn a_pod_that_has_lost_a_label_is_shunned_no_more() {
+    let mut r = start(&[]);
+    r.add_node("n", "2");
+    let labelled = |app: &str| {
+        let mut a = pod("a", "1");
+        a["spec"]["nodeName"] = "n".into();
+        a["metadata"]["labels"] = json!({"app": app});
+        a
+    };
+    r.add_pod(labelled("web"));
+    let mut b = pod("b", "1");
+    let term = json!({"labelSelector": {"matchLabels": {"app": "web"}}, "topologyKey": "kubernetes.io/hostname"});
+    b["spec"]["affinity"] =
+        json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});
+    r.add_pod(b);
+    assert_eq!(r.events(1).await, pairs(&[("FailedScheduling", "b")]));
+    r.add_pod(labelled("db"));
+    assert_eq!(r.bound_to("b").await, "n");
+    r.end().await;
+}
+
 fn pairs(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
     pairs.iter().map(|(a, b)| ((*a).into(), (*b).into())).collect()
 }

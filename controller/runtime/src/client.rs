@@ -1,19 +1,23 @@
 //! The narrow port through which a component writes.
 //!
 //! Every answer goes into the kind's store at once (if it has one), so what a component did is in
-//! the view of its next reconcile whether or not the watch has said so yet.
+//! the view of its next reconcile whether or not the watch has said so yet. The caller gets it
+//! as the store has it: trimmed.
 
-use crate::{Cached, Caches, Metrics, ObjectKey};
+use crate::{Cached, Caches, Metrics, ObjectKey, cache::Trimmed};
 use http::{HeaderName, HeaderValue, Request};
 use kube::{
     Api,
     api::{ApiResource, DeleteParams, DynamicObject, Patch, PatchParams, PostParams},
     client::Body,
+    core::request,
 };
 use serde_json::Value;
 use std::{sync::Arc, time::Instant};
 use thiserror::Error;
 use tokio_util::sync::CancellationToken;
+
+type Built = Result<Request<Vec<u8>>, request::Error>;
 
 /// The header that carries the term of the leader that writes.
 pub const LEADER_TERM: HeaderName = HeaderName::from_static("rkube-leader-term");
@@ -124,11 +128,11 @@ impl Client {
     /// Creates an object.
     pub async fn create<K: Cached>(&self, object: &K) -> Result<K, ClientError> {
         let key = ObjectKey::of(object.object_meta());
-        let api = K::api(self.kube.clone(), &key.namespace);
-        let params = self.post_params();
-        let created =
-            api.create(&params, object).await.map_err(ClientError::of::<K>("create", &key))?;
-        Ok(self.remember(created))
+        let failed = || ClientError::of::<K>("create", &key);
+        let body = serde_json::to_vec(object).map_err(kube::Error::SerdeError).map_err(failed())?;
+        self.write(self.requests::<K>(&key).create(&self.post_params(), body))
+            .await
+            .map_err(failed())
     }
 
     /// Patches an object.
@@ -137,9 +141,8 @@ impl Client {
         key: &ObjectKey,
         patch: Patch<Value>,
     ) -> Result<K, ClientError> {
-        let api = K::api(self.kube.clone(), &key.namespace);
-        let done = api.patch(&key.name, &self.patch_params(&patch), &patch).await;
-        Ok(self.remember(done.map_err(ClientError::of::<K>("patch", key))?))
+        let request = self.requests::<K>(key).patch(&key.name, &self.patch_params(&patch), &patch);
+        self.write(request).await.map_err(ClientError::of::<K>("patch", key))
     }
 
     /// Patches an object's status.
@@ -148,9 +151,10 @@ impl Client {
         key: &ObjectKey,
         patch: Patch<Value>,
     ) -> Result<K, ClientError> {
-        let api = K::api(self.kube.clone(), &key.namespace);
-        let done = api.patch_status(&key.name, &self.patch_params(&patch), &patch).await;
-        Ok(self.remember(done.map_err(ClientError::of::<K>("patch status of", key))?))
+        let params = self.patch_params(&patch);
+        let request =
+            self.requests::<K>(key).patch_subresource("status", &key.name, &params, &patch);
+        self.write(request).await.map_err(ClientError::of::<K>("patch status of", key))
     }
 
     /// Deletes an object. That it is gone already is an error of its own
@@ -160,11 +164,13 @@ impl Client {
         key: &ObjectKey,
         params: &DeleteParams,
     ) -> Result<(), ClientError> {
-        let api = K::api(self.kube.clone(), &key.namespace);
-        let done =
-            api.delete(&key.name, params).await.map_err(ClientError::of::<K>("delete", key))?;
-        if let Some(object) = done.left().filter(|o| o.object_meta().deletion_timestamp.is_some()) {
-            self.remember(object);
+        let request = self.requests::<K>(key).delete(&key.name, params);
+        let answer = self.send(request).await.map_err(ClientError::of::<K>("delete", key))?;
+        // The answer may be a Status instead.
+        if let Ok(object) = K::read_trimmed(&answer)
+            && object.object_meta().deletion_timestamp.is_some()
+        {
+            self.remember(Trimmed(object));
         }
         Ok(())
     }
@@ -248,11 +254,25 @@ impl Client {
         if matches!(patch, Patch::Apply(_)) { params.force() } else { params }
     }
 
-    fn remember<K: Cached>(&self, object: K) -> K {
+    fn requests<K: Cached>(&self, key: &ObjectKey) -> request::Request {
+        request::Request::new(K::api(self.kube.clone(), &key.namespace).resource_url())
+    }
+
+    async fn send(&self, request: Built) -> kube::Result<String> {
+        self.kube.request_text(request.map_err(kube::Error::BuildRequest)?).await
+    }
+
+    async fn write<K: Cached>(&self, request: Built) -> kube::Result<K> {
+        let answer = self.send(request).await?;
+        let object = K::read_trimmed(&answer).map_err(kube::Error::SerdeError)?;
+        self.remember(Trimmed(object.clone()));
+        Ok(Arc::unwrap_or_clone(object))
+    }
+
+    fn remember<K: Cached>(&self, object: Trimmed<K>) {
         if let Some(store) = self.caches.opened::<K>() {
-            store.apply(object.clone());
+            store.keep(object);
         }
-        object
     }
 }
 

@@ -1,8 +1,7 @@
 //! How the control plane ends a pod that somebody may have wanted to keep.
 
-use crate::{Client, ClientError, ObjectKey};
+use crate::{Client, ClientError, ObjectKey, Pod};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
 use kube::api::{DeleteParams, Patch, Preconditions};
 use serde_json::{Value, json};
 

@@ -10,7 +10,7 @@ use k8s_openapi::{
     api::core::v1::{Event, EventSource, ObjectReference},
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time},
 };
-use kube::api::Patch;
+use kube::{Resource, api::Patch};
 use serde_json::json;
 use std::collections::{HashMap, HashSet};
 use std::panic::AssertUnwindSafe;
@@ -130,8 +130,8 @@ impl Recorder {
 }
 
 /// A reference to an object, as events carry it.
-pub fn reference<K: Cached>(object: &K) -> ObjectReference {
-    let meta = object.object_meta();
+pub fn reference<K: Resource<DynamicType = ()>>(object: &K) -> ObjectReference {
+    let meta = object.meta();
     ObjectReference {
         api_version: Some(K::api_version(&()).into_owned()),
         kind: Some(K::kind(&()).into_owned()),
@@ -310,19 +310,21 @@ impl Correlator {
         (format!("(combined from similar events): {message}"), String::new())
     }
 
+    fn remembered(&self) -> usize {
+        self.known.len().max(self.similar.len()).max(self.shares.len())
+    }
+
     /// Keeps the memory bounded: what is older than the window goes first, then everything.
     fn forget_old(&mut self, now: Timestamp) {
+        // Not for each event: this looks at all of them.
+        if self.remembered() < 2 * REMEMBERED {
+            return;
+        }
         let fresh = |last: Timestamp| now.duration_since(last) <= WINDOW;
-        if self.known.len() >= REMEMBERED {
-            self.known.retain(|_, k| fresh(k.last));
-        }
-        if self.similar.len() >= REMEMBERED {
-            self.similar.retain(|_, s| fresh(s.last));
-        }
-        if self.shares.len() >= REMEMBERED {
-            self.shares.retain(|_, s| fresh(s.last));
-        }
-        if self.known.len().max(self.similar.len()).max(self.shares.len()) >= 2 * REMEMBERED {
+        self.known.retain(|_, k| fresh(k.last));
+        self.similar.retain(|_, s| fresh(s.last));
+        self.shares.retain(|_, s| fresh(s.last));
+        if self.remembered() > REMEMBERED {
             self.known.clear();
             self.similar.clear();
             self.shares.clear();

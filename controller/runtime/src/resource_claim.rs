@@ -1,40 +1,44 @@
 //! How pods and ResourceClaims refer to each other, for the components that have to agree on it.
 
 use k8s_openapi::api::{
-    core::v1::{Pod, PodResourceClaim, PodResourceClaimStatus},
+    core::v1::{PodResourceClaim, PodResourceClaimStatus, PodSpec, PodStatus},
     resource::v1::{
         AllocationResult, DeviceRequestAllocationResult, ResourceClaim,
         ResourceClaimConsumerReference,
     },
 };
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 /// Set by the scheduler: it keeps a claim until the controller has taken its devices back.
 pub const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
 
 /// A pod's `resourceClaims`.
-pub fn entries(pod: &Pod) -> impl Iterator<Item = &PodResourceClaim> {
-    pod.spec.iter().flat_map(|spec| &spec.resource_claims).flatten()
+pub fn entries(pod: Option<&PodSpec>) -> impl Iterator<Item = &PodResourceClaim> {
+    pod.into_iter().flat_map(|spec| &spec.resource_claims).flatten()
 }
 
 /// The name of the claim that an entry stands for; none until that of a template is made.
-pub fn claim_name<'a>(pod: &'a Pod, entry: &'a PodResourceClaim) -> Option<&'a str> {
+pub fn claim_name<'a>(pod: Option<&'a PodStatus>, entry: &'a PodResourceClaim) -> Option<&'a str> {
     let generated = || status_of(pod, entry)?.resource_claim_name.as_deref();
     entry.resource_claim_name.as_deref().or_else(generated)
 }
 
 /// False for a template of which the pod's status says that no claim is to be made.
-pub fn needs_claim(pod: &Pod, entry: &PodResourceClaim) -> bool {
+pub fn needs_claim(pod: Option<&PodStatus>, entry: &PodResourceClaim) -> bool {
     claim_name(pod, entry).is_some() || status_of(pod, entry).is_none()
 }
 
-fn status_of<'a>(pod: &'a Pod, entry: &PodResourceClaim) -> Option<&'a PodResourceClaimStatus> {
-    pod.status.as_ref()?.resource_claim_statuses.as_ref()?.iter().find(|s| s.name == entry.name)
+fn status_of<'a>(
+    pod: Option<&'a PodStatus>,
+    entry: &PodResourceClaim,
+) -> Option<&'a PodResourceClaimStatus> {
+    pod?.resource_claim_statuses.as_ref()?.iter().find(|s| s.name == entry.name)
 }
 
 /// Whether the pod controls the claim, as it does those from its templates.
-pub fn is_made_for(claim: &ResourceClaim, pod: &Pod) -> bool {
+pub fn is_made_for(claim: &ResourceClaim, pod: &ObjectMeta) -> bool {
     let mut owners = claim.metadata.owner_references.iter().flatten();
-    owners.any(|o| o.controller == Some(true) && pod.metadata.uid.as_ref() == Some(&o.uid))
+    owners.any(|o| o.controller == Some(true) && pod.uid.as_ref() == Some(&o.uid))
 }
 
 /// The devices that the claim has.

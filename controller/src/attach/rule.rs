@@ -6,10 +6,10 @@ use crate::{
 };
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{
-    core::v1::{ContainerState, Node, PersistentVolume, Pod},
+    core::v1::{ContainerState, Node, PersistentVolume},
     storage::v1::VolumeAttachment,
 };
-use rkube_runtime::{EventType, Plan, Reconcile};
+use rkube_runtime::{EventType, Plan, Pod, Reconcile};
 use std::{collections::BTreeMap, sync::Arc};
 
 /// For so long a node that is not ready keeps a volume that it has mounted and that none of its pods uses.

@@ -14,7 +14,7 @@ use k8s_openapi::{
     api::{
         core::v1::{
             AttachedVolume, CSIPersistentVolumeSource, Node, PersistentVolume,
-            PersistentVolumeClaim, Pod,
+            PersistentVolumeClaim,
         },
         storage::v1::{CSIDriver, VolumeAttachment, VolumeAttachmentSource, VolumeAttachmentSpec},
     },
@@ -27,8 +27,8 @@ use rkube_api::{
     csi::{attachment_name, hash, unique_name},
 };
 use rkube_runtime::{
-    ActError, Cached, Change, Client, ClientError, Clock, Controller, Index, ObjectKey, Recorder,
-    Store, WorkQueue,
+    ActError, Cached, Change, Client, ClientError, Clock, Controller, Index, ObjectKey, Pod,
+    Recorder, Store, WorkQueue,
 };
 use serde_json::json;
 use std::{

@@ -3,10 +3,10 @@
 use super::rule::{Action, Rule, View, needs_volumes};
 use crate::testing::at;
 use k8s_openapi::api::{
-    core::v1::{Node, PersistentVolume, Pod},
+    core::v1::{Node, PersistentVolume},
     storage::v1::VolumeAttachment,
 };
-use rkube_runtime::{EventType, Plan, Reconcile};
+use rkube_runtime::{EventType, Plan, Pod, Reconcile};
 use serde_json::{Value, json};
 use std::{sync::Arc, time::Duration};
 

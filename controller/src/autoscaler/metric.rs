@@ -9,11 +9,11 @@ use k8s_openapi::api::autoscaling::v2::{
     MetricSpec, MetricStatus, MetricTarget, MetricValueStatus, ObjectMetricSource,
     ObjectMetricStatus, PodsMetricSource, PodsMetricStatus, ResourceMetricStatus,
 };
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::{
     api::resource, apis::meta::v1::LabelSelector, apis::meta::v1::LabelSelectorRequirement,
 };
 use rkube_api::quantity::{Format, Quantity};
+use rkube_runtime::Pod;
 use std::{collections::BTreeMap, sync::Arc};
 
 /// What was measured of a pod.

@@ -8,12 +8,11 @@ use super::target::Target;
 use super::usage::Tolerance;
 use crate::common::{after, namespace};
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::{
-    autoscaling::v2::{HorizontalPodAutoscaler, HorizontalPodAutoscalerSpec, MetricStatus},
-    core::v1::Pod,
+use k8s_openapi::api::autoscaling::v2::{
+    HorizontalPodAutoscaler, HorizontalPodAutoscalerSpec, MetricStatus,
 };
 use rkube_api::selector::LabelSelector;
-use rkube_runtime::{ObjectKey, Plan, Reconcile};
+use rkube_runtime::{ObjectKey, Plan, Pod, Reconcile};
 use serde_json::Value;
 use std::{sync::Arc, time::Duration};
 

@@ -3,8 +3,9 @@
 use super::metric::Sample;
 use crate::common::{after, name, phase, pod_condition};
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
+use k8s_openapi::api::core::v1::{Container, ResourceRequirements};
 use rkube_api::quantity::Quantity;
+use rkube_runtime::Pod;
 use std::{collections::BTreeMap, sync::Arc};
 
 /// For so long after its start a pod's cpu usage may be that of its start alone.

@@ -14,12 +14,12 @@ use crate::{
     context::Context,
 };
 use async_trait::async_trait;
-use k8s_openapi::api::{autoscaling::v2::HorizontalPodAutoscaler, core::v1::Pod};
+use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use kube::api::ListParams;
 use parking_lot::Mutex;
 use rkube_api::selector::LabelSelector;
 use rkube_runtime::{
-    ActError, Cached, Change, Controller, EventType, ObjectKey, Recorder, Store, WorkQueue,
+    ActError, Cached, Change, Controller, EventType, ObjectKey, Pod, Recorder, Store, WorkQueue,
 };
 use serde_json::json;
 use std::{collections::HashMap, sync::Arc};

@@ -6,8 +6,7 @@ use super::{
 };
 use crate::testing::at;
 use jiff::SignedDuration;
-use k8s_openapi::api::core::v1::Pod;
-use rkube_runtime::{ObjectKey, Plan, Reconcile};
+use rkube_runtime::{ObjectKey, Plan, Pod, Reconcile};
 use serde_json::{Value, json};
 use std::{sync::Arc, time::Duration};
 

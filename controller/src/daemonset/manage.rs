@@ -8,7 +8,8 @@ use crate::{
     common::{controlled_by, fnv32, generated_name, is_ready, name, phase, suffix_of, uid},
     history::POD_LABEL,
 };
-use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::ObjectMeta};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use rkube_runtime::Pod;
 use std::sync::Arc;
 
 /// Plans what brings every node to its pod, or to none.
@@ -89,7 +90,7 @@ pub(super) fn new_pod(work: &Work, node: &str) -> Pod {
         owner_references: Some(vec![controlled_by(set, "apps/v1", "DaemonSet")]),
         ..ObjectMeta::default()
     };
-    Pod { metadata, spec: Some(work.placement.spec_on(node)), status: None }
+    Pod { metadata, spec: Some(work.placement.spec_on(node).into()), status: None }
 }
 
 fn new_name(work: &Work, node: &str) -> Option<String> {

@@ -3,14 +3,14 @@
 use k8s_openapi::api::{
     apps::v1::DaemonSet,
     core::v1::{
-        Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec, Taint,
-        Toleration,
+        Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PodSpec, Taint, Toleration,
     },
 };
 use rkube_api::{
     affinity::{NODE_NAME, selects_node},
     toleration::tolerates,
 };
+use rkube_runtime::Pod;
 
 /// Taints that a daemon tolerates for ever: it serves the node as long as there is one.
 const TOLERATED: [(&str, &str); 6] = [
@@ -179,7 +179,7 @@ mod tests {
         assert_eq!(json!(spec.affinity), of_node);
         let tolerations = spec.tolerations.clone().unwrap();
         assert_eq!((tolerations.len(), tolerations[0].toleration_seconds), (6, None));
-        let mut pod = Pod { spec: Some(spec), ..Pod::default() };
+        let mut pod = Pod { spec: Some(spec.into()), ..Pod::default() };
         assert_eq!(node_of(&pod), Some("n1"));
         pod.spec.as_mut().unwrap().node_name = Some("n2".into());
         assert_eq!(node_of(&pod), Some("n2"));

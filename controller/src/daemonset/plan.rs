@@ -14,12 +14,12 @@ use jiff::Timestamp;
 use k8s_openapi::{
     api::{
         apps::v1::{ControllerRevision, DaemonSet},
-        core::v1::{Node, Pod},
+        core::v1::Node,
     },
     apimachinery::pkg::apis::meta::v1,
 };
 use rkube_api::selector::LabelSelector;
-use rkube_runtime::{Plan, Reconcile};
+use rkube_runtime::{Plan, Pod, Reconcile};
 use serde_json::Value;
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -40,7 +40,7 @@ pub struct View {
     pub pods: Vec<Arc<Pod>>,
     /// The revisions of its namespace, whoever's they are.
     pub revisions: Vec<Arc<ControllerRevision>>,
-    /// Names of pods of the namespace, whoever's they are.
+    /// Names of pods that a new one could collide with, whoever's they are.
     pub taken: HashSet<String>,
     /// How many daemons have gone: the next one on a node has another name than the last.
     pub departed: u64,

@@ -6,11 +6,9 @@ use crate::{
     common::annotation,
     history::{self, Change, DAEMON_SET, History, Owner, POD_LABEL, Present},
 };
-use k8s_openapi::api::{
-    apps::v1::{ControllerRevision, DaemonSet},
-    core::v1::Pod,
-};
+use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet};
 use rkube_api::selector::LabelSelector;
+use rkube_runtime::Pod;
 use std::{collections::HashSet, sync::Arc};
 
 /// The template as a number, as pods once told it; the API server keeps it in the set's annotations.

@@ -2,7 +2,7 @@
 
 use super::plan::{Place, Work};
 use crate::common::count_of;
-use k8s_openapi::api::core::v1::Pod;
+use rkube_runtime::Pod;
 use std::sync::Arc;
 
 /// What a rolling update may do.

@@ -10,19 +10,19 @@ use crate::{
     common::{controlled_by, controller_of, name, namespace, phase, uid},
     context::Context,
     history::{self, DAEMON_SET},
-    pods::PodControl,
+    pods::{PodControl, taken_names},
 };
 use async_trait::async_trait;
 use k8s_openapi::{
     api::{
         apps::v1::{ControllerRevision, DaemonSet},
-        core::v1::{Node, ObjectReference, Pod},
+        core::v1::{Node, ObjectReference},
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use parking_lot::Mutex;
 use rkube_runtime::{
-    ActError, Change, ClientError, Controller, EventType, Index, ObjectKey, Store, WorkQueue,
+    ActError, Change, ClientError, Controller, EventType, Index, ObjectKey, Pod, Store, WorkQueue,
     event::reference,
 };
 use serde_json::json;
@@ -181,8 +181,7 @@ impl Controller for DaemonSets {
         let mut pods = self.pods.by_index(Index::Owner, uid(&set.metadata));
         pods.extend(self.pods.by_index(Index::Uncontrolled, &key.namespace));
         let revisions = self.revisions.in_namespace(&key.namespace);
-        let nearby = self.pods.in_namespace(&key.namespace);
-        let taken = nearby.iter().filter_map(|pod| pod.metadata.name.clone()).collect();
+        let taken = taken_names(&self.pods, key);
         let waits = self.failures.lock().waits(&specified(&set));
         Some(View { set, nodes: self.nodes.list(), pods, revisions, taken, departed, waits })
     }

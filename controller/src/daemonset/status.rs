@@ -2,7 +2,8 @@
 
 use super::plan::{Action, Place, Work};
 use crate::common::{available_at, is_ready, typed_diff};
-use k8s_openapi::api::{apps::v1::DaemonSetStatus, core::v1::Pod};
+use k8s_openapi::api::apps::v1::DaemonSetStatus;
+use rkube_runtime::Pod;
 
 /// Plans the patch that brings the status up to date, and a look at it when the next pod becomes
 /// available.

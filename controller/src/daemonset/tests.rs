@@ -6,11 +6,8 @@ use crate::{
     history::Change,
     testing::{at, ready},
 };
-use k8s_openapi::api::{
-    apps::v1::DaemonSet,
-    core::v1::{Node, Pod},
-};
-use rkube_runtime::{Plan, Reconcile};
+use k8s_openapi::api::{apps::v1::DaemonSet, core::v1::Node};
+use rkube_runtime::{Plan, Pod, Reconcile};
 use serde_json::{Value, json};
 use std::{
     collections::{HashMap, HashSet},

@@ -7,14 +7,11 @@ use crate::{
 };
 use jiff::Timestamp;
 use k8s_openapi::{
-    api::{
-        apps::v1::{Deployment, DeploymentSpec, DeploymentStatus, ReplicaSet},
-        core::v1::Pod,
-    },
+    api::apps::v1::{Deployment, DeploymentSpec, DeploymentStatus, ReplicaSet},
     apimachinery::pkg::util::intstr::IntOrString,
 };
 use rkube_api::{percent, selector::LabelSelector};
-use rkube_runtime::{Plan, Reconcile};
+use rkube_runtime::{Plan, Pod, Reconcile};
 use serde_json::Value;
 use std::{collections::HashSet, sync::Arc};
 

@@ -10,13 +10,10 @@ use crate::{
     context::Context,
 };
 use async_trait::async_trait;
-use k8s_openapi::api::{
-    apps::v1::{Deployment, ReplicaSet},
-    core::v1::Pod,
-};
+use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use kube::api::{DeleteParams, Patch};
 use rkube_runtime::{
-    ActError, Change, ClientError, Controller, EventType, Index, ObjectKey, Recorder, Store,
+    ActError, Change, ClientError, Controller, EventType, Index, ObjectKey, Pod, Recorder, Store,
     WorkQueue,
 };
 use serde_json::{Value, json};

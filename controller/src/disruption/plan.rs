@@ -4,16 +4,13 @@ use super::scale::{Scales, scaled};
 use crate::common::{after, is_active, is_ready, name, seconds, typed_diff};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::{
-    api::{
-        core::v1::Pod,
-        policy::v1::{PodDisruptionBudget, PodDisruptionBudgetStatus},
-    },
+    api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetStatus},
     apimachinery::pkg::{
         apis::meta::v1::{Condition, LabelSelector, OwnerReference, Time},
         util::intstr::IntOrString,
     },
 };
-use rkube_runtime::{Plan, Reconcile};
+use rkube_runtime::{Plan, Pod, Reconcile};
 use serde_json::Value;
 use std::{collections::BTreeMap, sync::Arc};
 

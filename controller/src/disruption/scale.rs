@@ -2,10 +2,10 @@
 
 use crate::common::{controller_of, name};
 use k8s_openapi::{
-    api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::OwnerReference,
-    apimachinery::pkg::util::intstr::IntOrString,
+    apimachinery::pkg::apis::meta::v1::OwnerReference, apimachinery::pkg::util::intstr::IntOrString,
 };
 use rkube_api::percent;
+use rkube_runtime::Pod;
 use std::{collections::BTreeMap, sync::Arc};
 
 /// What is known of the pods' controllers, by the uid that the pods name.

@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use k8s_openapi::{
     api::{
         apps::v1::{Deployment, ReplicaSet, StatefulSet},
-        core::v1::{Pod, ReplicationController},
+        core::v1::ReplicationController,
         policy::v1::PodDisruptionBudget,
     },
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference},
@@ -25,7 +25,7 @@ use kube::{
 };
 use rkube_api::{selector::LabelSelector, uri::escape};
 use rkube_runtime::{
-    ActError, Cached, Change, ClientError, Controller, EventType, ObjectKey, Recorder, Store,
+    ActError, Cached, Change, ClientError, Controller, EventType, ObjectKey, Pod, Recorder, Store,
     WorkQueue,
 };
 use serde_json::{Value, json};

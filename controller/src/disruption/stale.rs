@@ -4,9 +4,10 @@
 use crate::{claim::unless_gone, common, context::Context};
 use async_trait::async_trait;
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::Pod;
 use kube::api::Patch;
-use rkube_runtime::{ActError, Change, Controller, ObjectKey, Plan, Reconcile, Store, WorkQueue};
+use rkube_runtime::{
+    ActError, Change, Controller, ObjectKey, Plan, Pod, Reconcile, Store, WorkQueue,
+};
 use serde_json::{Value, json};
 use std::sync::Arc;
 

@@ -7,10 +7,10 @@ use crate::{
 };
 use jiff::Timestamp;
 use k8s_openapi::{
-    api::core::v1::{EndpointSubset, Endpoints, Pod, Service},
+    api::core::v1::{EndpointSubset, Endpoints, Service},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
-use rkube_runtime::{Plan, Reconcile};
+use rkube_runtime::{Plan, Pod, Reconcile};
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, HashMap},

@@ -8,10 +8,11 @@ use crate::{
     endpointslice::{matters, selects, services_of},
 };
 use async_trait::async_trait;
-use k8s_openapi::api::core::v1::{Endpoints, Pod, Service};
+use k8s_openapi::api::core::v1::{Endpoints, Service};
 use kube::api::DeleteParams;
 use rkube_runtime::{
-    ActError, Change, ClientError, Controller, EventType, ObjectKey, Recorder, Store, WorkQueue,
+    ActError, Change, ClientError, Controller, EventType, ObjectKey, Pod, Recorder, Store,
+    WorkQueue,
 };
 
 struct EndpointsOfServices {

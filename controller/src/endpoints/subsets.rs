@@ -5,9 +5,10 @@ use crate::endpointslice::{
     families,
 };
 use k8s_openapi::api::{
-    core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Pod, Service},
+    core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Service},
     discovery::v1 as discovery,
 };
+use rkube_runtime::Pod;
 use std::{collections::BTreeMap, sync::Arc};
 
 /// So many addresses an Endpoints object holds at most.

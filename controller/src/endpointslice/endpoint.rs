@@ -3,11 +3,12 @@
 use crate::common::{is_ready, is_terminal};
 use k8s_openapi::{
     api::{
-        core::v1::{Node, ObjectReference, Pod, Service, ServicePort},
+        core::v1::{Node, ObjectReference, Service, ServicePort},
         discovery::v1::{Endpoint, EndpointConditions, EndpointPort},
     },
     apimachinery::pkg::util::intstr::IntOrString,
 };
+use rkube_runtime::Pod;
 use std::net::IpAddr;
 
 /// Whether the pod can be an endpoint: it has an address and has not ended.

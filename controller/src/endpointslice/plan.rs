@@ -8,10 +8,10 @@ use super::{
 use crate::common::name;
 use jiff::Timestamp;
 use k8s_openapi::api::{
-    core::v1::{Node, Pod, Service},
+    core::v1::{Node, Service},
     discovery::v1::EndpointSlice,
 };
-use rkube_runtime::{Plan, Reconcile};
+use rkube_runtime::{Plan, Pod, Reconcile};
 use std::{
     collections::{BTreeMap, HashMap},
     sync::Arc,

@@ -14,14 +14,14 @@ use crate::{
 use async_trait::async_trait;
 use jiff::Timestamp;
 use k8s_openapi::api::{
-    core::v1::{Node, Pod, Service},
+    core::v1::{Node, Service},
     discovery::v1::EndpointSlice,
 };
 use kube::api::DeleteParams;
 use parking_lot::Mutex;
 use rkube_api::selector::LabelSelector;
 use rkube_runtime::{
-    ActError, Change, Client, ClientError, Controller, Index, ObjectKey, Store, WorkQueue,
+    ActError, Change, Client, ClientError, Controller, Index, ObjectKey, Pod, Store, WorkQueue,
 };
 use std::{collections::HashMap, sync::Arc};
 
@@ -129,22 +129,19 @@ pub(crate) fn selects(service: &Service, pod: &Pod) -> bool {
 
 /// Whether the pod's endpoint may have changed with it.
 pub(crate) fn matters(change: &Change<Pod>) -> bool {
-    let face = |pod: &Arc<Pod>| {
-        let status = pod.status.clone().unwrap_or_default();
-        let ready = crate::common::is_ready(pod);
-        let node = pod.spec.as_ref().and_then(|s| s.node_name.clone());
-        let going = pod.metadata.deletion_timestamp.is_some();
+    fn face(pod: &Pod) -> impl PartialEq {
+        let (meta, status) = (&pod.metadata, pod.status.as_ref());
         (
-            pod.metadata.labels.clone(),
-            status.pod_ips,
-            status.pod_ip,
-            status.phase,
-            ready,
-            node,
-            going,
+            &meta.labels,
+            status.and_then(|status| status.pod_ips.as_ref()),
+            status.and_then(|status| status.pod_ip.as_ref()),
+            status.and_then(|status| status.phase.as_ref()),
+            crate::common::is_ready(pod),
+            pod.spec.as_ref().and_then(|spec| spec.node_name.as_ref()),
+            meta.deletion_timestamp.is_some(),
         )
-    };
-    change.old.as_ref().map(face) != change.new.as_ref().map(face)
+    }
+    change.old.as_deref().map(face) != change.new.as_deref().map(face)
 }
 
 #[async_trait]

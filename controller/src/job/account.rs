@@ -6,10 +6,8 @@ use super::{
     verdict::Verdict,
 };
 use crate::common::{is_ready, uid};
-use k8s_openapi::api::{
-    batch::v1::{JobStatus, UncountedTerminatedPods},
-    core::v1::Pod,
-};
+use k8s_openapi::api::batch::v1::{JobStatus, UncountedTerminatedPods};
+use rkube_runtime::Pod;
 use std::{collections::HashSet, sync::Arc};
 
 /// So many pods are let go in one look at most, which bounds the list in the status.

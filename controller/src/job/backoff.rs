@@ -6,7 +6,7 @@ use super::{
 };
 use crate::common::{after, phase};
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::Pod;
+use rkube_runtime::Pod;
 use std::sync::Arc;
 
 const FIRST: SignedDuration = SignedDuration::from_secs(10);

@@ -13,12 +13,9 @@ use crate::{
 };
 use async_trait::async_trait;
 use jiff::Timestamp;
-use k8s_openapi::{
-    api::{batch::v1::Job, core::v1::Pod},
-    apimachinery::pkg::apis::meta::v1::OwnerReference,
-};
+use k8s_openapi::{api::batch::v1::Job, apimachinery::pkg::apis::meta::v1::OwnerReference};
 use rkube_runtime::{
-    ActError, Change, Client, Controller, Index, ObjectKey, Plan, Reconcile, Store, WorkQueue,
+    ActError, Change, Client, Controller, Index, ObjectKey, Plan, Pod, Reconcile, Store, WorkQueue,
 };
 use std::sync::Arc;
 

@@ -14,12 +14,9 @@ use crate::{
     replicaset::victims,
 };
 use jiff::Timestamp;
-use k8s_openapi::api::{
-    batch::v1::{Job, JobStatus},
-    core::v1::Pod,
-};
+use k8s_openapi::api::batch::v1::{Job, JobStatus};
 use rkube_api::selector::LabelSelector;
-use rkube_runtime::{Plan, Reconcile};
+use rkube_runtime::{Plan, Pod, Reconcile};
 use serde_json::Value;
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -36,7 +33,7 @@ pub struct View {
     pub job: Arc<Job>,
     /// The pods of its namespace that it owns or that nobody controls.
     pub pods: Vec<Arc<Pod>>,
-    /// Names of pods of the namespace, whoever's they are.
+    /// Names of pods that a new one could collide with, whoever's they are.
     pub taken: HashSet<String>,
 }
 

@@ -2,8 +2,9 @@
 
 use crate::common::{after, annotation, phase, pod_condition, spec_seconds, uid};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
+use k8s_openapi::api::core::v1::ContainerStatus;
 use kube::api::Patch;
+use rkube_runtime::Pod;
 use serde_json::{Value, json};
 
 /// Holds a pod until its end is accounted for.

@@ -2,13 +2,10 @@
 
 use super::indexes::Indexes;
 use crate::common::{name, namespace};
-use k8s_openapi::api::{
-    batch::v1::{
-        PodFailurePolicy, PodFailurePolicyOnExitCodesRequirement, PodFailurePolicyRule,
-        SuccessPolicy,
-    },
-    core::v1::Pod,
+use k8s_openapi::api::batch::v1::{
+    PodFailurePolicy, PodFailurePolicyOnExitCodesRequirement, PodFailurePolicyRule, SuccessPolicy,
 };
+use rkube_runtime::Pod;
 
 /// What a pod's failure means.
 #[derive(Debug, PartialEq)]

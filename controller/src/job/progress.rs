@@ -6,10 +6,8 @@ use super::{
     policy::{Failure, judge},
 };
 use crate::common::{is_active, is_terminating, name, phase, uid};
-use k8s_openapi::api::{
-    batch::v1::{Job, JobSpec, JobStatus, UncountedTerminatedPods},
-    core::v1::Pod,
-};
+use k8s_openapi::api::batch::v1::{Job, JobSpec, JobStatus, UncountedTerminatedPods};
+use rkube_runtime::Pod;
 use std::{
     collections::{HashMap, HashSet},
     sync::Arc,

@@ -10,18 +10,15 @@ use crate::{
     claim::{self, is_unknown, overtaken, owners_of, unless_gone},
     common::{controlled_by, controller_of, is_active, is_terminal, uid},
     context::Context,
-    pods::{PodControl, in_batches},
+    pods::{PodControl, in_batches, taken_names},
 };
 use async_trait::async_trait;
 use futures::future::join_all;
-use k8s_openapi::api::{
-    batch::v1::{Job, JobStatus},
-    core::v1::Pod,
-};
+use k8s_openapi::api::batch::v1::{Job, JobStatus};
 use kube::api::{ListParams, ObjectList, Patch};
 use parking_lot::Mutex;
 use rkube_runtime::{
-    ActError, Cached, Change, ClientError, Controller, EventType, Index, ObjectKey, Store,
+    ActError, Cached, Change, ClientError, Controller, EventType, Index, ObjectKey, Pod, Store,
     WorkQueue, event::reference,
 };
 use serde_json::{Value, json};
@@ -279,10 +276,7 @@ impl Controller for Jobs {
         let most = job.spec.as_ref().and_then(|spec| spec.parallelism).unwrap_or(1);
         let most = usize::try_from(most).unwrap_or(0);
         let taken = match active < most {
-            true => {
-                let nearby = self.pods.in_namespace(&key.namespace);
-                nearby.iter().filter_map(|pod| pod.metadata.name.clone()).collect()
-            }
+            true => taken_names(&self.pods, key),
             false => HashSet::new(),
         };
         pods.extend(self.pods.by_index(Index::Uncontrolled, &key.namespace));

@@ -13,8 +13,8 @@ use crate::{
     pods::PodControl,
     testing::at,
 };
-use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
-use rkube_runtime::{Caches, Client, Controller, Metrics, Reconcile, Recorder, Store, Stored};
+use k8s_openapi::api::batch::v1::Job;
+use rkube_runtime::{Caches, Client, Controller, Metrics, Pod, Reconcile, Recorder, Store, Stored};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 

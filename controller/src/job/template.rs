@@ -9,9 +9,10 @@ use super::{
 };
 use crate::common::{controlled_by, fnv32, generated_name, name, suffix_of, uid};
 use k8s_openapi::{
-    api::core::v1::{Container, EnvVar, EnvVarSource, ObjectFieldSelector, Pod, PodSpec},
+    api::core::v1::{Container, EnvVar, EnvVarSource, ObjectFieldSelector, PodSpec},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
+use rkube_runtime::Pod;
 use std::collections::HashSet;
 
 const INDEX_VARIABLE: &str = "JOB_COMPLETION_INDEX";
@@ -73,7 +74,7 @@ fn pod(progress: &Progress<'_>, pod_name: String, base: &str) -> Pod {
         owner_references: Some(vec![controlled_by(job, "batch/v1", "Job")]),
         ..Default::default()
     };
-    Pod { metadata, spec: template.spec, status: None }
+    Pod { metadata, spec: template.spec.map(Into::into), status: None }
 }
 
 /// Tells the pod its index, and what the index has behind it.

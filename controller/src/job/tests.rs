@@ -5,8 +5,7 @@ use super::{
     pods::{FAILURES, IGNORED_FAILURES, INDEX, TRACKING},
 };
 use crate::{common::seconds, testing::at};
-use k8s_openapi::api::core::v1::Pod;
-use rkube_runtime::{Plan, Reconcile};
+use rkube_runtime::{Plan, Pod, Reconcile};
 use serde_json::{Value, from_value, json};
 use std::{collections::HashSet, sync::Arc};
 
@@ -242,7 +241,7 @@ fn each_index_gets_a_pod_that_knows_it() {
     assert!(one.metadata.name.as_ref().unwrap().starts_with("j-1-"));
     assert_eq!(one.metadata.labels.as_ref().unwrap()[INDEX], "1");
     assert_eq!(three.metadata.annotations.as_ref().unwrap()[INDEX], "3");
-    let spec = json!(three.spec);
+    let spec = json!(three.spec.as_deref());
     assert_eq!(spec["hostname"], "j-3");
     let field = json!({"fieldRef": {"fieldPath": format!("metadata.labels['{INDEX}']")}});
     let variable = json!({"name": "JOB_COMPLETION_INDEX", "valueFrom": field});

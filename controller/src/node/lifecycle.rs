@@ -3,8 +3,8 @@
 use super::taint::{condition, eviction, wanted};
 use crate::common::{is_ready, is_terminal, pod_condition, seconds};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod, Taint};
-use rkube_runtime::{Plan, Reconcile};
+use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
+use rkube_runtime::{Plan, Pod, Reconcile};
 use std::{sync::Arc, time::Duration};
 
 /// A node and its pods.

@@ -13,13 +13,13 @@ use async_trait::async_trait;
 use jiff::Timestamp;
 use k8s_openapi::api::{
     coordination::v1::Lease,
-    core::v1::{Node, Pod, Taint},
+    core::v1::{Node, Taint},
 };
 use kube::api::Patch;
 use parking_lot::Mutex;
 use rkube_runtime::{
-    ActError, Change, ClientError, Controller, EventType, Index, ObjectKey, Recorder, Store,
-    WorkQueue, evict,
+    ActError, Change, ClientError, Clock, Controller, EventType, Index, ObjectKey, Pod, Recorder,
+    Store, WorkQueue, evict,
 };
 use serde_json::json;
 use std::{collections::HashMap, sync::Arc};
@@ -32,10 +32,16 @@ struct Nodes {
     rule: Rule,
     nodes: Store<Node>,
     pods: Store<Pod>,
-    leases: Store<Lease>,
-    heard: Mutex<HashMap<String, (Sign, Timestamp)>>,
+    signs: Arc<Signs>,
     driving: Mutex<HashMap<String, Vec<Taint>>>,
     events: Recorder,
+}
+
+/// The nodes' signs of life, and when each was first seen.
+struct Signs {
+    leases: Store<Lease>,
+    clock: Arc<dyn Clock>,
+    heard: Mutex<HashMap<String, (Sign, Timestamp)>>,
 }
 
 /// What changes as long as a kubelet lives: its lease's renewal and its status' heartbeats.
@@ -55,43 +61,56 @@ pub(crate) async fn start(ctx: Context) {
     leases.wait_synced().await;
     let all = nodes.clone();
     queue.feed(&nodes, move |change: &Change<Node>| concerned(&all, change));
-    queue.feed(&leases, |change: &Change<Lease>| {
-        let of_node = change.key.namespace == LEASES;
-        of_node.then(|| change.key.name.clone()).into_iter().collect()
-    });
-    queue.feed(&pods, |change: &Change<Pod>| {
+    let all = nodes.clone();
+    queue.feed(&pods, move |change: &Change<Pod>| {
         let node = |pod: &Option<Arc<Pod>>| pod.as_ref()?.spec.as_ref()?.node_name.clone();
         let (old, new) = (node(&change.old), node(&change.new));
-        new.filter(|new| old.as_ref() != Some(new)).into_iter().collect()
+        let came = new.filter(|new| old.as_ref() != Some(new));
+        came.filter(|name| !all.named("", name).is_some_and(|n| is_well(&n))).into_iter().collect()
+    });
+    let signs = Arc::new(Signs { leases, clock: ctx.clock.clone(), heard: Mutex::default() });
+    let (all, noted) = (nodes.clone(), signs.clone());
+    queue.feed(&signs.leases, move |change: &Change<Lease>| {
+        let node = all.named("", &change.key.name).filter(|_| change.key.namespace == LEASES);
+        let Some(node) = node else { return Vec::new() };
+        noted.heard(&node);
+        // One that is well is looked at when its grace period would end.
+        if is_well(&node) { Vec::new() } else { vec![change.key.name.clone()] }
     });
     let rule = Rule {
         grace_period: ctx.config.node_monitor_grace_period,
         period: ctx.config.node_monitor_period,
     };
     let events = ctx.recorder("node-controller");
-    let (heard, driving) = (Mutex::default(), Mutex::default());
-    let controller = Nodes { ctx: ctx.clone(), rule, nodes, pods, leases, heard, driving, events };
+    let driving = Mutex::default();
+    let controller = Nodes { ctx: ctx.clone(), rule, nodes, pods, signs, driving, events };
     ctx.run(controller, queue, 2).await;
 }
 
 /// Every node if whether any is ready at all may have changed, since that decides whether pods are
 /// driven away; else the one that changed.
 fn concerned(nodes: &Store<Node>, change: &Change<Node>) -> Vec<String> {
-    let ready = |node: &Node| condition(node, "Ready") == "True";
-    let was = change.old.as_ref().is_some_and(|node| ready(node));
-    let is = change.new.as_ref().is_some_and(|node| ready(node));
-    let all = nodes.list();
-    let other = |node: &&Arc<Node>| node.metadata.name.as_deref() != Some(&change.key.name);
-    if was == is || all.iter().filter(other).any(|node| ready(node)) {
+    let [was, is] = [&change.old, &change.new].map(|node| node.as_deref().is_some_and(is_ready));
+    if was == is || nodes.any(|node| name(&node.metadata) != change.key.name && is_ready(node)) {
         return vec![change.key.name.clone()];
     }
-    all.iter().map(|node| name(&node.metadata).to_owned()).collect()
+    nodes.names("", "").into_iter().collect()
 }
 
-impl Nodes {
+fn is_ready(node: &Node) -> bool {
+    condition(node, "Ready") == "True"
+}
+
+/// Whether neither a sign of life nor one more pod gives anything to do about the node.
+fn is_well(node: &Node) -> bool {
+    let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
+    is_ready(node) && taints.all(|taint| taint.effect != "NoExecute")
+}
+
+impl Signs {
     /// When the node's sign of life was last seen to change.
     fn heard(&self, node: &Node) -> Timestamp {
-        let (name, now) = (name(&node.metadata), self.ctx.clock.now());
+        let (name, now) = (name(&node.metadata), self.clock.now());
         let sign = self.sign(node);
         let mut heard = self.heard.lock();
         match heard.get(name) {
@@ -103,20 +122,22 @@ impl Nodes {
         }
     }
 
-    /// The taints that drive the node's pods away, and since when.
-    fn driving(&self, node: &Node) -> Vec<Taint> {
-        let mut all = self.driving.lock();
-        let known = all.entry(name(&node.metadata).to_owned()).or_default();
-        *known = driving(node, known, self.ctx.clock.now());
-        known.clone()
-    }
-
     fn sign(&self, node: &Node) -> Sign {
         let lease = self.leases.named(LEASES, name(&node.metadata));
         let renewed = lease.and_then(|l| l.spec.as_ref()?.renew_time.as_ref().map(|t| t.0));
         let conditions = node.status.iter().flat_map(|s| s.conditions.iter().flatten());
         let heartbeats = conditions.filter_map(|c| c.last_heartbeat_time.as_ref().map(|t| t.0));
         Sign { renewed, heartbeat: heartbeats.max() }
+    }
+}
+
+impl Nodes {
+    /// The taints that drive the node's pods away, and since when.
+    fn driving(&self, node: &Node) -> Vec<Taint> {
+        let mut all = self.driving.lock();
+        let known = all.entry(name(&node.metadata).to_owned()).or_default();
+        *known = driving(node, known, self.ctx.clock.now());
+        known.clone()
     }
 
     async fn mark_not_ready(&self, pod: &Pod) -> Result<(), ClientError> {
@@ -159,14 +180,13 @@ impl Controller for Nodes {
 
     fn view(&self, key: &String) -> Option<View> {
         let Some(node) = self.nodes.named("", key) else {
-            self.heard.lock().remove(key);
+            self.signs.heard.lock().remove(key);
             self.driving.lock().remove(key);
             return None;
         };
-        let is_ready = |node: &Arc<Node>| condition(node, "Ready") == "True";
-        let any_ready = is_ready(&node) || self.nodes.list().iter().any(is_ready);
+        let any_ready = is_ready(&node) || self.nodes.any(is_ready);
         let pods = self.pods.by_index(Index::Node, key);
-        let (heard, driving) = (self.heard(&node), self.driving(&node));
+        let (heard, driving) = (self.signs.heard(&node), self.driving(&node));
         Some(View { node, heard, pods, driving, any_ready })
     }
 

@@ -12,12 +12,12 @@ use jiff::Timestamp;
 use k8s_openapi::{
     api::{
         apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetStatus},
-        core::v1::{Pod, PodTemplateSpec},
+        core::v1::PodTemplateSpec,
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use rkube_api::selector::LabelSelector;
-use rkube_runtime::{Plan, Reconcile};
+use rkube_runtime::{Plan, Pod, Reconcile};
 use serde_json::Value;
 use std::{
     collections::{HashMap, HashSet},
@@ -38,7 +38,7 @@ pub struct View {
     pub pods: Vec<Arc<Pod>>,
     /// Active pods per node, of this set and of the sets with the same owner.
     pub on_node: HashMap<String, usize>,
-    /// Names of pods of the namespace, whoever's they are.
+    /// Names of pods that a new one could collide with, whoever's they are.
     pub taken: HashSet<String>,
 }
 
@@ -135,7 +135,7 @@ fn new_pod(view: &View, template: &PodTemplateSpec, pod_name: String) -> Pod {
         owner_references: Some(vec![controlled_by(&set.metadata, owner.api_version, owner.kind)]),
         ..Default::default()
     };
-    Pod { metadata, spec: template.spec.clone(), status: None }
+    Pod { metadata, spec: template.spec.clone().map(Into::into), status: None }
 }
 
 /// Reports what there is. The number of pods is right, so creating or deleting did not fail (any more).

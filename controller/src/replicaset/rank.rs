@@ -2,7 +2,7 @@
 
 use crate::common::{annotation, is_ready, phase, pod_condition, uid};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
+use rkube_runtime::Pod;
 use std::{cmp::Reverse, collections::HashMap, sync::Arc};
 
 const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
@@ -95,7 +95,7 @@ mod tests {
             pod.metadata.annotations = Some([cost].into());
         }
         let node = (!of.node.is_empty()).then(|| of.node.into());
-        pod.spec = Some(PodSpec { node_name: node, ..Default::default() });
+        pod.spec = Some(PodSpec { node_name: node, ..Default::default() }.into());
         let condition = PodCondition {
             type_: "Ready".into(),
             status: if of.ready_since.is_some() { "True" } else { "False" }.into(),

@@ -8,15 +8,16 @@ use crate::{
     claim::{self, owners_of, selector_of, unless_gone},
     common::{controlled_by, controller_of, is_active, uid},
     context::Context,
-    pods::PodControl,
+    pods::{PodControl, taken_names},
 };
 use async_trait::async_trait;
 use k8s_openapi::api::{
     apps::v1::ReplicaSet,
-    core::v1::{ObjectReference, Pod, ReplicationController},
+    core::v1::{ObjectReference, ReplicationController},
 };
 use rkube_runtime::{
-    ActError, Change, ClientError, Controller, Index, ObjectKey, Store, WorkQueue, event::reference,
+    ActError, Change, ClientError, Controller, Index, ObjectKey, Pod, Store, WorkQueue,
+    event::reference,
 };
 use std::{
     collections::{HashMap, HashSet},
@@ -135,10 +136,7 @@ impl<K: Replicated> Controller for Replicas<K> {
         let active = pods.iter().filter(|pod| is_active(pod)).count();
         let on_node = if active > wanted { self.pods_on_nodes(&set) } else { HashMap::new() };
         let taken: HashSet<String> = match active < wanted {
-            true => {
-                let nearby = self.pods.in_namespace(&key.namespace);
-                nearby.iter().filter_map(|pod| pod.metadata.name.clone()).collect()
-            }
+            true => taken_names(&self.pods, key),
             false => HashSet::new(),
         };
         pods.extend(self.pods.by_index(Index::Uncontrolled, &key.namespace));

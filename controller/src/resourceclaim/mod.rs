@@ -10,11 +10,8 @@ use crate::{
     common::{controller_of, namespace},
     context::Context,
 };
-use k8s_openapi::api::{
-    core::v1::Pod,
-    resource::v1::{ResourceClaim, ResourceClaimConsumerReference as Consumer},
-};
-use rkube_runtime::ObjectKey;
+use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimConsumerReference as Consumer};
+use rkube_runtime::{ObjectKey, Pod};
 
 /// Runs the controller until the future is dropped, or a half of it falls.
 pub(crate) async fn start(ctx: Context) {

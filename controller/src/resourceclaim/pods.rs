@@ -11,14 +11,14 @@ use async_trait::async_trait;
 use jiff::Timestamp;
 use k8s_openapi::{
     api::{
-        core::v1::{Pod, PodResourceClaim},
+        core::v1::PodResourceClaim,
         resource::v1::{ResourceClaim, ResourceClaimTemplate},
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use kube::api::Patch;
 use rkube_runtime::{
-    ActError, Change, Controller, EventType, ObjectKey, Plan, Reconcile, Recorder, Store,
+    ActError, Change, Controller, EventType, ObjectKey, Plan, Pod, Reconcile, Recorder, Store,
     WorkQueue,
     resource_claim::{
         allocation, claim_name, consumers, entries, is_made_for, is_reserved_for, needs_claim,
@@ -60,9 +60,9 @@ impl Reconcile for Rule {
     type Action = Action;
 
     fn reconcile(&self, view: &View, _now: Timestamp) -> Plan<Action> {
-        let entries = entries(&view.pod).filter(|_| is_active(&view.pod));
+        let entries = entries(view.pod.spec.as_deref()).filter(|_| is_active(&view.pod));
         let step = |entry: &PodResourceClaim| match &entry.resource_claim_template_name {
-            Some(_) if !needs_claim(&view.pod, entry) => None,
+            Some(_) if !needs_claim(view.pod.status.as_ref(), entry) => None,
             Some(template) => view.generate(entry, template),
             None => view.reserve(view.claim(entry.resource_claim_name.as_ref()?)?),
         };
@@ -78,10 +78,11 @@ impl View {
     /// The next step for an entry that names a template.
     fn generate(&self, entry: &PodResourceClaim, template: &str) -> Option<Action> {
         let pod = &self.pod;
-        let is_recorded =
-            |claim: &ResourceClaim| claim_name(pod, entry) == Some(name(&claim.metadata));
+        let is_recorded = |claim: &ResourceClaim| {
+            claim_name(pod.status.as_ref(), entry) == Some(name(&claim.metadata))
+        };
         let is_own = |claim: &&Arc<ResourceClaim>| {
-            is_made_for(claim, pod)
+            is_made_for(claim, &pod.metadata)
                 && (is_recorded(claim) || annotation(&claim.metadata, ENTRY) == Some(&entry.name))
         };
         match names(pod, entry).filter_map(|name| self.claim(&name)).find(is_own) {
@@ -130,7 +131,7 @@ fn names(pod: &Pod, entry: &PodResourceClaim) -> impl Iterator<Item = String> {
         let hash = fnv32([&[attempt], uid(&pod.metadata).as_bytes(), entry.name.as_bytes()]);
         generated_name(&base, &suffix_of(hash))
     });
-    claim_name(pod, entry).map(str::to_owned).into_iter().chain(generated)
+    claim_name(pod.status.as_ref(), entry).map(str::to_owned).into_iter().chain(generated)
 }
 
 struct Shell {
@@ -147,7 +148,7 @@ pub async fn start(ctx: &Context) {
     let templates = ctx.caches.store::<ResourceClaimTemplate>();
     templates.wait_synced().await;
     queue.feed(&pods, |change: &Change<Pod>| {
-        let entry = change.new.as_ref().and_then(|pod| entries(pod).next());
+        let entry = change.new.as_ref().and_then(|pod| entries(pod.spec.as_deref()).next());
         entry.map(|_| change.key.clone()).into_iter().collect()
     });
     let all = pods.clone();
@@ -173,7 +174,9 @@ fn naming(
     field: fn(&PodResourceClaim) -> &Option<String>,
 ) -> Vec<ObjectKey> {
     let near = pods.in_namespace(&object.namespace).into_iter();
-    let found = near.filter(|pod| entries(pod).any(|e| field(e).as_ref() == Some(&object.name)));
+    let found = near.filter(|pod| {
+        entries(pod.spec.as_deref()).any(|e| field(e).as_ref() == Some(&object.name))
+    });
     found.map(|pod| ObjectKey::of(&pod.metadata)).collect()
 }
 
@@ -192,9 +195,10 @@ impl Controller for Shell {
 
     fn view(&self, key: &ObjectKey) -> Option<View> {
         let pod = self.pods.get(key)?;
-        let claims = entries(&pod).flat_map(|entry| names(&pod, entry));
+        let claims = entries(pod.spec.as_deref()).flat_map(|entry| names(&pod, entry));
         let claims = claims.filter_map(|name| self.claims.named(&key.namespace, &name)).collect();
-        let templates = entries(&pod).flat_map(|entry| &entry.resource_claim_template_name);
+        let templates =
+            entries(pod.spec.as_deref()).flat_map(|entry| &entry.resource_claim_template_name);
         let templates = templates.filter_map(|name| self.templates.named(&key.namespace, name));
         Some(View { claims, templates: templates.collect(), pod })
     }

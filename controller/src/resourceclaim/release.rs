@@ -9,13 +9,14 @@ use crate::{
 };
 use async_trait::async_trait;
 use jiff::Timestamp;
-use k8s_openapi::api::{core::v1::Pod, resource::v1::ResourceClaim};
+use k8s_openapi::api::resource::v1::ResourceClaim;
 use kube::{
     ResourceExt,
     api::{DeleteParams, Preconditions},
 };
 use rkube_runtime::{
-    ActError, Change, ClientError, Controller, Index, ObjectKey, Plan, Reconcile, Store, WorkQueue,
+    ActError, Change, ClientError, Controller, Index, ObjectKey, Plan, Pod, Reconcile, Store,
+    WorkQueue,
     resource_claim::{FINALIZER, consumers, entries, is_made_for, is_protected},
 };
 use serde_json::json;
@@ -59,7 +60,7 @@ impl Reconcile for Rule {
             plan.push(Action::Keep(kept));
         } else if is_unused
             && !is_deleted
-            && pods.iter().any(|p| is_made_for(claim, p) && is_done(p))
+            && pods.iter().any(|p| is_made_for(claim, &p.metadata) && is_done(p))
         {
             // That of a pod that is gone is left to the garbage collector.
             plan.push(Action::Delete);
@@ -93,7 +94,10 @@ pub async fn start(ctx: &Context) {
     queue.feed(&claims, |change: &Change<ResourceClaim>| vec![change.key.clone()]);
     let all = claims.clone();
     queue.feed(&pods, move |change: &Change<Pod>| {
-        let named = change.both().flat_map(|pod| entries(pod)).flat_map(|e| &e.resource_claim_name);
+        let named = change
+            .both()
+            .flat_map(|pod| entries(pod.spec.as_deref()))
+            .flat_map(|e| &e.resource_claim_name);
         let owned = change.both().flat_map(|pod| all.by_index(Index::Owner, uid(&pod.metadata)));
         let named = named.map(|name| ObjectKey::new(&change.key.namespace, name));
         named.chain(owned.map(|claim| ObjectKey::of(&claim.metadata))).collect()

@@ -2,10 +2,10 @@
 
 use super::{pods, release};
 use crate::{common::name, testing::at};
-use k8s_openapi::api::{core::v1::Pod, resource::v1::ResourceClaim};
+use k8s_openapi::api::resource::v1::ResourceClaim;
 use pods::Action::{Create, Record, Refuse, Reserve};
 use release::Action::{Confirm, Deallocate, Delete, Keep};
-use rkube_runtime::{Reconcile, resource_claim::consumers};
+use rkube_runtime::{Pod, Reconcile, resource_claim::consumers};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::sync::Arc;

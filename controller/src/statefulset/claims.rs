@@ -7,12 +7,10 @@ use super::{
 };
 use crate::common::{controlled_by, name, uid};
 use k8s_openapi::{
-    api::{
-        apps::v1::StatefulSet,
-        core::v1::{PersistentVolumeClaim, Pod},
-    },
+    api::{apps::v1::StatefulSet, core::v1::PersistentVolumeClaim},
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference},
 };
+use rkube_runtime::Pod;
 use std::sync::Arc;
 
 /// The claims of a place that are there.

@@ -7,10 +7,11 @@ use crate::{
 use k8s_openapi::{
     api::{
         apps::v1::StatefulSet,
-        core::v1::{PersistentVolumeClaimVolumeSource, Pod, PodTemplateSpec, Volume},
+        core::v1::{PersistentVolumeClaimVolumeSource, PodTemplateSpec, Volume},
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
+use rkube_runtime::Pod;
 use std::{collections::BTreeMap, ops::Range};
 
 const NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
@@ -88,7 +89,7 @@ pub(super) fn new_pod(
     let own = spec.volumes.take().unwrap_or_default();
     let volumes = with_claims(set, ordinal, own);
     spec.volumes = (!volumes.is_empty()).then_some(volumes);
-    Pod { metadata, spec: Some(spec), status: None }
+    Pod { metadata, spec: Some(spec.into()), status: None }
 }
 
 /// A volume for each claim of the set; one of the template's own that has its name makes way.

@@ -10,12 +10,12 @@ use jiff::Timestamp;
 use k8s_openapi::{
     api::{
         apps::v1::{ControllerRevision, StatefulSet},
-        core::v1::{PersistentVolumeClaim, Pod},
+        core::v1::PersistentVolumeClaim,
     },
     apimachinery::pkg::apis::meta::v1::OwnerReference,
 };
 use rkube_api::selector::LabelSelector;
-use rkube_runtime::{Plan, Reconcile};
+use rkube_runtime::{Plan, Pod, Reconcile};
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, HashMap},

@@ -6,13 +6,11 @@ use super::{
 };
 use crate::common::{is_terminal, name};
 use k8s_openapi::{
-    api::{
-        apps::v1::{RollingUpdateStatefulSetStrategy, StatefulSet},
-        core::v1::Pod,
-    },
+    api::apps::v1::{RollingUpdateStatefulSetStrategy, StatefulSet},
     apimachinery::pkg::util::intstr::IntOrString,
 };
 use rkube_api::percent;
+use rkube_runtime::Pod;
 use std::sync::Arc;
 
 /// What is said of rolling updates; none if pods change only when somebody deletes them.

@@ -14,11 +14,12 @@ use async_trait::async_trait;
 use futures::future::join_all;
 use k8s_openapi::api::{
     apps::v1::{ControllerRevision, StatefulSet},
-    core::v1::{PersistentVolumeClaim, Pod},
+    core::v1::PersistentVolumeClaim,
 };
 use kube::api::DeleteParams;
 use rkube_runtime::{
-    ActError, Change, ClientError, Controller, EventType, ObjectKey, Recorder, Store, WorkQueue,
+    ActError, Change, ClientError, Controller, EventType, ObjectKey, Pod, Recorder, Store,
+    WorkQueue,
 };
 use serde_json::json;
 use std::{collections::HashMap, sync::Arc};

@@ -5,10 +5,8 @@ use super::{
     plan::{Action, Work},
 };
 use crate::common::{available_at, is_ready, name, phase, typed_diff};
-use k8s_openapi::api::{
-    apps::v1::{StatefulSet, StatefulSetStatus},
-    core::v1::Pod,
-};
+use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetStatus};
+use rkube_runtime::Pod;
 use std::sync::Arc;
 
 /// Plans the patch that brings the status up to date, and a look when the next pod will be available.

@@ -8,7 +8,7 @@ use crate::{
 };
 use async_trait::async_trait;
 use k8s_openapi::api::{
-    core::v1::{PersistentVolume, PersistentVolumeClaim, Pod},
+    core::v1::{PersistentVolume, PersistentVolumeClaim},
     storage::v1::StorageClass,
 };
 use rkube_api::claims::{
@@ -16,7 +16,7 @@ use rkube_api::claims::{
     class_of_volume, refers_to, volume_name,
 };
 use rkube_runtime::{
-    ActError, Change, Client, Controller, Index, ObjectKey, Recorder, Store, WorkQueue,
+    ActError, Change, Client, Controller, Index, ObjectKey, Pod, Recorder, Store, WorkQueue,
 };
 use serde_json::json;
 use std::{cmp::Reverse, sync::Arc};

@@ -9,12 +9,13 @@ use crate::{
 use async_trait::async_trait;
 use jiff::Timestamp;
 use k8s_openapi::{
-    api::core::v1::{PersistentVolumeClaim, Pod, Volume},
+    api::core::v1::{PersistentVolumeClaim, Volume},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use rkube_api::claims::{check_owner, claim_name};
 use rkube_runtime::{
-    ActError, Change, Controller, EventType, ObjectKey, Plan, Reconcile, Recorder, Store, WorkQueue,
+    ActError, Change, Controller, EventType, ObjectKey, Plan, Pod, Reconcile, Recorder, Store,
+    WorkQueue,
 };
 use std::sync::Arc;
 
@@ -70,7 +71,7 @@ fn claim_for(pod: &Pod, volume: &Volume) -> Option<PersistentVolumeClaim> {
     let template = volume.ephemeral.as_ref()?.volume_claim_template.as_ref()?;
     let given = template.metadata.clone().unwrap_or_default();
     let metadata = ObjectMeta {
-        name: claim_name(pod, volume),
+        name: claim_name(&pod.metadata, volume),
         namespace: pod.metadata.namespace.clone(),
         annotations: given.annotations,
         labels: given.labels,

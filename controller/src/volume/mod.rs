@@ -24,15 +24,15 @@ pub(crate) use ephemeral::start as start_ephemeral;
 pub(crate) use expand::start as start_expander;
 pub(crate) use provisioner::start as start_provisioner;
 
-use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim};
 use rkube_api::claims::claim_name;
-use rkube_runtime::{Client, ClientError, ObjectKey};
+use rkube_runtime::{Client, ClientError, ObjectKey, Pod};
 use volumes::{Hold, hold};
 
 /// The claims of a pod.
 pub(crate) fn claims_of(pod: &Pod) -> impl Iterator<Item = String> {
     let volumes = pod.spec.as_ref().and_then(|spec| spec.volumes.as_ref());
-    volumes.into_iter().flatten().filter_map(|volume| claim_name(pod, volume))
+    volumes.into_iter().flatten().filter_map(|volume| claim_name(&pod.metadata, volume))
 }
 
 /// The claim that a volume is kept for.

@@ -14,13 +14,13 @@ use crate::{
 };
 use async_trait::async_trait;
 use k8s_openapi::api::{
-    core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod},
+    core::v1::{Node, PersistentVolume, PersistentVolumeClaim},
     storage::v1::StorageClass,
 };
 use kube::api::DeleteParams;
 use rkube_api::claims::{SELECTED_NODE, class_of_claim, is_block, requested, volume_name};
 use rkube_runtime::{
-    ActError, Cached, Change, Client, ClientError, Clock, Controller, EventType, ObjectKey,
+    ActError, Cached, Change, Client, ClientError, Clock, Controller, EventType, ObjectKey, Pod,
     Recorder, Store, WorkQueue,
 };
 use serde_json::{Value, json};

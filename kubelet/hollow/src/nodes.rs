@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::json;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::interval;
 use tokio_stream::wrappers::IntervalStream;
 
 const NODES: &str = "/api/v1/nodes";
@@ -72,9 +72,8 @@ pub async fn renew_leases(fleet: &Fleet) {
     if nodes == 0 {
         return;
     }
-    let mut ticks = interval(RENEW_EVERY / nodes as u32);
-    // After a stall: no burst.
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    // Missed ticks are made up for: with many nodes they come faster than a busy process wakes.
+    let ticks = interval(RENEW_EVERY / nodes as u32);
     let failing = AtomicBool::new(false);
     IntervalStream::new(ticks)
         .enumerate()

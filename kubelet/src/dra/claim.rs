@@ -35,7 +35,7 @@ impl Claim {
     /// The pod may not use the claim, or not yet.
     pub fn of(pod: &Pod, entry: &PodResourceClaim, claim: &ResourceClaim) -> Result<Self, String> {
         let uid = pod.uid().unwrap_or_default();
-        if entry.resource_claim_template_name.is_some() && !is_made_for(claim, pod) {
+        if entry.resource_claim_template_name.is_some() && !is_made_for(claim, &pod.metadata) {
             return Err("it was not made for this pod".into());
         }
         let allocation = allocation(claim).ok_or("it is not allocated")?;
@@ -62,7 +62,7 @@ impl Device {
 
 /// Whether drivers have a part in the pod's start and end.
 pub fn has_claims(pod: &Pod) -> bool {
-    entries(pod).next().is_some()
+    entries(pod.spec.as_ref()).next().is_some()
 }
 
 /// The pod's entries that need a claim, each with that claim's name.
@@ -73,11 +73,14 @@ pub fn names(pod: &Pod) -> Result<Vec<(&PodResourceClaim, &str)>, String> {
     if pod.status.as_ref().is_some_and(|status| status.extended_resource_claim_status.is_some()) {
         return Err("status.extendedResourceClaimStatus is not supported".into());
     }
-    let named = |entry| match claim_name(pod, entry) {
+    let named = |entry| match claim_name(pod.status.as_ref(), entry) {
         Some(name) => Ok((entry, name)),
         None => Err(format!("the ResourceClaim for {:?} is not made yet", entry.name)),
     };
-    entries(pod).filter(|entry| needs_claim(pod, entry)).map(named).collect()
+    entries(pod.spec.as_ref())
+        .filter(|entry| needs_claim(pod.status.as_ref(), entry))
+        .map(named)
+        .collect()
 }
 
 /// The CDI devices of the claims and requests that a container names.
@@ -91,7 +94,7 @@ pub fn cdi_devices(
 ) -> Result<Vec<String>, String> {
     let (names, mut all) = (names(pod)?, Vec::new());
     for used in container.resources.iter().flat_map(|resources| resources.claims.iter().flatten()) {
-        if entries(pod).all(|entry| entry.name != used.name) {
+        if entries(pod.spec.as_ref()).all(|entry| entry.name != used.name) {
             return Err(format!("{:?} is not among the pod's resourceClaims", used.name));
         }
         let Some((_, name)) = names.iter().find(|(entry, _)| entry.name == used.name) else {
@@ -131,7 +134,7 @@ mod tests {
             "metadata": {"name": "c", "ownerReferences": [{"uid": owner, "controller": true}]},
             "status": {"allocation": {}, "reservedFor": [{"uid": consumer}]}});
         let pod = pod();
-        Claim::of(&pod, entries(&pod).next().unwrap(), &from_value(claim).unwrap())
+        Claim::of(&pod, entries(pod.spec.as_ref()).next().unwrap(), &from_value(claim).unwrap())
     }
 
     #[test]

@@ -83,7 +83,7 @@ pub async fn volumes(context: &Context, known: &Known) -> Vec<Volume> {
 fn of_pod(pod: &Pod, dir: &Path, mut told: BTreeMap<String, VolumeUsage>) -> Vec<Volume> {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     let found = volumes.filter_map(|volume| {
-        let claim = claim_name(pod, volume);
+        let claim = claim_name(&pod.metadata, volume);
         let look = || claim.as_ref().and_then(|_| VolumeUsage::look(&source_path(dir, volume)));
         Some(Volume {
             pod: pod.uid().unwrap_or_default(),

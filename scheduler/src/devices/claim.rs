@@ -1,9 +1,9 @@
 //! Which resource claims a pod means, and what a claim says of itself.
 
-use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
+use k8s_openapi::api::core::v1::PodResourceClaim;
 use k8s_openapi::api::resource::v1::{AllocationResult, ResourceClaim};
-use rkube_runtime::ObjectKey;
 use rkube_runtime::resource_claim::{claim_name, consumers, entries, is_reserved_for, needs_claim};
+use rkube_runtime::{ObjectKey, Pod};
 use std::sync::Arc;
 
 /// An entry of a pod's `resourceClaims`.
@@ -20,14 +20,17 @@ pub enum ClaimRef {
 impl ClaimRef {
     /// All of a pod, but those of which its status says that no claim is needed.
     pub(crate) fn all(pod: &Pod, namespace: &str) -> Box<[ClaimRef]> {
-        let resolve = |entry: &PodResourceClaim| match claim_name(pod, entry)
+        let resolve = |entry: &PodResourceClaim| match claim_name(pod.status.as_ref(), entry)
             .map(|name| ObjectKey::new(namespace, name))
         {
             Some(key) if entry.resource_claim_name.is_some() => ClaimRef::Named(key),
             Some(key) => ClaimRef::Generated(key),
             None => ClaimRef::Pending(entry.name.clone()),
         };
-        entries(pod).filter(|entry| needs_claim(pod, entry)).map(resolve).collect()
+        entries(pod.spec.as_deref())
+            .filter(|entry| needs_claim(pod.status.as_ref(), entry))
+            .map(resolve)
+            .collect()
     }
 
     /// The key of its claim, once there is one.

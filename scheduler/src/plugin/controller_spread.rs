@@ -15,7 +15,8 @@ impl Plugin for ControllerSpread {
     const WEIGHT: i64 = 2;
 
     fn score(&self, pod: &PodInfo, node: &NodeState) -> i64 {
-        let controller = pod.controller.as_ref().filter(|_| pod.profile.spreads_by_controller);
-        -controller.and_then(|uid| node.pods_by_controller.get(uid)).copied().unwrap_or(0)
+        let controller = pod.controller.filter(|_| pod.profile.spreads_by_controller);
+        controller
+            .map_or(0, |own| -(node.controllers.iter().filter(|id| **id == own).count() as i64))
     }
 }

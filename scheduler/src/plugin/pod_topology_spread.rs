@@ -121,7 +121,7 @@ impl SpreadCounts {
             max_skew: constraint.max_skew,
             emptiest: census.domains.emptiest().unwrap_or(0),
             few: (census.domains.len() as i64) < constraint.min_domains,
-            itself: i64::from(constraint.selector.matches(&pod.labels)),
+            itself: i64::from(constraint.selector.matches(&*pod.labels)),
             census,
             here: 0,
         };

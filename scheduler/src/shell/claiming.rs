@@ -18,10 +18,10 @@ use crate::pod::PodInfo;
 use crate::reason::ClusterEvents;
 use crate::volumes::progress::{self, Note, Step};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::api::Patch;
 use rkube_runtime::backoff::RECONNECT;
-use rkube_runtime::{Client, ClientError, EventType};
+use rkube_runtime::{Client, ClientError, EventType, Pod};
 use std::sync::Arc;
 use std::time::Instant;
 

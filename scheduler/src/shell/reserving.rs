@@ -11,8 +11,7 @@ use crate::devices::progress;
 use crate::plugin::Plugins;
 use crate::pod::PodInfo;
 use crate::reason::ClusterEvents;
-use k8s_openapi::api::core::v1::Pod;
-use rkube_runtime::{ClientError, EventType};
+use rkube_runtime::{ClientError, EventType, Pod};
 use std::sync::Arc;
 use std::time::Instant;
 

@@ -1,7 +1,7 @@
 //! The kinds that components read as typed structs.
 
-use super::{Caches, Index, Store, Stored};
-use crate::ObjectKey;
+use super::{Caches, Index, Omit, Store, Stored, Trimmed, pods};
+use crate::{ObjectKey, Pod};
 use k8s_openapi::{
     api::{
         admissionregistration::v1::ValidatingAdmissionPolicy,
@@ -11,9 +11,8 @@ use k8s_openapi::{
         certificates::v1::CertificateSigningRequest,
         coordination::v1::Lease,
         core::v1::{
-            ConfigMap, Container, Endpoints, Event, Namespace, Node, PersistentVolume,
-            PersistentVolumeClaim, Pod, ReplicationController, ResourceQuota, Secret, Service,
-            ServiceAccount,
+            ConfigMap, Endpoints, Event, Namespace, Node, PersistentVolume, PersistentVolumeClaim,
+            ReplicationController, ResourceQuota, Secret, Service, ServiceAccount,
         },
         discovery::v1::EndpointSlice,
         networking::v1::{Ingress, IngressClass},
@@ -27,9 +26,9 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use kube::{Api, Resource};
-use rkube_api::{claims::claim_name, csi::unique_name};
+use rkube_api::csi::unique_name;
 use serde::{Serialize, de::DeserializeOwned};
-use std::fmt::Debug;
+use std::{fmt::Debug, sync::Arc};
 
 /// A kind that has a typed store and can be written through [`Client`](crate::Client).
 pub trait Cached:
@@ -42,11 +41,14 @@ pub trait Cached:
     /// own, so that reading it from JSON, which is a lot of code, is compiled here once and not again in
     /// every crate that has a cache of it.
     fn watch(caches: &Caches, store: &Store<Self>, field_selector: &str);
+
+    /// Reads an answer as a store keeps it; a function of each kind for the same reason.
+    fn read_trimmed(json: &str) -> serde_json::Result<Arc<Self>>;
 }
 
 macro_rules! cached {
-    ($kind:ty, namespaced $(, |$o:ident| $terms:expr)? $(, trim: $trim:path)?) => {
-        cached!(@stored $kind $(, |$o| $terms)? $(, trim: $trim)?);
+    ($kind:ty, namespaced $(, |$o:ident| $terms:expr)? $(, trim: $trim:path, unread: $unread:path)?) => {
+        cached!(@stored $kind $(, |$o| $terms)? $(, trim: $trim, unread: $unread)?);
         impl Cached for $kind {
             fn api(client: kube::Client, namespace: &str) -> Api<Self> {
                 Api::namespaced(client, namespace)
@@ -69,8 +71,12 @@ macro_rules! cached {
         fn watch(caches: &Caches, store: &Store<Self>, field_selector: &str) {
             caches.watch_typed(store, field_selector);
         }
+
+        fn read_trimmed(json: &str) -> serde_json::Result<Arc<Self>> {
+            serde_json::from_str(json).map(|Trimmed(object)| object)
+        }
     };
-    (@stored $kind:ty $(, |$o:ident| $terms:expr)? $(, trim: $trim:path)?) => {
+    (@stored $kind:ty $(, |$o:ident| $terms:expr)? $(, trim: $trim:path, unread: $unread:path)?) => {
         impl Stored for $kind {
             fn object_meta(&self) -> &ObjectMeta {
                 &self.metadata
@@ -86,6 +92,8 @@ macro_rules! cached {
                 }
             )?
             $(
+                const UNREAD: Omit = $unread;
+
                 fn trim(&mut self) {
                     $trim(self);
                 }
@@ -97,8 +105,9 @@ macro_rules! cached {
 cached!(
     Pod,
     namespaced,
-    |pod| terms_of_pod(pod),
-    trim: trim_pod
+    |pod| pods::terms(pod),
+    trim: pods::trim,
+    unread: pods::UNREAD
 );
 cached!(EndpointSlice, namespaced, |slice| slice
     .metadata
@@ -149,15 +158,6 @@ cached!(VolumeAttachment, cluster, |attachment| {
     volume.map(|volume| (Index::Volume, volume)).into_iter().chain([node]).collect()
 });
 
-fn terms_of_pod(pod: &Pod) -> Vec<(Index, String)> {
-    let Some(spec) = &pod.spec else { return Vec::new() };
-    let namespace = pod.metadata.namespace.as_deref().unwrap_or("");
-    let claims = spec.volumes.iter().flatten().filter_map(|volume| claim_name(pod, volume));
-    let claims = claims.map(|claim| (Index::Claim, ObjectKey::new(namespace, claim).to_string()));
-    let node = spec.node_name.clone().map(|node| (Index::Node, node));
-    node.into_iter().chain(claims).collect()
-}
-
 fn terms_of_volume(volume: &PersistentVolume) -> Vec<(Index, String)> {
     let csi = volume.spec.as_ref().and_then(|spec| spec.csi.as_ref());
     let name = csi.map(|csi| (Index::Volume, unique_name(&csi.driver, &csi.volume_handle)));
@@ -171,63 +171,4 @@ fn claim_of(volume: &PersistentVolume) -> String {
     claim.map_or(String::new(), |claim| {
         ObjectKey::new(part(&claim.namespace), part(&claim.name)).to_string()
     })
-}
-
-/// Drops what only nodes read: a volume's struct alone takes 3 KiB, and every pod has one for its
-/// token. Whoever writes a pod from here must patch it, never replace it.
-fn trim_pod(pod: &mut Pod) {
-    let Some(spec) = &mut pod.spec else { return };
-    if let Some(volumes) = &mut spec.volumes {
-        volumes.retain(|v| v.persistent_volume_claim.is_some() || v.ephemeral.is_some());
-        volumes.shrink_to_fit();
-    }
-    spec.ephemeral_containers = None;
-    let init = spec.init_containers.iter_mut().flatten();
-    for container in init.chain(&mut spec.containers) {
-        *container = Container {
-            image: container.image.take(),
-            name: std::mem::take(&mut container.name),
-            ports: container.ports.take(),
-            resize_policy: container.resize_policy.take(),
-            resources: container.resources.take(),
-            restart_policy: container.restart_policy.take(),
-            ..Container::default()
-        };
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::{from_value, json};
-
-    #[test]
-    fn pods_are_kept_without_what_only_nodes_read() {
-        let container = |more: bool| {
-            let mut container = json!({
-                "name": "c", "image": "i", "ports": [{"containerPort": 80}],
-                "resources": {"requests": {"cpu": "1"}}, "restartPolicy": "Always",
-            });
-            if more {
-                container["env"] = json!([{"name": "a", "value": "b"}]);
-                container["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
-                container["livenessProbe"] = json!({"exec": {"command": ["true"]}});
-            }
-            container
-        };
-        let claim = json!({"name": "d", "persistentVolumeClaim": {"claimName": "e"}});
-        let pod = |more: bool| -> Pod {
-            let mut volumes = vec![claim.clone()];
-            if more {
-                volumes.push(json!({"name": "v", "emptyDir": {}}));
-            }
-            let containers = json!([container(more)]);
-            from_value(json!({"spec": {"nodeName": "n", "priority": 7, "volumes": volumes,
-                "containers": containers, "initContainers": containers}}))
-            .unwrap()
-        };
-        let mut trimmed = pod(true);
-        trim_pod(&mut trimmed);
-        assert_eq!(trimmed, pod(false));
-    }
 }

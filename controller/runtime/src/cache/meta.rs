@@ -61,10 +61,8 @@ impl<K: Stored> MetaSource for Store<K> {
 
     fn on_change(&self, handler: MetaHandler) {
         Store::on_change(self, move |change| {
-            let meta = |object: &Option<std::sync::Arc<K>>| {
-                object.as_ref().map(|o| o.object_meta().clone())
-            };
-            handler(&change.key, meta(&change.old).as_ref(), meta(&change.new).as_ref())
+            let [old, new] = [&change.old, &change.new].map(|o| o.as_deref().map(K::object_meta));
+            handler(&change.key, old, new)
         });
     }
 

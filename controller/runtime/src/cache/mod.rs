@@ -2,14 +2,19 @@
 
 mod kinds;
 mod meta;
+mod pods;
+mod prune;
 mod store;
 mod subscription;
+mod trimmed;
 mod watch;
 
 pub use kinds::Cached;
 pub use meta::{Meta, MetaSource};
+pub use prune::Omit;
 pub use store::{Change, Store};
 pub use subscription::{Delta, Subscription};
+pub(crate) use trimmed::Trimmed;
 
 use crate::list_watch::ListWatch;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -26,7 +31,7 @@ use std::{
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// What a store can find objects by.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Index {
     /// `metadata.namespace`
     Namespace,
@@ -49,6 +54,9 @@ pub enum Index {
 
 /// An object that a store can hold.
 pub trait Stored: Clone + Send + Sync + 'static {
+    /// What is not even decoded, since it would be trimmed.
+    const UNREAD: Omit = Omit::Within(&[Omit::MANAGERS]);
+
     /// Its metadata.
     fn object_meta(&self) -> &ObjectMeta;
 
@@ -190,13 +198,13 @@ impl Caches {
 
     fn watch_typed<K: Cached>(&self, store: &Store<K>, field_selector: &str) {
         let Some(client) = &self.shared.client else { return store.replace(Vec::new()) };
-        let api = Api::<K>::all(client.clone());
+        let api = Api::all(client.clone());
         self.feed(store, api, field_selector, &K::plural(&()), self.shared.stop.clone());
     }
 
     fn watch_metadata(&self, store: &Store<Meta>, resource: &ApiResource, stop: CancellationToken) {
         let Some(client) = &self.shared.client else { return store.replace(Vec::new()) };
-        let api = Api::<Meta>::all_with(client.clone(), resource);
+        let api = Api::all_with(client.clone(), resource);
         self.feed(store, api, "", &resource.plural, stop);
     }
 
@@ -204,7 +212,7 @@ impl Caches {
     fn feed<K>(
         &self,
         store: &Store<K>,
-        api: Api<K>,
+        api: Api<Trimmed<K>>,
         field_selector: &str,
         resource: &str,
         stop: CancellationToken,
@@ -223,6 +231,7 @@ impl Caches {
                 () = stop.cancelled() => {}
                 () = tasks.supervise(&name, feed) => {}
             }
+            store.close();
         });
     }
 }

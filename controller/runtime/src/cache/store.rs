@@ -6,12 +6,13 @@
 //! held while other code runs except the one that orders handlers, and reading from a handler is
 //! allowed.
 
-use super::{Index, Stored};
+use super::{Index, Stored, Trimmed};
 use crate::ObjectKey;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use parking_lot::{Mutex, RwLock};
+use slab::Slab;
 use std::{
-    collections::{HashMap, HashSet, VecDeque},
+    collections::{BTreeMap, HashMap, HashSet, VecDeque, hash_map::Entry},
     sync::Arc,
 };
 use tokio::sync::watch;
@@ -63,8 +64,10 @@ struct Shared<K> {
 }
 
 struct State<K> {
-    objects: HashMap<ObjectKey, Arc<K>>,
-    index: HashMap<(Index, String), HashSet<ObjectKey>>,
+    objects: Slab<Arc<K>>,
+    /// Where they are among `objects`. In order, so that a namespace is a range.
+    places: BTreeMap<ObjectKey, usize>,
+    index: BTreeMap<Index, HashMap<String, HashSet<usize>>>,
     buried: HashSet<String>,
     buried_order: VecDeque<String>,
 }
@@ -73,8 +76,9 @@ impl<K> Default for Store<K> {
     /// An empty store that nothing feeds yet and that is not synced.
     fn default() -> Self {
         let state = State {
-            objects: HashMap::new(),
-            index: HashMap::new(),
+            objects: Slab::new(),
+            places: BTreeMap::new(),
+            index: BTreeMap::new(),
             buried: HashSet::new(),
             buried_order: VecDeque::new(),
         };
@@ -90,7 +94,7 @@ impl<K> Default for Store<K> {
 impl<K: Stored> Store<K> {
     /// The object of this key.
     pub fn get(&self, key: &ObjectKey) -> Option<Arc<K>> {
-        self.shared.state.read().objects.get(key).cloned()
+        self.shared.state.read().get(key).cloned()
     }
 
     /// The object of this name in a namespace (empty for objects of the cluster).
@@ -100,14 +104,28 @@ impl<K: Stored> Store<K> {
 
     /// Every object, in no order.
     pub fn list(&self) -> Vec<Arc<K>> {
-        self.shared.state.read().objects.values().cloned().collect()
+        self.shared.state.read().objects.iter().map(|(_, object)| object.clone()).collect()
+    }
+
+    /// Whether there is such an object. `is_meant` must not use a store.
+    pub fn any(&self, is_meant: impl Fn(&K) -> bool) -> bool {
+        self.shared.state.read().objects.iter().any(|(_, object)| is_meant(object))
+    }
+
+    /// The names in a namespace that begin with `prefix`.
+    pub fn names(&self, namespace: &str, prefix: &str) -> HashSet<String> {
+        self.shared.state.read().range(namespace, prefix).map(|(key, _)| key.name.clone()).collect()
     }
 
     /// The objects under a term of an index, in no order.
     pub fn by_index(&self, index: Index, value: &str) -> Vec<Arc<K>> {
         let state = self.shared.state.read();
-        let keys = state.index.get(&(index, value.to_owned()));
-        keys.into_iter().flatten().filter_map(|key| state.objects.get(key).cloned()).collect()
+        let object = |place: &usize| state.objects[*place].clone();
+        if index == Index::Namespace && !value.is_empty() {
+            return state.range(value, "").map(|(_, place)| object(place)).collect();
+        }
+        let places = state.index.get(&index).and_then(|terms| terms.get(value));
+        places.map_or_else(Vec::new, |places| places.iter().map(object).collect())
     }
 
     /// The objects of a namespace, in no order.
@@ -152,6 +170,10 @@ impl<K: Stored> Store<K> {
 
     /// Takes what the watch or a write's answer says, unless something newer is known.
     pub fn apply(&self, object: K) {
+        self.keep(object.into());
+    }
+
+    pub(crate) fn keep(&self, Trimmed(object): Trimmed<K>) {
         let mut handlers = self.shared.handlers.lock();
         let change = self.shared.state.write().apply(object);
         dispatch(&mut handlers, change);
@@ -166,9 +188,13 @@ impl<K: Stored> Store<K> {
 
     /// Takes a full list: what it lacks is deleted. The store is synced from then on.
     pub fn replace(&self, objects: Vec<K>) {
+        self.keep_only(objects.into_iter().map(Trimmed::from).collect());
+    }
+
+    pub(super) fn keep_only(&self, objects: Vec<Trimmed<K>>) {
         let mut handlers = self.shared.handlers.lock();
         let listed: HashSet<ObjectKey> =
-            objects.iter().map(|o| ObjectKey::of(o.object_meta())).collect();
+            objects.iter().map(|o| ObjectKey::of(o.0.object_meta())).collect();
         let gone: Vec<Arc<K>> = self
             .list()
             .into_iter()
@@ -178,12 +204,17 @@ impl<K: Stored> Store<K> {
             let change = self.shared.state.write().delete(object.object_meta());
             dispatch(&mut handlers, change);
         }
-        for object in objects {
+        for Trimmed(object) in objects {
             let change = self.shared.state.write().apply(object);
             dispatch(&mut handlers, change);
         }
         drop(handlers);
         self.shared.synced.send_replace(true);
+    }
+
+    /// Nothing feeds it any more. Handlers hold stores, this one too, and would keep them for ever.
+    pub(super) fn close(&self) {
+        self.shared.handlers.lock().clear();
     }
 }
 
@@ -194,25 +225,36 @@ fn dispatch<K>(handlers: &mut Vec<Handler<K>>, change: Option<Change<K>>) {
 }
 
 impl<K: Stored> State<K> {
-    fn apply(&mut self, mut object: K) -> Option<Change<K>> {
-        let uid = object.object_meta().uid.as_deref().unwrap_or_default();
-        if self.buried.contains(uid) {
+    fn get(&self, key: &ObjectKey) -> Option<&Arc<K>> {
+        self.places.get(key).map(|place| &self.objects[*place])
+    }
+
+    fn range(&self, namespace: &str, prefix: &str) -> impl Iterator<Item = (&ObjectKey, &usize)> {
+        let from = self.places.range(ObjectKey::new(namespace, prefix)..);
+        from.take_while(move |(key, _)| key.namespace == namespace && key.name.starts_with(prefix))
+    }
+
+    fn apply(&mut self, new: Arc<K>) -> Option<Change<K>> {
+        let meta = new.object_meta();
+        if self.buried.contains(meta.uid.as_deref().unwrap_or_default()) {
             return None;
         }
-        let key = ObjectKey::of(object.object_meta());
-        if self.objects.get(&key).is_some_and(|old| !newer(object.object_meta(), old.object_meta()))
-        {
-            return None;
-        }
-        object.object_meta_mut().managed_fields = None;
-        object.trim();
-        let new = Arc::new(object);
-        let old = self.objects.insert(key.clone(), new.clone());
-        if let Some(old) = &old {
-            self.unindex(&key, old);
-        }
-        for term in terms(new.as_ref()) {
-            self.index.entry(term).or_default().insert(key.clone());
+        let key = ObjectKey::of(meta);
+        let (place, old) = match self.places.get(&key).copied() {
+            Some(place) if !newer(meta, self.objects[place].object_meta()) => return None,
+            Some(place) => (place, Some(std::mem::replace(&mut self.objects[place], new.clone()))),
+            None => {
+                let place = self.objects.insert(new.clone());
+                self.places.insert(key.clone(), place);
+                (place, None)
+            }
+        };
+        let (had, has) = (old.as_deref().map(terms).unwrap_or_default(), terms(new.as_ref()));
+        if had != has {
+            self.unindex(place, had);
+            for (index, term) in has {
+                self.index.entry(index).or_default().entry(term).or_default().insert(place);
+            }
         }
         Some(Change { key, old, new: Some(new) })
     }
@@ -227,20 +269,21 @@ impl<K: Stored> State<K> {
                 self.buried.remove(&oldest);
             }
         }
-        if self.objects.get(&key)?.object_meta().uid != meta.uid {
+        if self.get(&key)?.object_meta().uid != meta.uid {
             return None;
         }
-        let old = self.objects.remove(&key)?;
-        self.unindex(&key, &old);
+        let place = self.places.remove(&key)?;
+        let old = self.objects.remove(place);
+        self.unindex(place, terms(old.as_ref()));
         Some(Change { key, old: Some(old), new: None })
     }
 
-    fn unindex(&mut self, key: &ObjectKey, object: &K) {
-        for term in terms(object) {
-            if let Some(keys) = self.index.get_mut(&term) {
-                keys.remove(key);
-                if keys.is_empty() {
-                    self.index.remove(&term);
+    fn unindex(&mut self, place: usize, terms: Vec<(Index, String)>) {
+        for (index, term) in terms {
+            if let Entry::Occupied(mut places) = self.index.entry(index).or_default().entry(term) {
+                places.get_mut().remove(&place);
+                if places.get().is_empty() {
+                    places.remove();
                 }
             }
         }
@@ -261,7 +304,6 @@ fn newer(new: &ObjectMeta, old: &ObjectMeta) -> bool {
 fn terms<K: Stored>(object: &K) -> Vec<(Index, String)> {
     let meta = object.object_meta();
     let mut terms = object.terms();
-    terms.extend(meta.namespace.clone().map(|n| (Index::Namespace, n)));
     terms.extend(meta.uid.clone().map(|u| (Index::Uid, u)));
     let owners = meta.owner_references.iter().flatten();
     if !owners.clone().any(|o| o.controller == Some(true)) {
@@ -274,10 +316,8 @@ fn terms<K: Stored>(object: &K) -> Vec<(Index, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use k8s_openapi::{
-        api::core::v1::{Pod, PodSpec},
-        apimachinery::pkg::apis::meta::v1::OwnerReference,
-    };
+    use crate::Pod;
+    use k8s_openapi::{api::core::v1::PodSpec, apimachinery::pkg::apis::meta::v1::OwnerReference};
 
     fn pod(name: &str, uid: &str, version: u64, node: Option<&str>) -> Pod {
         let owner = OwnerReference { uid: "rs".into(), ..Default::default() };
@@ -291,7 +331,7 @@ mod tests {
                 managed_fields: Some(vec![]),
                 ..Default::default()
             },
-            spec: Some(PodSpec { node_name: node.map(Into::into), ..Default::default() }),
+            spec: Some(PodSpec { node_name: node.map(Into::into), ..Default::default() }.into()),
             status: None,
         }
     }
@@ -352,5 +392,27 @@ mod tests {
         assert!(store.is_synced());
         let expected = [("a", false, true), ("a", true, false), ("b", false, true)];
         assert_eq!(*seen.lock(), expected.map(|(n, o, c)| (n.to_owned(), o, c)));
+    }
+
+    #[test]
+    fn names_are_found_by_their_beginning_within_one_namespace() {
+        let store = Store::default();
+        for (namespace, name) in [("a", "w"), ("a", "web-1"), ("a", "web-2"), ("ab", "web-3")] {
+            let mut pod = pod(name, name, 1, None);
+            pod.metadata.namespace = Some(namespace.into());
+            store.apply(pod);
+        }
+        assert_eq!(store.names("a", "web"), ["web-1", "web-2"].map(String::from).into());
+        assert_eq!(names(store.in_namespace("a")), ["w", "web-1", "web-2"]);
+    }
+
+    #[test]
+    fn a_closed_store_is_freed_though_its_handler_held_it() {
+        let store = Store::<Pod>::default();
+        let (held, watched) = (store.clone(), Arc::downgrade(&store.shared));
+        store.on_change(move |_| held.is_synced());
+        store.close();
+        drop(store);
+        assert!(watched.upgrade().is_none());
     }
 }

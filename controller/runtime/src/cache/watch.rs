@@ -1,6 +1,6 @@
 //! Feeds a store from what is listed and watched.
 
-use super::{Store, Stored};
+use super::{Store, Stored, Trimmed};
 use crate::list_watch::{Event, ListWatch};
 use serde::de::DeserializeOwned;
 use std::convert::Infallible;
@@ -9,7 +9,7 @@ use std::fmt::Debug;
 /// Never ends. `resource` names the kind in logs.
 pub(super) async fn feed<K>(
     store: Store<K>,
-    mut objects: ListWatch<K>,
+    mut objects: ListWatch<Trimmed<K>>,
     resource: &str,
 ) -> Infallible
 where
@@ -17,9 +17,9 @@ where
 {
     loop {
         match objects.next().await {
-            Event::Listed { items, .. } => store.replace(items),
-            Event::Applied(object) => store.apply(object),
-            Event::Deleted(object) => store.delete(&object),
+            Event::Listed { items, .. } => store.keep_only(items),
+            Event::Applied(object) => store.keep(object),
+            Event::Deleted(object) => store.delete(&object.0),
             Event::Failed(error) => {
                 tracing::warn!(resource, %error, "watch broke; taking it up again");
             }

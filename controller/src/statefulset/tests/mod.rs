@@ -12,11 +12,8 @@ use crate::{
     history::Change,
     testing::stateful_set,
 };
-use k8s_openapi::api::{
-    apps::v1::{ControllerRevision, StatefulSet},
-    core::v1::Pod,
-};
-use rkube_runtime::Plan;
+use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
+use rkube_runtime::{Plan, Pod};
 use world::World;
 
 fn image_of(revision: &ControllerRevision) -> &str {

@@ -8,7 +8,7 @@ use crate::{
     statefulset::{Action, NewPod, View, identity},
     testing::stateful_set,
 };
-use k8s_openapi::api::core::v1::Pod;
+use rkube_runtime::Pod;
 use serde_json::{from_value, json};
 use std::{collections::BTreeMap, sync::Arc};
 

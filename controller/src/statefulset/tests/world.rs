@@ -10,11 +10,11 @@ use crate::{
 use k8s_openapi::{
     api::{
         apps::v1::{ControllerRevision, StatefulSet},
-        core::v1::{PersistentVolumeClaim, Pod, PodCondition, PodStatus},
+        core::v1::{PersistentVolumeClaim, PodCondition, PodStatus},
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
-use rkube_runtime::{Plan, Reconcile, Store, Stored};
+use rkube_runtime::{Plan, Pod, Reconcile, Store, Stored};
 use serde_json::Value;
 use std::collections::{BTreeMap, VecDeque};
 

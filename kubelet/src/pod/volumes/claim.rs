@@ -27,7 +27,7 @@ pub struct Bound {
 /// # Errors
 /// The claim or its volume is not there, or not ready for this pod.
 pub async fn find(pod: &Pod, volume: &Volume, objects: &Objects) -> Result<Option<Bound>, String> {
-    let Some(name) = claims::claim_name(pod, volume) else { return Ok(None) };
+    let Some(name) = claims::claim_name(&pod.metadata, volume) else { return Ok(None) };
     let namespace = pod.namespace().unwrap_or_default();
     let claim = objects.claim(&namespace, &name).await.map_err(|error| error.to_string())?;
     if volume.ephemeral.is_some() {

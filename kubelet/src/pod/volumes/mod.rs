@@ -56,14 +56,14 @@ pub fn has_others(pod: &Pod) -> bool {
 }
 
 fn is_elsewhere(pod: &Pod, volume: &Volume) -> bool {
-    volume.csi.is_some() || volume.nfs.is_some() || claim_name(pod, volume).is_some()
+    volume.csi.is_some() || volume.nfs.is_some() || claim_name(&pod.metadata, volume).is_some()
 }
 
 /// The claims behind a pod's volumes.
 pub fn claims_of(pod: &Pod) -> BTreeSet<Key> {
     let namespace = pod.namespace().unwrap_or_default();
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    let names = volumes.filter_map(|volume| claim_name(pod, volume));
+    let names = volumes.filter_map(|volume| claim_name(&pod.metadata, volume));
     names.map(|name| Key::Claim(namespace.clone(), name)).collect()
 }
 

@@ -1,0 +1,142 @@
+//! What a cache keeps of a pod, and finds it by. Pods are most of a leader's memory, so what no
+//! component reads is dropped. Whoever writes a pod from here must patch it, never replace it.
+
+use super::{Index, Omit};
+use crate::{ObjectKey, Pod};
+use k8s_openapi::api::core::v1::{Container, ContainerStatus, PodSpec, PodStatus};
+use rkube_api::claims::claim_name;
+
+pub(super) fn terms(pod: &Pod) -> Vec<(Index, String)> {
+    let Some(spec) = &pod.spec else { return Vec::new() };
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or("");
+    let claims =
+        spec.volumes.iter().flatten().filter_map(|volume| claim_name(&pod.metadata, volume));
+    let claims = claims.map(|claim| (Index::Claim, ObjectKey::new(namespace, claim).to_string()));
+    let node = spec.node_name.clone().map(|node| (Index::Node, node));
+    node.into_iter().chain(claims).collect()
+}
+
+/// The bulk of what [`trim`] drops.
+pub(super) const UNREAD: Omit = {
+    use Omit::{All, Within};
+    const CONTAINER: Omit = Within(&[("env", All), ("volumeMounts", All)]);
+    const VOLUME: Omit = Within(&[("projected", All)]);
+    const SPEC: Omit =
+        Within(&[("containers", CONTAINER), ("initContainers", CONTAINER), ("volumes", VOLUME)]);
+    Within(&[Omit::MANAGERS, ("spec", SPEC)])
+};
+
+pub(super) fn trim(pod: &mut Pod) {
+    let Pod { metadata, spec: Some(spec), status } = pod else { return };
+    trim_spec(spec);
+    spec.share((&metadata.namespace, &metadata.generate_name));
+    let runs = |status: &&mut PodStatus| status.phase.as_deref() == Some("Running");
+    if let Some(status) = status.as_mut().filter(runs)
+        && metadata.deletion_timestamp.is_none()
+    {
+        trim_running(status, spec);
+    }
+}
+
+/// Drops what only nodes read: a volume's struct alone takes 3 KiB, and every pod has one for its token.
+fn trim_spec(spec: &mut PodSpec) {
+    if let Some(volumes) = &mut spec.volumes {
+        volumes.retain(|v| v.persistent_volume_claim.is_some() || v.ephemeral.is_some());
+    }
+    spec.ephemeral_containers = None;
+    let init = spec.init_containers.iter_mut().flatten();
+    for container in init.chain(&mut spec.containers) {
+        *container = Container {
+            image: container.image.take(),
+            name: std::mem::take(&mut container.name),
+            ports: container.ports.take(),
+            resize_policy: container.resize_policy.take(),
+            resources: container.resources.take(),
+            restart_policy: container.restart_policy.take(),
+            ..Container::default()
+        };
+    }
+}
+
+/// Drops the steps by which a running pod got there, and containers of which there is nothing to tell.
+fn trim_running(status: &mut PodStatus, spec: &PodSpec) {
+    const STEPS: [&str; 3] = ["PodReadyToStartContainers", "Initialized", "ContainersReady"];
+    if let Some(conditions) = &mut status.conditions {
+        conditions.retain(|condition| !STEPS.contains(&condition.type_.as_str()));
+    }
+    status.container_statuses.take_if(|all| all.iter().all(|one| runs_as_asked(one, spec)));
+}
+
+/// Whether a container runs for the first time, with the resources that it requests.
+fn runs_as_asked(status: &ContainerStatus, spec: &PodSpec) -> bool {
+    let container = spec.containers.iter().find(|container| container.name == status.name);
+    let asked = container.and_then(|container| container.resources.as_ref()?.requests.as_ref());
+    let used = status.resources.as_ref().and_then(|resources| resources.requests.as_ref());
+    status.restart_count == 0
+        && status.state.as_ref().is_some_and(|state| state.running.is_some())
+        && status.allocated_resources.iter().chain(used).all(|has| Some(has) == asked)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rkube_api::patch::merge;
+    use serde_json::{from_value, json};
+
+    #[test]
+    fn pods_are_kept_without_what_only_nodes_read() {
+        let container = |more: bool| {
+            let mut container = json!({
+                "name": "c", "image": "i", "ports": [{"containerPort": 80}],
+                "resources": {"requests": {"cpu": "1"}}, "restartPolicy": "Always",
+            });
+            if more {
+                container["env"] = json!([{"name": "a", "value": "b"}]);
+                container["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
+                container["livenessProbe"] = json!({"exec": {"command": ["true"]}});
+            }
+            container
+        };
+        let claim = json!({"name": "d", "persistentVolumeClaim": {"claimName": "e"}});
+        let pod = |more: bool| -> Pod {
+            let mut volumes = vec![claim.clone()];
+            if more {
+                volumes.push(json!({"name": "v", "emptyDir": {}}));
+            }
+            let containers = json!([container(more)]);
+            from_value(json!({"spec": {"nodeName": "n", "priority": 7, "volumes": volumes,
+                "containers": containers, "initContainers": containers}}))
+            .unwrap()
+        };
+        let mut trimmed = pod(true);
+        trim(&mut trimmed);
+        assert_eq!(trimmed, pod(false));
+    }
+
+    #[test]
+    fn statuses_of_containers_stay_as_soon_as_there_is_something_to_tell() {
+        let stay = |of_pod: serde_json::Value, of_container: serde_json::Value| {
+            let mut status =
+                json!({"name": "c", "state": {"running": {}}, "allocatedResources": {"cpu": "1"}});
+            merge::apply(&mut status, &of_container);
+            let mut pod = json!({
+                "spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": "1"}}}]},
+                "status": {"phase": "Running", "containerStatuses": [status]},
+            });
+            merge::apply(&mut pod, &of_pod);
+            let mut pod: Pod = serde_json::from_value(pod).unwrap();
+            trim(&mut pod);
+            pod.status.unwrap().container_statuses.is_some()
+        };
+        assert!(!stay(json!({}), json!({})));
+        assert!(stay(
+            json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}),
+            json!({})
+        ));
+        assert!(stay(json!({"status": {"phase": "Failed"}}), json!({})));
+        assert!(stay(json!({}), json!({"restartCount": 1})));
+        assert!(stay(json!({}), json!({"state": {"running": null, "waiting": {}}})));
+        assert!(stay(json!({}), json!({"allocatedResources": {"cpu": "2"}})));
+        assert!(stay(json!({}), json!({"resources": {"requests": {"cpu": "2"}}})));
+    }
+}

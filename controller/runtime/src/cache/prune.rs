@@ -1,0 +1,149 @@
+//! Leaves fields out of an object while it is read. Decoding what a cache drops anyway would take
+//! most of the time.
+
+use serde::Serialize;
+use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use std::fmt;
+
+/// What is left out of a value; of a list, out of each item.
+#[derive(Clone, Copy, Debug)]
+pub enum Omit {
+    /// The value itself.
+    All,
+    /// Something of these fields.
+    Within(&'static [(&'static str, Omit)]),
+}
+
+impl Omit {
+    const NOTHING: Omit = Omit::Within(&[]);
+    /// What no cache keeps of any kind.
+    pub(super) const MANAGERS: (&str, Omit) =
+        ("metadata", Omit::Within(&[("managedFields", Omit::All)]));
+
+    fn of(self, field: &str) -> Omit {
+        let Omit::Within(fields) = self else { return Omit::All };
+        fields.iter().find(|(name, _)| *name == field).map_or(Omit::NOTHING, |(_, omit)| *omit)
+    }
+
+    /// The JSON of the rest.
+    pub(super) fn prune<'de, D: Deserializer<'de>>(self, source: D) -> Result<String, D::Error> {
+        let mut json = Vec::with_capacity(4096);
+        Copier { omit: self, json: &mut json }.deserialize(source)?;
+        String::from_utf8(json).map_err(D::Error::custom)
+    }
+}
+
+struct Copier<'a> {
+    omit: Omit,
+    json: &'a mut Vec<u8>,
+}
+
+impl Copier<'_> {
+    fn write<E: Error>(&mut self, scalar: impl Serialize) -> Result<(), E> {
+        serde_json::to_writer(&mut *self.json, &scalar).map_err(E::custom)
+    }
+
+    fn below(&mut self, omit: Omit) -> Copier<'_> {
+        Copier { omit, json: self.json }
+    }
+
+    fn close(self, bracket: u8) {
+        self.json.pop_if(|last| *last == b',');
+        self.json.push(bracket);
+    }
+}
+
+impl<'de> DeserializeSeed<'de> for Copier<'_> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, source: D) -> Result<(), D::Error> {
+        source.deserialize_any(self)
+    }
+}
+
+macro_rules! scalars {
+    ($($visit:ident: $scalar:ty),*) => {$(
+        fn $visit<E: Error>(mut self, scalar: $scalar) -> Result<(), E> {
+            self.write(scalar)
+        }
+    )*};
+}
+
+impl<'de> Visitor<'de> for Copier<'_> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("JSON")
+    }
+
+    scalars!(visit_bool: bool, visit_i64: i64, visit_u64: u64, visit_f64: f64, visit_str: &str);
+
+    fn visit_unit<E: Error>(mut self) -> Result<(), E> {
+        self.write(())
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut items: A) -> Result<(), A::Error> {
+        self.json.push(b'[');
+        while items.next_element_seed(self.below(self.omit))?.is_some() {
+            self.json.push(b',');
+        }
+        self.close(b']');
+        Ok(())
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut fields: A) -> Result<(), A::Error> {
+        self.json.push(b'{');
+        while let Some(omit) = fields.next_key_seed(Name(self.below(self.omit)))? {
+            if let Omit::All = omit {
+                fields.next_value::<IgnoredAny>()?;
+                continue;
+            }
+            self.json.push(b':');
+            fields.next_value_seed(self.below(omit))?;
+            self.json.push(b',');
+        }
+        self.close(b'}');
+        Ok(())
+    }
+}
+
+/// Copies the name of a field that stays, and tells what is left out of its value.
+struct Name<'a>(Copier<'a>);
+
+impl<'de> DeserializeSeed<'de> for Name<'_> {
+    type Value = Omit;
+
+    fn deserialize<D: Deserializer<'de>>(self, source: D) -> Result<Omit, D::Error> {
+        source.deserialize_str(self)
+    }
+}
+
+impl Visitor<'_> for Name<'_> {
+    type Value = Omit;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a field's name")
+    }
+
+    fn visit_str<E: Error>(mut self, name: &str) -> Result<Omit, E> {
+        match self.0.omit.of(name) {
+            Omit::All => Ok(Omit::All),
+            omit => self.0.write(name).map(|()| omit),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn fields_go_where_they_are_named_and_nowhere_else() {
+        const OMIT: Omit = Omit::Within(&[("a", Omit::Within(&[("x", Omit::All)]))]);
+        let rest = json!({"x": [1, -2, 0.5, null, true, "\"ä\n,", [], {}], "\"": ","});
+        let whole = json!({"a": [{"x": 1}, {"w": rest, "x": {}, "y": 2}], "x": rest});
+        let pruned = json!({"a": [{}, {"w": rest, "y": 2}], "x": rest});
+        assert_eq!(OMIT.prune(&whole).unwrap(), pruned.to_string());
+    }
+}

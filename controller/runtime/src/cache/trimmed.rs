@@ -1,0 +1,60 @@
+//! An object as a store keeps it, from the moment it is read: so a list is never held whole.
+
+use super::Stored;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::Resource;
+use serde::de::{Deserialize, DeserializeOwned, Deserializer, Error};
+use std::{borrow::Cow, sync::Arc};
+
+/// An object without what no component reads.
+#[derive(Clone, Debug)]
+pub(crate) struct Trimmed<K>(pub Arc<K>);
+
+impl<K: Stored> From<K> for Trimmed<K> {
+    fn from(mut object: K) -> Self {
+        object.object_meta_mut().managed_fields = None;
+        object.trim();
+        // A clone has no spare capacity, as decoded lists have.
+        Trimmed(Arc::new(object.clone()))
+    }
+}
+
+impl<'de, K: Stored + DeserializeOwned> Deserialize<'de> for Trimmed<K> {
+    fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Self, D::Error> {
+        let json = K::UNREAD.prune(source)?;
+        serde_json::from_str::<K>(&json).map(Self::from).map_err(D::Error::custom)
+    }
+}
+
+impl<K: Resource + Clone> Resource for Trimmed<K> {
+    type DynamicType = K::DynamicType;
+    type Scope = K::Scope;
+
+    fn kind(names: &K::DynamicType) -> Cow<'_, str> {
+        K::kind(names)
+    }
+
+    fn group(names: &K::DynamicType) -> Cow<'_, str> {
+        K::group(names)
+    }
+
+    fn version(names: &K::DynamicType) -> Cow<'_, str> {
+        K::version(names)
+    }
+
+    fn plural(names: &K::DynamicType) -> Cow<'_, str> {
+        K::plural(names)
+    }
+
+    fn metadata_api() -> bool {
+        K::metadata_api()
+    }
+
+    fn meta(&self) -> &ObjectMeta {
+        self.0.meta()
+    }
+
+    fn meta_mut(&mut self) -> &mut ObjectMeta {
+        Arc::make_mut(&mut self.0).meta_mut()
+    }
+}
