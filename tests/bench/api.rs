@@ -1,8 +1,8 @@
 //! The API server alone: start, writes, reads, lists, watches.
 
-use crate::process::{Server, cpu_us, load, median, resident_mb};
+use crate::process::{Server, cpu_us, load, median};
 use crate::{Figure, Target};
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, Seek, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -37,20 +37,20 @@ pub fn creates() -> Vec<Figure> {
     let rate = load(&server.kubeconfig(), &["creates", "64", &total.to_string(), "c"])[0];
     let cpu = (cpu_us(server.pid()) - before) / f64::from(total);
     server.stop();
-    let floor = sync_floor();
+    let floor = sync_floor(64 << 10);
     vec![
         Figure {
             name: "durable creates of 1 KiB, 64 connections",
             value: rate,
             unit: "/s",
-            target: Target::Above(7500.0),
+            target: Target::Above(15_000.0),
             note: format!("one fdatasync of 64 KiB at a time: {floor:.0}/s"),
         },
         Figure {
             name: "server CPU a create",
             value: cpu,
             unit: "µs",
-            target: Target::Below(130.0),
+            target: Target::Below(100.0),
             note: "TLS included".into(),
         },
     ]
@@ -67,7 +67,7 @@ pub fn members() -> Vec<Figure> {
     let (before, total) = (cpu(), 20_000);
     let measured = load(Path::new(&all), &["creates", "64", &total.to_string(), "c"]);
     let each = (cpu() - before) / f64::from(total);
-    servers.into_iter().for_each(Server::stop);
+    servers.into_iter().for_each(|server| drop(server.stop()));
     let figure = |name, value, unit, target, note: &str| {
         let note = note.to_owned();
         Figure { name, value, unit, target, note }
@@ -85,76 +85,51 @@ pub fn members() -> Vec<Figure> {
     ]
 }
 
-/// How often this disk takes 64 KiB durably in a second.
-fn sync_floor() -> f64 {
+/// How often this disk takes so many bytes durably in a second, in a file that is there already, as
+/// the log's are.
+pub fn sync_floor(bytes: usize) -> f64 {
     let dir = tempfile::tempdir().expect("a folder");
     let mut file = std::fs::File::create(dir.path().join("f")).expect("a file");
+    let block = vec![1; bytes];
+    file.write_all(&block.repeat(500)).and_then(|()| file.sync_all()).expect("room");
+    file.rewind().expect("its beginning");
     let began = std::time::Instant::now();
     for _ in 0..500 {
-        file.write_all(&[0u8; 65536]).expect("a write");
+        file.write_all(&block).expect("a write");
         file.sync_data().expect("a sync");
     }
     500.0 / began.elapsed().as_secs_f64()
 }
 
-/// Reads of one pod.
-pub fn get() -> Vec<Figure> {
-    let (server, _) = Server::start();
-    load(&server.kubeconfig(), &["pods", "1"]);
-    load(&server.kubeconfig(), &["gets", "8", "2000"]);
-    let before = cpu_us(server.pid());
-    let total = 30_000;
-    let rate = load(&server.kubeconfig(), &["gets", "8", &total.to_string()])[0];
-    let cpu = (cpu_us(server.pid()) - before) / f64::from(total);
-    server.stop();
-    vec![Figure {
-        name: "server CPU a GET of a pod",
-        value: cpu,
-        unit: "µs",
-        target: Target::Below(25.0),
-        note: format!("{rate:.0}/s from 8 connections"),
-    }]
-}
-
-/// Lists of 10,000 pods, plain and compressed.
+/// Lists of 10,000 pods in each form.
 pub fn list() -> Vec<Figure> {
     let (server, _) = Server::start();
     load(&server.kubeconfig(), &["pods", "10000"]);
-    let memory = resident_mb(server.pid());
-    let measure = |name, gzip: &[&str], limit| {
-        let args = [&["lists", "1"], gzip].concat();
-        load(&server.kubeconfig(), &args);
+    let cases = [
+        ("server CPU a LIST of 10,000 pods", "json", 5, 40.0),
+        ("  with gzip", "gzip", 5, 250.0),
+        ("  as protobuf, the first time", "protobuf", 1, 30.0),
+        ("  as protobuf, again", "protobuf", 5, 30.0),
+    ];
+    let figures = cases.map(|(name, form, times, limit)| {
         let before = cpu_us(server.pid());
-        let took = load(&server.kubeconfig(), &[&["lists", "5"], gzip].concat());
-        let cpu = (cpu_us(server.pid()) - before) / 5.0 / 1000.0;
+        let took = load(&server.kubeconfig(), &["lists", &times.to_string(), form]);
         Figure {
             name,
-            value: cpu,
+            value: (cpu_us(server.pid()) - before) / f64::from(times) / 1000.0,
             unit: "ms",
             target: Target::Below(limit),
             note: format!("{:.1} MB in {:.0} ms", took[1] / 1e6, took[0] * 1000.0),
         }
-    };
-    let plain = measure("server CPU a LIST of 10,000 pods", &[], 40.0);
-    let gzip = measure("the same with gzip", &["gzip"], 250.0);
+    });
     server.stop();
-    vec![
-        plain,
-        gzip,
-        Figure {
-            name: "memory of the server with 10,000 pods",
-            value: memory,
-            unit: "MB",
-            target: Target::Below(300.0),
-            note: "pods of 2.4 KB that nobody schedules".into(),
-        },
-    ]
+    figures.into()
 }
 
 /// One writer, 1,000 watchers.
 pub fn watch() -> Vec<Figure> {
     let (server, _) = Server::start();
-    let (watchers, writes) = (1000, 100);
+    let (watchers, writes) = (1000, 500);
     let own = std::env::current_exe().expect("a path of this program");
     let mut child = Command::new(own)
         .arg("load")
@@ -178,10 +153,7 @@ pub fn watch() -> Vec<Figure> {
         name: "server CPU a delivery, 1 writer, 1,000 watchers",
         value: cpu / numbers[0],
         unit: "µs",
-        target: Target::Below(15.0),
-        note: format!(
-            "{:.0} deliveries in {:.1} s, p99 {:.0} ms",
-            numbers[0], numbers[1], numbers[2]
-        ),
+        target: Target::Below(5.0),
+        note: format!("{:.0} deliveries/s, p99 {:.0} ms", numbers[0] / numbers[1], numbers[2]),
     }]
 }

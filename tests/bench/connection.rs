@@ -1,17 +1,19 @@
-//! One keep-alive TLS connection with the administrator's certificate, HTTP/1.1.
+//! One keep-alive TLS connection with the administrator's certificate, HTTP/1.1 as a rule.
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper_util::rt::TokioIo;
+use hyper::client::conn::http2;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use std::path::Path;
 use std::sync::Arc;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
 type Fault = Box<dyn std::error::Error + Send + Sync>;
 
@@ -55,12 +57,22 @@ impl Credentials {
         self.try_connect().await.expect("a connection")
     }
 
-    pub async fn try_connect(&self) -> Result<Connection, Fault> {
+    /// A connection of HTTP/2, as nodes have it.
+    pub async fn multiplexed(&self) -> Result<http2::SendRequest<Full<Bytes>>, Fault> {
+        let (sender, driver) = http2::handshake(TokioExecutor::new(), self.dial().await?).await?;
+        tokio::spawn(driver);
+        Ok(sender)
+    }
+
+    async fn dial(&self) -> Result<TokioIo<TlsStream<TcpStream>>, Fault> {
         let tcp = TcpStream::connect(&self.address).await?;
         tcp.set_nodelay(true)?;
         let name = ServerName::try_from("localhost")?;
-        let tls = TlsConnector::from(self.tls.clone()).connect(name, tcp).await?;
-        let (sender, driver) = handshake(TokioIo::new(tls)).await?;
+        Ok(TokioIo::new(TlsConnector::from(self.tls.clone()).connect(name, tcp).await?))
+    }
+
+    pub async fn try_connect(&self) -> Result<Connection, Fault> {
+        let (sender, driver) = handshake(self.dial().await?).await?;
         tokio::spawn(async move {
             let _ = driver.await;
         });
@@ -85,7 +97,7 @@ impl Lines {
     pub async fn next(&mut self) -> Option<&[u8]> {
         let mut seen = self.start;
         loop {
-            if let Some(at) = self.buffer[seen..].iter().position(|byte| *byte == b'\n') {
+            if let Some(at) = memchr::memchr(b'\n', &self.buffer[seen..]) {
                 let line = self.start..seen + at;
                 self.start = line.end + 1;
                 return Some(&self.buffer[line]);

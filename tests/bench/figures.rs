@@ -13,6 +13,7 @@ mod dns;
 mod fairness;
 mod ingress;
 mod kv;
+mod large;
 mod load;
 mod node;
 mod policies;
@@ -96,15 +97,20 @@ const GROUPS: &[Group] = &[
     group("start", false, || show(api::start())),
     group("creates", false, || show(api::creates())),
     group("creates-members", false, || show(api::members())),
-    group("get", false, || show(api::get())),
     group("list", false, || show(api::list())),
     group("watch", false, || show(api::watch())),
     group("api", false, || show(requests::all())),
+    group("api-pods", false, || show(requests::pods())),
     group("fairness", false, || show(fairness::floods())),
     group("scale", false, || show(scale::hollow())),
+    group("scale-back", false, || show(scale::came_and_went())),
+    group("large-1000", false, || show(large::cluster(1000))),
+    group("large-3000", false, || show(large::cluster(3000))),
+    group("large-10000", false, || show(large::cluster(10_000))),
     group("workloads", false, || show(workloads::thousand_pods())),
     group("workloads-ended", false, || show(workloads::finished_jobs())),
-    group("scheduler", false, || show(scheduler::decisions())),
+    group("scheduler", false, || show(scheduler::alone::decisions())),
+    group("scheduler-api", false, || show(scheduler::through_api::bound())),
     group("kv-puts", false, kv::puts),
     group("kv-memory", false, kv::memory),
     group("kv-failover", false, kv::failover),

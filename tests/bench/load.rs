@@ -2,6 +2,7 @@
 //! Each run prints numbers; what they mean stands at the function.
 
 use crate::connection::{Connection, Credentials, Lines};
+use crate::process::{cpu_us, percentile};
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use parking_lot::Mutex;
@@ -17,6 +18,12 @@ const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// How the line of an event begins that tells of something new.
 const ADDED: &[u8] = b"{\"type\":\"ADDED\"";
 const PODS: &str = "/api/v1/namespaces/default/pods";
+const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
+/// What a node says of a pod that has started.
+const RUNNING: &str = r#"{"status":{"phase":"Running","podIP":"10.42.0.7","hostIP":"192.0.2.1",
+"conditions":[{"type":"Ready","status":"True"},{"type":"Initialized","status":"True"}],
+"containerStatuses":[{"name":"c","image":"web:1","imageID":"web@1","ready":true,"restartCount":0,
+"state":{"running":{"startedAt":"2026-01-01T00:00:00Z"}}}]}}"#;
 
 /// `load KUBECONFIG[,KUBECONFIG…] WHAT NUMBER…`; connections are spread over several servers.
 pub fn main(args: &[String]) {
@@ -28,9 +35,8 @@ pub fn main(args: &[String]) {
     runtime.expect("a runtime").block_on(async {
         match args[1].as_str() {
             "creates" => creates(&servers, number(2), number(3), &args[4]).await,
-            "gets" => gets(credentials, number(2), number(3)).await,
             "pods" => pods(credentials, number(2)).await,
-            "lists" => lists(credentials, number(2), args.get(3).is_some()).await,
+            "lists" => lists(credentials, number(2), &args[3]).await,
             "binds" => binds(credentials, number(2)).await,
             "requests" => {
                 requests(credentials, &args[2], number(3), number(4), &args[5]).await;
@@ -51,7 +57,7 @@ fn configmap(name: &str) -> Bytes {
 }
 
 /// Runs `each` for 0..total over some connections, one request in flight on each.
-async fn over<F>(servers: &[Credentials], connections: usize, total: usize, each: F)
+pub async fn over<F>(servers: &[Credentials], connections: usize, total: usize, each: F)
 where
     F: AsyncFn(&mut Connection, usize) + Clone + 'static,
 {
@@ -87,13 +93,12 @@ async fn creates(servers: &[Credentials], connections: usize, total: usize, pref
     })
     .await;
     let rate = total as f64 / began.elapsed().as_secs_f64();
-    let mut times = times.take();
-    times.sort_by(f64::total_cmp);
-    println!("{rate} {}", times[(times.len() - 1) * 99 / 100]);
+    println!("{rate} {}", percentile(times.take(), 99));
 }
 
 /// Sends requests of one kind; prints requests per second, the 99th percentile of their times in
-/// milliseconds, and the bytes of the last answer. What is read or changed is made before.
+/// milliseconds, the bytes of the last answer, the median time, and its own microseconds of CPU a
+/// request. ConfigMaps that are read or changed are made before.
 async fn requests(
     credentials: &Credentials,
     what: &str,
@@ -131,9 +136,9 @@ async fn requests(
     })
     .await;
     let rate = total as f64 / began.elapsed().as_secs_f64();
-    let mut times = times.take();
-    times.sort_by(f64::total_cmp);
-    println!("{rate} {} {}", times[(times.len() - 1) * 99 / 100], bytes.get());
+    let [p50, p99] = [50, 99].map(|rank| percentile(times.borrow().clone(), rank));
+    let own = cpu_us(std::process::id()) / total as f64;
+    println!("{rate} {p99} {} {p50} {own}", bytes.get());
 }
 
 /// Method, path, content type and body of a request.
@@ -163,28 +168,24 @@ fn request(
                 .replace("\"key\":\"x", &format!("\"key\":\"{index}x"));
             ("PATCH", path, "application/apply-patch+yaml", text.into())
         }
+        "create-pod" => ("POST", PODS.into(), JSON, pod(index, "nobody")),
+        "get-pod" => ("GET", format!("{PODS}/pod-{index}"), "", Bytes::new()),
+        "report-pod" => {
+            let path = format!("{PODS}/pod-{index}/status");
+            ("PATCH", path, "application/strategic-merge-patch+json", RUNNING.into())
+        }
+        "delete-pod" => ("DELETE", format!("{PODS}/pod-{index}"), "", Bytes::new()),
+        "renew" => {
+            let path = format!("{LEASES}/hollow-{}", index % 1000);
+            let body = format!(r#"{{"spec":{{"renewTime":"{:.6}"}}}}"#, jiff::Timestamp::now());
+            ("PATCH", path, "application/merge-patch+json", body.into())
+        }
         "list" => ("GET", PODS.into(), "", Bytes::new()),
         "constant-get" => ("GET", "/small".into(), "", Bytes::new()),
         "constant-post" => ("POST", "/small".into(), JSON, configmap("constant")),
         "constant-list" => ("GET", "/large".into(), "", Bytes::new()),
         other => panic!("no request {other:?}"),
     }
-}
-
-/// Reads one pod; prints reads per second.
-async fn gets(credentials: &Credentials, connections: usize, total: usize) {
-    let began = Instant::now();
-    over(
-        slice::from_ref(credentials),
-        connections,
-        total,
-        async |connection: &mut Connection, _| {
-            let (status, _) = connection.get(&format!("{PODS}/pod-0")).await.expect("an answer");
-            assert_eq!(status, 200);
-        },
-    )
-    .await;
-    println!("{}", total as f64 / began.elapsed().as_secs_f64());
 }
 
 /// A pod of about 2.4 KB once the server has filled it in.
@@ -213,15 +214,19 @@ async fn pods(credentials: &Credentials, total: usize) {
 }
 
 /// Lists all pods some times; prints seconds a list and its bytes.
-async fn lists(credentials: &Credentials, times: usize, gzip: bool) {
+async fn lists(credentials: &Credentials, times: usize, form: &str) {
     let mut connection = credentials.connect().await;
-    let headers: &[(&str, &str)] = if gzip { &[("accept-encoding", "gzip")] } else { &[] };
+    let headers: &[(&str, &str)] = match form {
+        "gzip" => &[("accept-encoding", "gzip")],
+        "protobuf" => &[("accept", "application/vnd.kubernetes.protobuf")],
+        _ => &[],
+    };
     let began = Instant::now();
     let mut bytes = 0;
     for _ in 0..times {
         let answer = connection.send("GET", PODS, headers, Bytes::new()).await.expect("an answer");
         assert_eq!(answer.status(), 200);
-        assert_eq!(answer.headers().contains_key("content-encoding"), gzip);
+        assert_eq!(answer.headers().contains_key("content-encoding"), form == "gzip");
         bytes = 0;
         let mut body = answer.into_body();
         while let Some(frame) = body.frame().await {
@@ -280,16 +285,18 @@ async fn watchers(credentials: &Credentials, count: usize, writes: usize) {
     }
     done.notified().await;
     let took = began.elapsed().as_secs_f64();
-    let mut times = std::mem::take(&mut *times.lock());
-    times.sort_by(f64::total_cmp);
-    let p99 = times[(times.len() - 1) * 99 / 100];
+    let p99 = percentile(std::mem::take(&mut *times.lock()), 99);
     println!("{} {took} {p99}", delivered.load(Ordering::Relaxed));
 }
 
 /// Which of the watched objects a line is about.
 fn watched(line: &[u8]) -> Option<usize> {
-    const NAME: &[u8] = b"\"name\":\"watched-";
-    let at = line.windows(NAME.len()).position(|w| w == NAME)? + NAME.len();
+    number_after(line, b"\"name\":\"watched-")
+}
+
+/// The number behind the first occurrence of a text.
+pub fn number_after(line: &[u8], text: &[u8]) -> Option<usize> {
+    let at = memchr::memmem::find(line, text)? + text.len();
     let digits = line[at..].iter().take_while(|b| b.is_ascii_digit()).count();
     std::str::from_utf8(&line[at..at + digits]).ok()?.parse().ok()
 }
@@ -297,25 +304,10 @@ fn watched(line: &[u8]) -> Option<usize> {
 /// Creates pods over 32 connections and watches until the last is bound; prints pods per second
 /// from the first create to the last binding seen, and the seconds the creates alone took.
 async fn binds(credentials: &Credentials, total: usize) {
-    let mut connection = credentials.connect().await;
-    let (_, list) = connection.get(&format!("{PODS}?limit=1")).await.expect("a list");
-    let list: serde_json::Value = serde_json::from_slice(&list).expect("JSON");
-    let revision = list["metadata"]["resourceVersion"].as_str().expect("a revision");
-    // A pod comes into the sight of this watch when it is bound.
-    let path = format!(
-        "{PODS}?watch=true&timeoutSeconds=600&fieldSelector=spec.nodeName%21%3D\
-         &resourceVersion={revision}"
-    );
-    let answer = connection.send("GET", &path, &[], Bytes::new()).await.expect("an answer");
-    assert_eq!(answer.status(), 200);
-    let mut lines = Lines::new(answer.into_body());
+    let bound = bindings(credentials, PODS, total).await;
     let began = Instant::now();
     let bound = async {
-        let mut left = total;
-        while left > 0 {
-            let line = lines.next().await.expect("the watch goes on");
-            left -= usize::from(line.starts_with(ADDED));
-        }
+        bound.await;
         began.elapsed().as_secs_f64()
     };
     let created = async {
@@ -332,4 +324,31 @@ async fn binds(credentials: &Credentials, total: usize) {
     };
     let (bound, created) = tokio::join!(bound, created);
     println!("{} {created}", total as f64 / bound);
+}
+
+/// Begins to watch a collection of pods; what it gives ends once so many more of them are bound.
+pub async fn bindings(
+    credentials: &Credentials,
+    pods: &str,
+    total: usize,
+) -> impl Future<Output = ()> + use<> {
+    let mut connection = credentials.connect().await;
+    let (_, list) = connection.get(&format!("{pods}?limit=1")).await.expect("a list");
+    let list: serde_json::Value = serde_json::from_slice(&list).expect("JSON");
+    let revision = list["metadata"]["resourceVersion"].as_str().expect("a revision");
+    // A pod comes into the sight of this watch when it is bound.
+    let path = format!(
+        "{pods}?watch=true&timeoutSeconds=600&fieldSelector=spec.nodeName%21%3D\
+         &resourceVersion={revision}"
+    );
+    let answer = connection.send("GET", &path, &[], Bytes::new()).await.expect("an answer");
+    assert_eq!(answer.status(), 200);
+    async move {
+        let (mut lines, mut left) = (Lines::new(answer.into_body()), total);
+        while left > 0 {
+            let line = lines.next().await.expect("the watch goes on");
+            left -= usize::from(line.starts_with(ADDED));
+        }
+        drop(connection);
+    }
 }

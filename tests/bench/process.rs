@@ -3,6 +3,7 @@
 use crate::ports::free_port;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 /// `rkube server --no-agent` with a data directory of its own.
@@ -12,8 +13,10 @@ pub struct Server {
     url: String,
 }
 
+/// The program of this tree, or the one that `BENCH_RKUBE` names, to compare two builds.
 pub fn rkube() -> &'static str {
-    env!("CARGO_BIN_EXE_rkube")
+    static OTHER: LazyLock<Option<String>> = LazyLock::new(|| std::env::var("BENCH_RKUBE").ok());
+    OTHER.as_deref().unwrap_or(env!("CARGO_BIN_EXE_rkube"))
 }
 
 impl Server {
@@ -49,14 +52,18 @@ impl Server {
         members
     }
 
-    fn start_with(dir: tempfile::TempDir, more: &[&str]) -> (Self, Duration) {
+    /// With more flags.
+    pub fn start_with(dir: tempfile::TempDir, more: &[&str]) -> (Self, Duration) {
         let (port, peer_port) = (free_port(), free_port());
         let log = std::fs::File::create(dir.path().join("log")).expect("a log");
         let began = Instant::now();
-        let child = Command::new(rkube())
+        let child = Command::new("setpriv")
+            .args(["--pdeathsig", "KILL", rkube()])
             .args(["server", "--no-agent", "--log", "warn", "--advertise-address", "127.0.0.1"])
             .args(["--bind-address", "127.0.0.1", "--secure-port", &port.to_string()])
             .args(["--peer-port", &peer_port.to_string()])
+            // Room for the pods of 32,768 nodes.
+            .args(["--cluster-cidr", "10.128.0.0/9"])
             .args(more)
             .arg("--data-dir")
             .arg(dir.path())
@@ -66,7 +73,7 @@ impl Server {
             .spawn()
             .expect("rkube server");
         let server = Server { child, dir, url: format!("https://127.0.0.1:{port}") };
-        let deadline = began + Duration::from_secs(20);
+        let deadline = began + Duration::from_secs(120);
         while !server.is_ready() {
             assert!(Instant::now() < deadline, "the server is not ready: {}", server.log());
             std::thread::sleep(Duration::from_millis(1));
@@ -97,9 +104,10 @@ impl Server {
     }
 
     /// Ends it and gives the data directory back.
-    pub fn stop(mut self) {
+    pub fn stop(mut self) -> tempfile::TempDir {
         let _ = Command::new("kill").arg(self.child.id().to_string()).status();
         let _ = self.child.wait();
+        self.dir
     }
 }
 
@@ -162,7 +170,12 @@ pub fn load(kubeconfig: &Path, args: &[&str]) -> Vec<f64> {
 }
 
 /// The middle one.
-pub fn median(mut values: Vec<f64>) -> f64 {
+pub fn median(values: Vec<f64>) -> f64 {
+    percentile(values, 50)
+}
+
+/// The value that so many of a hundred are below.
+pub fn percentile(mut values: Vec<f64>, rank: usize) -> f64 {
     values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
+    values[values.len() * rank / 100]
 }

@@ -3,7 +3,7 @@
 
 use crate::api;
 use crate::kv::tls::Certificates;
-use crate::process::{Server, cpu_us, load};
+use crate::process::{Server, cpu_all_us, cpu_us, load, resident_mb};
 use crate::{Figure, Target};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -68,6 +68,55 @@ pub fn all() -> Vec<Figure> {
     figures.push(list());
     figures.extend(api::watch());
     figures
+}
+
+/// The life of 20,000 pods that nobody schedules, by 64 connections; then one writer alone.
+pub fn pods() -> Vec<Figure> {
+    const TOTAL: u32 = 20_000;
+    let floor = Constant::start(1);
+    let base = measure(floor.child.id(), &floor.kubeconfig(), "constant-get").cpu;
+    floor.stop();
+    let (server, _) = Server::start();
+    let run = |name, what, limit| {
+        let before = cpu_all_us(server.pid());
+        let numbers = load(&server.kubeconfig(), &["requests", what, "64", &TOTAL.to_string(), ""]);
+        let value = (cpu_all_us(server.pid()) - before) / f64::from(TOTAL);
+        let (rate, bytes, own) = (numbers[0], numbers[2], numbers[4]);
+        let note = format!(
+            "{:.1} × a constant body; {rate:.0}/s, the client {own:.0} µs; {bytes} bytes",
+            value / base
+        );
+        Figure { name, value, unit: "µs", target: Target::Below(limit), note }
+    };
+    let empty = resident_mb(server.pid());
+    let figures = vec![
+        run("create of a pod", "create-pod", 150.0),
+        run("get of a pod", "get-pod", 20.0),
+        Figure {
+            name: "memory a pod",
+            value: (resident_mb(server.pid()) - empty) * 1000.0 / f64::from(TOTAL),
+            unit: "KB",
+            target: Target::Below(5.0),
+            note: "with watch history and the controllers' cache".into(),
+        },
+        run("patch of a pod's status", "report-pod", 150.0),
+        run("delete of a pod", "delete-pod", 120.0),
+        one_writer(&server),
+    ];
+    server.stop();
+    figures
+}
+
+fn one_writer(server: &Server) -> Figure {
+    let p50 = load(&server.kubeconfig(), &["requests", "create", "1", "2000", "alone"])[3];
+    let sync = 1e6 / api::sync_floor(1024);
+    Figure {
+        name: "a create of one writer alone, p50",
+        value: p50 * 1000.0,
+        unit: "µs",
+        target: Target::Below(sync + 100.0),
+        note: format!("one fdatasync of 1 KiB: {sync:.0} µs"),
+    }
 }
 
 struct Measured {

@@ -1,13 +1,14 @@
-//! Simulated nodes in a process of their own; five thousand pods on a thousand of them.
+//! Simulated nodes in a process of their own; ten thousand pods on a thousand of them.
 
 use crate::connection::Credentials;
-use crate::process::{Server, block_on, cpu_us, load, resident_mb, rkube};
+use crate::process::{Server, block_on, cpu_us, load, memory_mb, resident_mb, rkube};
 use crate::{Figure, Target};
+use std::os::unix::fs::FileExt;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 const NODES: usize = 1000;
-const PODS: usize = 5000;
+const PODS: usize = 10_000;
 
 /// From the first create to the last binding.
 pub fn hollow() -> Vec<Figure> {
@@ -15,6 +16,7 @@ pub fn hollow() -> Vec<Figure> {
     let began = Instant::now();
     let nodes = HollowNodes::start(&server, NODES);
     let registered = began.elapsed().as_secs_f64();
+    let mut figures = leases(&server);
     let (before, nodes_before) = (cpu_us(server.pid()), cpu_us(nodes.pid()));
     let numbers = load(&server.kubeconfig(), &["binds", &PODS.to_string()]);
     let cpu = (cpu_us(server.pid()) - before) / PODS as f64;
@@ -22,17 +24,67 @@ pub fn hollow() -> Vec<Figure> {
     let memory = resident_mb(nodes.pid());
     nodes.stop();
     server.stop();
-    vec![Figure {
+    figures.push(Figure {
         name: "pods from create to bound, 1,000 nodes",
         value: numbers[0],
         unit: "/s",
-        target: Target::Above(2000.0),
+        target: Target::Above(5000.0),
         note: format!(
-            "5,000 created in {:.1} s; CPU a pod: server {cpu:.0} µs, nodes {nodes_cpu:.0} µs; \
+            "10,000 created in {:.1} s; CPU a pod: server {cpu:.0} µs, nodes {nodes_cpu:.0} µs; \
              nodes registered in {registered:.1} s, {memory:.0} MB",
             numbers[1]
         ),
+    });
+    figures
+}
+
+/// What stays of a hundred pods.
+pub fn came_and_went() -> Vec<Figure> {
+    let (server, _) = Server::start();
+    let nodes = HollowNodes::start(&server, 3);
+    let before = resident_mb(server.pid());
+    load(&server.kubeconfig(), &["binds", "100"]);
+    load(&server.kubeconfig(), &["requests", "delete-pod", "8", "100", ""]);
+    std::thread::sleep(Duration::from_secs(15));
+    let (value, heap) = (resident_mb(server.pid()), memory_mb(server.pid(), "RssAnon:"));
+    nodes.stop();
+    server.stop();
+    vec![Figure {
+        name: "the server 15 s after 100 pods came and went",
+        value,
+        unit: "MB",
+        target: Target::Below(50.0),
+        note: format!("{before:.0} MB before; {heap:.0} MB are not the program's file"),
     }]
+}
+
+/// What a heartbeat costs when it comes alone, with a sync of its own, and among many.
+fn leases(server: &Server) -> Vec<Figure> {
+    let figure = |name, count: usize, note: &str, work: &dyn Fn()| {
+        let before = cpu_us(server.pid());
+        work();
+        let value = (cpu_us(server.pid()) - before) / count as f64;
+        Figure { name, value, unit: "µs", target: Target::Below(60.0), note: note.into() }
+    };
+    let flat_out = || drop(load(&server.kubeconfig(), &["requests", "renew", "64", "20000", ""]));
+    // What follows from the nodes' coming ends.
+    std::thread::sleep(Duration::from_secs(3));
+    let one_round = || std::thread::sleep(Duration::from_secs(10));
+    let floor = format!("a bare fdatasync at that pace: {:.0} µs of CPU", lone_sync());
+    vec![
+        figure("server CPU a lease, 100 a second", NODES, &floor, &one_round),
+        figure("  flat out", 20_000, "64 connections", &flat_out),
+    ]
+}
+
+/// Microseconds of CPU for a small durable write after a pause.
+fn lone_sync() -> f64 {
+    let (file, before) = (tempfile::tempfile().expect("a file"), cpu_us(std::process::id()));
+    for _ in 0..200 {
+        file.write_all_at(&[1; 1024], 0).and_then(|()| file.sync_data()).expect("a write");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    (cpu_us(std::process::id()) - before) / 200.0
 }
 
 /// The process that simulates the nodes.
@@ -63,8 +115,9 @@ impl HollowNodes {
     }
 }
 
-fn wait_for_nodes(server: &Server, count: usize) {
-    let deadline = Instant::now() + Duration::from_secs(60);
+/// Until so many nodes are there without a taint.
+pub fn wait_for_nodes(server: &Server, count: usize) {
+    let deadline = Instant::now() + Duration::from_secs(300);
     block_on(async {
         let credentials = Credentials::read(&server.kubeconfig()).expect("a kubeconfig");
         let mut connection = credentials.connect().await;
@@ -78,7 +131,7 @@ fn wait_for_nodes(server: &Server, count: usize) {
                 return;
             }
             assert!(Instant::now() < deadline, "{usable} of {} nodes are usable", nodes.len());
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            tokio::time::sleep(Duration::from_millis(100.max(count as u64 / 5))).await;
         }
     });
 }

@@ -1,0 +1,80 @@
+//! Pods a second from the first create to the last binding, beside what upstream demands of itself.
+//! As there, nodes are objects without agents.
+
+use super::cases::{self, Case, HIGH, NAMESPACES, NODES};
+use crate::connection::{Connection, Credentials};
+use crate::load::{bindings, over};
+use crate::process::{Server, block_on, cpu_all_us};
+use crate::scale::wait_for_nodes;
+use crate::{Figure, Target};
+use bytes::Bytes;
+use serde_json::{Value, json};
+use std::convert::Infallible;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+const ALL_NODES: &str = "/api/v1/nodes";
+
+/// All cases that have a floor.
+pub fn bound() -> Vec<Figure> {
+    cases::all().iter().filter_map(|case| Some(measure(case, case.floor?))).collect()
+}
+
+fn measure(case: &Case, floor: f64) -> Figure {
+    let dir = tempfile::tempdir().expect("a folder");
+    let (server, _) = Server::start_with(dir, &["--node-monitor-grace-period", "3600"]);
+    let credentials = Credentials::read(&server.kubeconfig()).expect("a kubeconfig");
+    let [running, new, churning] = NAMESPACES.map(|name| format!("/api/v1/namespaces/{name}/pods"));
+    block_on(async {
+        let class = json!({"metadata": {"name": HIGH.0}, "value": HIGH.1});
+        let classes = "/apis/scheduling.k8s.io/v1/priorityclasses";
+        create(&credentials, classes, bodies([class])).await;
+        let namespaces = NAMESPACES.map(|name| json!({"metadata": {"name": name}}));
+        create(&credentials, "/api/v1/namespaces", bodies(namespaces)).await;
+        create(&credentials, ALL_NODES, bodies((0..NODES).map(cases::node))).await;
+    });
+    wait_for_nodes(&server, NODES);
+    block_on(create(&credentials, &running, bodies(case.running())));
+    let pods = bodies(case.waiting());
+    let count = pods.len();
+    let (began, before) = (Instant::now(), cpu_all_us(server.pid()));
+    block_on(async {
+        let bound = bindings(&credentials, &new, count).await;
+        tokio::select! {
+            _ = async { tokio::join!(create(&credentials, &new, pods), bound) } => {}
+            never = churn(&credentials, &churning, case) => match never {},
+        }
+    });
+    let value = count as f64 / began.elapsed().as_secs_f64();
+    let note =
+        format!("server CPU a pod {:.0} µs", (cpu_all_us(server.pid()) - before) / count as f64);
+    server.stop();
+    Figure { name: case.name, value, unit: "/s", target: Target::Above(floor), note }
+}
+
+fn bodies(objects: impl IntoIterator<Item = Value>) -> Rc<[Bytes]> {
+    objects.into_iter().map(|object| object.to_string().into()).collect()
+}
+
+async fn create(credentials: &Credentials, path: &str, bodies: Rc<[Bytes]>) {
+    let (path, count) = (path.to_owned(), bodies.len());
+    let one = async move |connection: &mut Connection, i: usize| {
+        connection.create(&path, bodies[i].clone()).await;
+    };
+    over(std::slice::from_ref(credentials), count.min(32), count, one).await;
+}
+
+/// Five times a second one more pod of the churn, and a cordoned node that comes and goes.
+async fn churn(credentials: &Credentials, pods: &str, case: &Case) -> Infallible {
+    let mut connection = credentials.connect().await;
+    let mut node = cases::node(NODES);
+    node["spec"] = json!({"unschedulable": true});
+    let mut ticks = tokio::time::interval(Duration::from_millis(200));
+    for pod in (0..).map_while(|i| case.churn(i)) {
+        connection.create(pods, pod.to_string().into()).await;
+        connection.create(ALL_NODES, node.to_string().into()).await;
+        ticks.tick().await;
+        connection.delete(&format!("{ALL_NODES}/{}", cases::node_name(NODES))).await;
+    }
+    std::future::pending().await
+}
