@@ -65,7 +65,7 @@ impl Reconcile for Rule {
         let mut ended = Vec::new();
         for pod in &view.pods {
             let leaves = pod.metadata.deletion_timestamp.is_some();
-            match node_of(pod) {
+            match pod.node() {
                 None if leaves => plan.push(Action::Remove(pod.clone())),
                 Some(node) if leaves && view.given_up.contains(node) => {
                     plan.push(Action::Remove(pod.clone()));
@@ -89,10 +89,6 @@ impl Reconcile for Rule {
         plan.actions.extend(ended.into_iter().take(surplus).map(Action::Remove));
         plan
     }
-}
-
-fn node_of(pod: &Pod) -> Option<&str> {
-    pod.spec.as_ref()?.node_name.as_deref().filter(|node| !node.is_empty())
 }
 
 /// The status with which a pod ends that has not ended by itself. Its owner may wait for that: a job
@@ -129,7 +125,7 @@ pub(crate) async fn start(ctx: Context) {
         let leaves = |pod: &Arc<Pod>| pod.metadata.deletion_timestamp.is_some();
         let leaving = change.new.as_ref().filter(|pod| leaves(pod));
         let leaving = leaving.filter(|_| !change.old.as_ref().is_some_and(leaves));
-        let node = leaving.and_then(|pod| of.named("", node_of(pod)?));
+        let node = leaving.and_then(|pod| of.named("", pod.node()?));
         node.is_some_and(|node| is_given_up(&node)).then_some(()).into_iter().collect()
     });
     queue.add(());
@@ -169,7 +165,7 @@ impl Controller for PodGc {
 
     fn view(&self, _key: &()) -> Option<View> {
         let (pods, now) = (self.pods.list(), self.ctx.clock.now());
-        let named: HashSet<&str> = pods.iter().filter_map(|pod| node_of(pod)).collect();
+        let named: HashSet<&str> = pods.iter().filter_map(|pod| pod.node()).collect();
         let missing = named.into_iter().filter(|node| self.nodes.named("", node).is_none());
         let mut gone = self.gone.lock();
         let since = missing.map(|n| (n.to_owned(), gone.get(n).copied().unwrap_or(now))).collect();
@@ -184,7 +180,7 @@ impl Controller for PodGc {
         match action {
             Action::Remove(pod) => self.remove(&pod, false).await?,
             Action::RemoveOrphan(pod) => {
-                let node = ObjectKey::cluster(node_of(&pod).unwrap_or_default());
+                let node = ObjectKey::cluster(pod.node().unwrap_or_default());
                 if self.ctx.client.get_live::<Node>(&node).await?.is_none() {
                     self.remove(&pod, true).await?;
                 }

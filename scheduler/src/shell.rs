@@ -381,8 +381,7 @@ impl Shell {
         if is_terminal(pod) {
             return self.gone(pod.metadata.uid.as_deref().unwrap_or_default());
         }
-        let node = node_of(pod);
-        if !node.is_empty() {
+        if let Some(node) = pod.node() {
             let Some(events) = bound_pod_events(old, pod) else { return ClusterEvents::default() };
             let info = Arc::new(PodInfo::of(pod));
             self.queue.remove(&info.uid);
@@ -655,14 +654,9 @@ fn ended_well(ended: Result<Outcome, JoinError>) -> Outcome {
     }
 }
 
-fn node_of(pod: &Pod) -> &str {
-    pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or_default()
-}
-
 /// What a change of a bound pod may mean to those that wait; None if scheduling looks at nothing of it.
 fn bound_pod_events(old: Option<&Pod>, new: &Pod) -> Option<ClusterEvents> {
-    let was_there =
-        |old: &&Pod| old.metadata.uid == new.metadata.uid && node_of(old) == node_of(new);
+    let was_there = |old: &&Pod| old.metadata.uid == new.metadata.uid && old.node() == new.node();
     let Some(old) = old.filter(was_there) else { return Some(ClusterEvents::POD_ADDED) };
     let terminating = |pod: &Pod| pod.metadata.deletion_timestamp.is_some();
     let changes = [

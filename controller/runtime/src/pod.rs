@@ -26,6 +26,13 @@ pub struct Pod {
     pub status: Option<PodStatus>,
 }
 
+impl Pod {
+    /// The node to which it is bound.
+    pub fn node(&self) -> Option<&str> {
+        self.spec.as_ref()?.node_name.as_deref().filter(|node| !node.is_empty())
+    }
+}
+
 /// A pod's node, and behind `Deref` the rest of its spec, which names none.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Spec {

@@ -92,10 +92,6 @@ fn name_of(volume: &PersistentVolume) -> Option<String> {
     csi(volume).map(|csi| unique_name(&csi.driver, &csi.volume_handle))
 }
 
-fn node_of(pod: &Pod) -> Option<&str> {
-    pod.spec.as_ref()?.node_name.as_deref().filter(|node| !node.is_empty())
-}
-
 /// What of a node matters here. Its status is written all the time for other reasons.
 fn matters(node: &Node) -> impl PartialEq + '_ {
     let status = node.status.as_ref();
@@ -143,7 +139,7 @@ impl Attacher {
     }
 
     fn of_pod(&self, pod: &Pod) -> Vec<String> {
-        if node_of(pod).is_none() {
+        if pod.node().is_none() {
             return Vec::new();
         }
         let namespace = pod.metadata.namespace.as_deref().unwrap_or("");
@@ -180,7 +176,7 @@ impl Attacher {
             volume_name(&claim) == name(&volume.metadata) && claim.metadata.uid == reference.uid
         });
         let mut pods = self.pods.by_index(Index::Claim, &key.to_string());
-        pods.retain(|pod| is_bound && node_of(pod).is_some() && needs_volumes(pod));
+        pods.retain(|pod| is_bound && pod.node().is_some() && needs_volumes(pod));
         pods
     }
 
@@ -306,7 +302,7 @@ impl Controller for Attacher {
         let mut users = BTreeMap::<String, Vec<Arc<Pod>>>::new();
         if self.attaches(&csi(&volume)?.driver) {
             for pod in volumes.iter().flat_map(|volume| self.users(volume)) {
-                users.entry(node_of(&pod).unwrap_or_default().to_owned()).or_default().push(pod);
+                users.entry(pod.node().unwrap_or_default().to_owned()).or_default().push(pod);
             }
         }
         users.values_mut().for_each(|pods| pods.sort_by_key(|pod| pod.metadata.uid.clone()));

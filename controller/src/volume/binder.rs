@@ -64,10 +64,6 @@ pub(crate) async fn start(ctx: Context) {
     }
 }
 
-fn node_of(pod: &Pod) -> Option<&str> {
-    pod.spec.as_ref()?.node_name.as_deref().filter(|node| !node.is_empty())
-}
-
 fn is_unbound(claim: &PersistentVolumeClaim) -> bool {
     annotation(&claim.metadata, BIND_COMPLETED).is_empty()
 }
@@ -97,7 +93,7 @@ impl Binder {
         });
         let claims = self.claims.clone();
         queue.feed(&self.pods, move |change: &Change<Pod>| {
-            let has_node = |pod: &Arc<Pod>| node_of(pod).is_some();
+            let has_node = |pod: &Arc<Pod>| pod.node().is_some();
             if change.old.as_ref().map(has_node) == change.new.as_ref().map(has_node) {
                 return Vec::new();
             }
@@ -132,7 +128,7 @@ impl Binder {
 
     /// The pods that wait for a node and use a claim.
     fn waiting_pods(&self, claim: &ObjectKey) -> Vec<String> {
-        let waits = |pod: &&Arc<Pod>| node_of(pod).is_none() && !is_terminal(pod);
+        let waits = |pod: &&Arc<Pod>| pod.node().is_none() && !is_terminal(pod);
         let pods = self.pods.by_index(Index::Claim, &claim.to_string());
         let mut names: Vec<_> =
             pods.iter().filter(waits).filter_map(|pod| pod.metadata.name.clone()).collect();
