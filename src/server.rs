@@ -220,6 +220,7 @@ impl Components {
             &self.tasks,
             local_client(&self.server, "system:kube-controller-manager"),
         );
+        let _end = caches.end_on_drop();
         tokio::join!(self.run_controllers(&term, &caches), self.run_scheduler(&term, &caches));
     }
 
@@ -275,6 +276,7 @@ mod tests {
         server: Arc<ApiServer>,
         client: kube::Client,
         terms: watch::Sender<Option<u64>>,
+        tasks: Tasks,
         stop: CancellationToken,
         _dir: tempfile::TempDir,
     }
@@ -293,10 +295,10 @@ mod tests {
                 metrics: Metrics::default(),
                 scheduler_metrics: rkube_scheduler::Metrics::default(),
             };
-            let ended = stop.clone();
+            let (ended, tasks) = (stop.clone(), components.tasks.clone());
             tokio::spawn(async move { components.lead(&scope, &ended).await });
             let client = local_client(&server, "test");
-            Stage { server, client, terms, stop, _dir: dir }
+            Stage { server, client, terms, tasks, stop, _dir: dir }
         }
 
         async fn count<K>(&self) -> usize
@@ -341,6 +343,26 @@ mod tests {
             },
         }))
         .unwrap()
+    }
+
+    #[tokio::test]
+    async fn the_caches_end_with_their_term() {
+        let stage = Stage::set().await;
+        let deployments = Api::<Deployment>::namespaced(stage.client.clone(), "default");
+        deployments.create(&PostParams::default(), &deployment()).await.unwrap();
+        stage.terms.send_replace(Some(stage.server.store().status().term));
+        stage.pods(3).await;
+        // The controller that attaches volumes has handlers that hold the caches.
+        let watches = || stage.tasks.get("cache of volumeattachments").is_some();
+        assert!(watches());
+        stage.terms.send_replace(None);
+        let start = Instant::now();
+        while watches() {
+            assert!(start.elapsed() < Duration::from_secs(20), "the caches still watch");
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        stage.stop.cancel();
+        stage.server.shutdown().await;
     }
 
     #[tokio::test]

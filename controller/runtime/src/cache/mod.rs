@@ -125,6 +125,12 @@ impl Caches {
         Caches { shared: Arc::new(shared) }
     }
 
+    /// Ends all watches when it is dropped, whoever still has a clone. A store's handler that holds a
+    /// [`Client`](crate::Client) holds one, and would keep them for ever.
+    pub fn end_on_drop(&self) -> DropGuard {
+        self.shared.stop.clone().drop_guard()
+    }
+
     /// The store of a kind; its watch starts with the first call.
     pub fn store<K: Cached>(&self) -> Store<K> {
         let (store, is_new) = self.known("");
