@@ -171,6 +171,9 @@ pub fn decide(seen: &Seen, history: &mut History, now: Timestamp) -> Decision {
     let (current, mut status) = (seen.target.wanted, Draft::new(&seen.autoscaler, now));
     let able = "the HPA controller was able to get the target's current scale";
     status.set(ABLE, true, ("SucceededGetScale", able));
+    if current > 0 && status.is(EMPTIED) {
+        status.emptied(false);
+    }
     let (mut actions, mut metrics) = (Vec::new(), Vec::new());
     let (to, why) = match decided_by(&seen.autoscaler, current) {
         By::Nobody => {
@@ -197,6 +200,9 @@ pub fn decide(seen: &Seen, history: &mut History, now: Timestamp) -> Decision {
     }
     let spec = &seen.autoscaler.spec;
     let empties = to == 0 && least(spec) == 0 && can_wake(spec);
+    if empties {
+        status.emptied(true);
+    }
     Decision { actions, rescale: Some(Rescale { from: current, to, why, empties, status }) }
 }
 
@@ -307,6 +313,12 @@ fn limited(
 }
 
 impl Rescale {
+    /// What must stand in the status before the scale is written. Were the leader to die between emptying
+    /// the target and saying so, the next would take it for switched off, and never wake it.
+    pub fn announcement(&self) -> Option<Value> {
+        self.empties.then(|| self.status.conditions())
+    }
+
     /// What to do once the scale is written, or is not.
     pub fn done(self, result: Result<(), String>) -> Vec<Action> {
         let Rescale { to, why, empties, mut status, .. } = self;
@@ -315,15 +327,7 @@ impl Rescale {
                 let message =
                     format!("the HPA controller was able to update the target scale to {to}");
                 status.set(ABLE, true, ("SucceededRescale", &message));
-                status.set(
-                    EMPTIED,
-                    empties,
-                    if empties {
-                        ("ScaledToZero", "the HPA controller scaled the workload to zero")
-                    } else {
-                        ("NotScaledToZero", "the HPA controller did not scale the workload to zero")
-                    },
-                );
+                status.emptied(empties);
                 status.desire(to);
                 status.scaled();
                 let message = format!("New size: {to}; reason: {why}");

@@ -19,9 +19,10 @@ use kube::api::ListParams;
 use parking_lot::Mutex;
 use rkube_api::selector::LabelSelector;
 use rkube_runtime::{
-    ActError, Cached, Change, Controller, EventType, ObjectKey, Pod, Recorder, Store, WorkQueue,
+    ActError, Cached, Change, ClientError, Controller, EventType, ObjectKey, Pod, Recorder, Store,
+    WorkQueue,
 };
-use serde_json::json;
+use serde_json::{Value, json};
 use std::{collections::HashMap, sync::Arc};
 
 /// How many autoscalers are looked at at once: most of the time is spent waiting for metrics.
@@ -146,13 +147,32 @@ impl Autoscalers {
         }
     }
 
-    async fn rescale(&self, key: &ObjectKey, target: &Target, rescale: Rescale) -> Vec<Action> {
+    async fn rescale(
+        &self,
+        key: &ObjectKey,
+        view: &View,
+        target: &Target,
+        rescale: Rescale,
+    ) -> Result<Vec<Action>, ClientError> {
         let client = &self.ctx.client;
+        if let Some(status) = rescale.announcement() {
+            self.patch_status(key, view, status).await?;
+        }
         let done = target.write(client.kube(), client.manager(), rescale.to).await;
         if let Some(known) = self.known.lock().get_mut(key).filter(|_| done.is_ok()) {
             known.history.scaled(rescale.from, rescale.to, self.ctx.clock.now());
         }
-        rescale.done(done)
+        Ok(rescale.done(done))
+    }
+
+    async fn patch_status(
+        &self,
+        key: &ObjectKey,
+        view: &View,
+        status: Value,
+    ) -> Result<(), ClientError> {
+        let patch = of_seen(&view.autoscaler.metadata, json!({"status": status}));
+        self.ctx.client.patch_status::<HorizontalPodAutoscaler>(key, patch).await.map(drop)
     }
 
     /// A status that can't be written is told, and no reason to scale anew before it is time.
@@ -164,10 +184,7 @@ impl Autoscalers {
                 self.events.event(autoscaler, kind, reason, &message);
             }
             Action::PatchStatus(status) => {
-                let patch = of_seen(&autoscaler.metadata, json!({"status": status}));
-                let done =
-                    self.ctx.client.patch_status::<HorizontalPodAutoscaler>(key, patch).await;
-                if let Err(error) = unless_gone(done) {
+                if let Err(error) = unless_gone(self.patch_status(key, view, status).await) {
                     let message = error.message();
                     self.events.event(
                         autoscaler,
@@ -212,7 +229,7 @@ impl Controller for Autoscalers {
                 let decision = self.judge(key, view, target.clone()).await?;
                 let mut actions = decision.actions;
                 if let Some(rescale) = decision.rescale {
-                    actions.extend(self.rescale(key, &target, rescale).await);
+                    actions.extend(self.rescale(key, view, &target, rescale).await?);
                 }
                 actions
             }

@@ -6,7 +6,7 @@ use k8s_openapi::api::autoscaling::v2::{
     HorizontalPodAutoscaler, HorizontalPodAutoscalerCondition, HorizontalPodAutoscalerStatus,
     MetricStatus,
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// Whether the target's scale can be read and written.
 pub(super) const ABLE: &str = "AbleToScale";
@@ -56,6 +56,14 @@ impl Draft {
         found.message = Some(message.into());
     }
 
+    pub(super) fn emptied(&mut self, is: bool) {
+        let why = match is {
+            true => ("ScaledToZero", "the HPA controller scaled the workload to zero"),
+            false => ("NotScaledToZero", "the HPA controller did not scale the workload to zero"),
+        };
+        self.set(EMPTIED, is, why);
+    }
+
     /// What was found, whatever comes of it.
     pub(super) fn observe(&mut self, current: i32, metrics: Vec<MetricStatus>) {
         self.new.current_replicas = Some(current);
@@ -69,6 +77,11 @@ impl Draft {
 
     pub(super) fn scaled(&mut self) {
         self.new.last_scale_time = Some(seconds(self.now));
+    }
+
+    /// The merge patch that writes the conditions, whatever they were.
+    pub(super) fn conditions(&self) -> Value {
+        json!({"conditions": self.new.conditions})
     }
 
     /// The merge patch that writes it; none if it says nothing new.

@@ -322,6 +322,7 @@ fn an_autoscaler_wakes_what_it_has_emptied() {
     };
     let rescale = with(0, 0).decide().rescale.unwrap();
     assert_eq!(rescale.to, 0);
+    let announced = rescale.announcement().unwrap();
     let Action::PatchStatus(status) = rescale.done(Ok(())).remove(1) else { panic!() };
     let message = "the HPA controller scaled the workload to zero";
     assert_eq!(status["conditions"][3], condition("ScaledToZero", "True", "ScaledToZero", message));
@@ -330,6 +331,13 @@ fn an_autoscaler_wakes_what_it_has_emptied() {
     assert_eq!(emptied(25_000, 0).scaled_to(), Some(3));
     assert_eq!(emptied(0, 2).scaled_to(), Some(2), "it may no longer be empty");
     assert_eq!(with(25_000, 0).wanting(0).scaled_to(), None, "somebody else emptied it");
+
+    // The leader died right after it had announced that, before or after it wrote the scale.
+    let orphaned = |total| with(total, 0).with(json!({"status": announced}));
+    let woken = orphaned(25_000).wanting(0).decide().rescale.unwrap();
+    assert_eq!((woken.to, woken.announcement()), (3, None));
+    let [Action::PatchStatus(status)] = &orphaned(20_000).decide().actions[..] else { panic!() };
+    assert_eq!(status["conditions"][3]["reason"], "NotScaledToZero");
 }
 
 #[test]
