@@ -1,7 +1,7 @@
 //! Creates and deletes the pods of an owner, and tells of it in the owner's events.
 
 use crate::{
-    claim::{this_object, unless_there},
+    claim::{is_unknown, this_object, unless_there},
     common::name,
 };
 use futures::future::join_all;
@@ -13,6 +13,8 @@ use std::{collections::HashSet, sync::Arc};
 /// The first batch of creates; each that succeeds is followed by one twice its size, so that an owner
 /// whose pods are refused does not flood the API server.
 const FIRST_BATCH: usize = 32;
+/// How often a pod is asked for of which nobody knows whether it was created.
+const LOOKUPS: usize = 3;
 
 /// The names that a new pod of this owner could collide with.
 pub(crate) fn taken_names(pods: &Store<Pod>, owner: &ObjectKey) -> HashSet<String> {
@@ -39,13 +41,30 @@ pub(crate) async fn in_batches<'a, F: Future<Output = Result<(), ClientError>>>(
 pub(crate) struct PodControl {
     pub client: Client,
     pub events: Recorder,
+    pub pods: Store<Pod>,
 }
 
 impl PodControl {
-    /// Creates all in batches. One that is there was created by an earlier attempt; the cache is about to
-    /// show it.
+    /// Creates all in batches. One that is there was created by an earlier attempt.
     pub async fn create(&self, owner: &ObjectReference, pods: &[Pod]) -> Result<(), ClientError> {
-        in_batches(pods, async |pod| unless_there(self.create_one(owner, pod).await)).await
+        let create = async |pod| {
+            let done = self.create_one(owner, pod).await;
+            if done.as_ref().is_err_and(|error| is_unknown(error) || error.is_already_exists()) {
+                self.look_up(pod).await;
+            }
+            unless_there(done)
+        };
+        in_batches(pods, create).await
+    }
+
+    /// Puts a pod into the cache if it is there. Until a late watch told of it, its owner would miss it
+    /// and make another one.
+    async fn look_up(&self, pod: &Pod) {
+        for _ in 0..LOOKUPS {
+            if let Ok(live) = self.client.get_live::<Pod>(&ObjectKey::of(&pod.metadata)).await {
+                return live.into_iter().for_each(|live| self.pods.apply(live));
+            }
+        }
     }
 
     /// Creates a pod. That it is there already is an error of its own, and no news.
@@ -97,5 +116,40 @@ impl PodControl {
 
     fn tell(&self, owner: &ObjectReference, kind: EventType, reason: &str, message: &str) {
         self.events.event_about(owner.clone(), kind, reason, message);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kube::client::Body;
+    use rkube_runtime::{Caches, Metrics};
+    use serde_json::json;
+
+    #[tokio::test]
+    async fn a_pod_that_may_have_been_created_is_looked_up() {
+        let stored = json!({"metadata": {"name": "p", "namespace": "default", "uid": "1"}});
+        for (code, reason, is_cached) in
+            [(504, "Timeout", true), (409, "AlreadyExists", true), (403, "Forbidden", false)]
+        {
+            let status =
+                json!({"status": "Failure", "code": code, "reason": reason, "message": ""});
+            let answers = [(200, stored.to_string()), (code, status.to_string())];
+            let serve = move |request: http::Request<Body>| {
+                let (code, body) = answers[usize::from(request.method() == "POST")].clone();
+                async move { http::Response::builder().status(code).body(Body::from(body.into_bytes())) }
+            };
+            let caches = Caches::offline();
+            let client = kube::Client::new(tower::service_fn(serve), "default");
+            let control = PodControl {
+                client: Client::new(client, caches.clone(), "test"),
+                events: Recorder::channel(Metrics::default()).0,
+                pods: caches.store(),
+            };
+            let pod = serde_json::from_value(stored.clone()).unwrap();
+            let done = control.create(&ObjectReference::default(), &[pod]).await;
+            assert_eq!(done.is_ok(), code == 409, "{reason}");
+            assert_eq!(control.pods.named("default", "p").is_some(), is_cached, "{reason}");
+        }
     }
 }

@@ -27,12 +27,13 @@ pub(super) fn hash_of(pod: &Pod) -> Option<&str> {
     pod.metadata.labels.as_ref()?.get(POD_LABEL).map(String::as_str)
 }
 
-/// Whether the pod is of the set's template, by either label.
+/// Whether the pod is of the set's template. The number counts only where there is no hash: a pod may be
+/// adopted from a former set, which had the same numbers for other templates.
 pub(super) fn is_updated(pod: &Pod, set: &DaemonSet, hash: &str) -> bool {
     let has = |(key, value): (String, String)| {
         pod.metadata.labels.as_ref().is_some_and(|labels| labels.get(&key) == Some(&value))
     };
-    hash_of(pod) == Some(hash) || generation_label(set).is_some_and(has)
+    hash_of(pod).map_or_else(|| generation_label(set).is_some_and(has), |own| own == hash)
 }
 
 /// The set's history, the revision of its template, and what it takes to have them so.

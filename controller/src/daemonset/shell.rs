@@ -69,7 +69,7 @@ pub(crate) async fn start(ctx: Context) {
         owners.collect()
     });
     let events = ctx.recorder("daemonset-controller");
-    let control = PodControl { client: ctx.client.clone(), events };
+    let control = PodControl { client: ctx.client.clone(), events, pods: pods.clone() };
     let failures = Mutex::default();
     let controller =
         DaemonSets { ctx: ctx.clone(), sets, nodes, pods, revisions, control, departed, failures };

@@ -314,6 +314,16 @@ fn an_update_leaves_enough_pods() {
 }
 
 #[test]
+fn a_pod_of_another_template_is_replaced_whatever_number_it_bears() {
+    let mut cluster = Cluster::running(&["n1"], rolling(json!(0), json!(1)));
+    cluster.change("n1", |mut pod| {
+        pod.metadata.labels.as_mut().unwrap().insert("controller-revision-hash".into(), "x".into());
+        pod
+    });
+    assert_eq!(cluster.step(), ["delete n1"]);
+}
+
+#[test]
 fn old_pods_that_do_not_serve_go_at_once() {
     let mut cluster = Cluster::running(&["n1", "n2", "n3"], rolling(json!(0), json!(1)));
     for node in ["n2", "n3"] {

@@ -35,6 +35,8 @@ pub struct View {
     pub pods: Vec<Arc<Pod>>,
     /// Names of pods that a new one could collide with, whoever's they are.
     pub taken: HashSet<String>,
+    /// Its namespace is being deleted, which waits for all pods before it turns to the job.
+    pub is_namespace_going: bool,
 }
 
 /// What can be done.
@@ -91,7 +93,11 @@ impl Reconcile for Rule {
             plan.actions.extend(claimed.adopt.into_iter().map(Action::Adopt));
             return plan;
         }
-        let progress = Progress::of(job, spec, claimed.owned);
+        let mut progress = Progress::of(job, spec, claimed.owned);
+        if view.is_namespace_going {
+            // No successor will come to take over from them.
+            progress.held.retain(|_, pod| pod.metadata.deletion_timestamp.is_none());
+        }
         let verdict = verdict(&progress, now);
         let mut account = account(&progress, verdict.as_ref());
         if account.status.start_time.is_none() && !progress.is_suspended() {

@@ -1,6 +1,9 @@
 //! What a job reads from its pods.
 
-use crate::common::{after, annotation, phase, pod_condition, spec_seconds, uid};
+use crate::{
+    claim,
+    common::{after, annotation, is_terminal, phase, pod_condition, spec_seconds, uid},
+};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ContainerStatus;
 use kube::api::Patch;
@@ -21,8 +24,12 @@ pub(super) fn is_tracked(pod: &Pod) -> bool {
     pod.metadata.finalizers.iter().flatten().any(|finalizer| finalizer == TRACKING)
 }
 
-/// The patch that lets go of a pod, whatever has become of it since.
+/// The patch that lets go of a pod. If it was seen to run, only of that version: one that has ended since
+/// counts.
 pub(super) fn untracked(pod: &Pod) -> Patch<Value> {
+    if !is_terminal(pod) {
+        return claim::without_finalizer(&pod.metadata, TRACKING);
+    }
     Patch::Strategic(json!({ "metadata": {
         "uid": uid(&pod.metadata),
         "$deleteFromPrimitiveList/finalizers": [TRACKING],

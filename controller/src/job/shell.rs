@@ -8,13 +8,16 @@ use super::{
 };
 use crate::{
     claim::{self, is_unknown, overtaken, owners_of, unless_gone},
-    common::{controlled_by, controller_of, is_active, is_terminal, uid},
+    common::{controlled_by, controller_of, is_active, uid},
     context::Context,
     pods::{PodControl, in_batches, taken_names},
 };
 use async_trait::async_trait;
 use futures::future::join_all;
-use k8s_openapi::api::batch::v1::{Job, JobStatus};
+use k8s_openapi::api::{
+    batch::v1::{Job, JobStatus},
+    core::v1::Namespace,
+};
 use kube::api::{ListParams, ObjectList, Patch};
 use parking_lot::Mutex;
 use rkube_runtime::{
@@ -31,6 +34,7 @@ pub(super) struct Jobs {
     pub control: PodControl,
     pub jobs: Store<Job>,
     pub pods: Store<Pod>,
+    pub namespaces: Store<Namespace>,
     pub caught_up: Mutex<HashMap<ObjectKey, CaughtUp>>,
 }
 
@@ -58,10 +62,20 @@ pub(crate) async fn start(ctx: Context) {
     queue.feed(&pods, move |change: &Change<Pod>| {
         change.both().flat_map(|pod| owners_of(&all, &pod.metadata, |job| selector(job))).collect()
     });
+    let (namespaces, all) = (ctx.caches.store::<Namespace>(), jobs.clone());
+    queue.feed(&namespaces, move |change: &Change<Namespace>| {
+        let going = change.new.iter().filter(|namespace| is_going(namespace));
+        let jobs = going.flat_map(|_| all.in_namespace(&change.key.name));
+        jobs.map(|job| ObjectKey::of(&job.metadata)).collect()
+    });
     let events = ctx.recorder("job-controller");
-    let control = PodControl { client: ctx.client.clone(), events };
-    let controller = Jobs { control, jobs, pods, caught_up: Mutex::default() };
+    let control = PodControl { client: ctx.client.clone(), events, pods: pods.clone() };
+    let controller = Jobs { control, jobs, pods, namespaces, caught_up: Mutex::default() };
     tokio::join!(ctx.run(controller, queue, 4), orphans::start(&ctx));
+}
+
+fn is_going(namespace: &Namespace) -> bool {
+    namespace.metadata.deletion_timestamp.is_some()
 }
 
 /// Whether no controller has looked at the job yet, so that there can't be pods of its own.
@@ -143,13 +157,7 @@ impl Jobs {
             }
             Action::Untrack(pods) => each(&pods, |pod| self.untrack(pod)).await,
             Action::Delete(pods) => each(&pods, |pod| self.delete(job, pod)).await,
-            Action::Create(pods) => {
-                let done = self.create(job, &pods).await;
-                if done.as_ref().is_err_and(ClientError::is_namespace_terminating) {
-                    self.let_go(view).await?;
-                }
-                done
-            }
+            Action::Create(pods) => self.create(job, &pods).await,
         }
     }
 
@@ -220,26 +228,9 @@ impl Jobs {
         in_batches(pods, async |pod| self.control.create_one(&owner, pod).await).await
     }
 
-    /// A namespace that goes away waits for all pods, and those that were kept for their successors to
-    /// take over from will have none.
-    async fn let_go(&self, view: &View) -> Result<(), ClientError> {
-        let owner = uid(&view.job.metadata);
-        let is_kept = |pod: &&Arc<Pod>| {
-            is_tracked(pod)
-                && is_terminal(pod)
-                && pod.metadata.deletion_timestamp.is_some()
-                && controller_of(&pod.metadata).is_some_and(|o| o.uid == owner)
-        };
-        let kept: Vec<_> = view.pods.iter().filter(is_kept).cloned().collect();
-        each(&kept, |pod| self.untrack(pod)).await
-    }
-
-    /// Takes the finalizer first, but only from the pod that was seen: one that has ended since counts.
     async fn delete(&self, job: &Job, pod: &Pod) -> Result<(), ClientError> {
         if is_tracked(pod) {
-            let (key, patch) =
-                (ObjectKey::of(&pod.metadata), claim::without_finalizer(&pod.metadata, TRACKING));
-            unless_gone(self.control.client.patch::<Pod>(&key, patch).await)?;
+            self.untrack(pod).await?;
         }
         self.control.delete_one(&reference(job), pod).await
     }
@@ -280,7 +271,9 @@ impl Controller for Jobs {
             false => HashSet::new(),
         };
         pods.extend(self.pods.by_index(Index::Uncontrolled, &key.namespace));
-        Some(View { job, pods, taken })
+        let namespace = self.namespaces.named("", &key.namespace);
+        let is_namespace_going = namespace.is_some_and(|namespace| is_going(&namespace));
+        Some(View { job, pods, taken, is_namespace_going })
     }
 
     async fn act(&self, key: &ObjectKey, view: &View, action: Action) -> Result<(), ActError> {
@@ -289,52 +282,5 @@ impl Controller for Jobs {
             self.caught_up.lock().remove(key);
         }
         Ok(done?)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use kube::client::Body;
-    use rkube_runtime::{Caches, Client, Metrics, Recorder};
-
-    #[tokio::test]
-    async fn a_namespace_that_goes_away_gets_the_pods_that_were_kept_for_successors() {
-        let asked = Arc::new(Mutex::new(Vec::new()));
-        let log = asked.clone();
-        let refuse = move |request: http::Request<Body>| {
-            log.lock().push(request.method().to_string());
-            let status = json!({
-                "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
-                "code": 403, "reason": "Forbidden", "message": "",
-                "details": {"causes": [{"reason": "NamespaceTerminating"}]},
-            });
-            let answer = http::Response::builder()
-                .status(403)
-                .body(Body::from(status.to_string().into_bytes()));
-            async move { answer }
-        };
-        let caches = Caches::offline();
-        let client = kube::Client::new(tower::service_fn(refuse), "default");
-        let client = Client::new(client, caches.clone(), "test");
-        let events = Recorder::channel(Metrics::default()).0;
-        let control = PodControl { client, events };
-        let (jobs, pods) = (caches.store(), caches.store());
-        let controller = Jobs { control, jobs, pods, caught_up: Mutex::default() };
-        let job = json!({"metadata": {"name": "j", "namespace": "default", "uid": "j"}});
-        let kept: Pod = serde_json::from_value(json!({
-            "metadata": {
-                "name": "p", "namespace": "default", "uid": "p", "finalizers": [TRACKING],
-                "deletionTimestamp": "2026-01-01T00:00:00Z",
-                "ownerReferences": [{"apiVersion": "batch/v1", "kind": "Job", "name": "j", "uid": "j",
-                    "controller": true}],
-            },
-            "status": {"phase": "Failed"},
-        }))
-        .unwrap();
-        let job = Arc::new(serde_json::from_value(job).unwrap());
-        let view = View { job, pods: vec![Arc::new(kept.clone())], taken: HashSet::new() };
-        assert!(controller.carry_out(&view, Action::Create(vec![kept])).await.is_err());
-        assert_eq!(*asked.lock(), ["POST", "PATCH"]);
     }
 }

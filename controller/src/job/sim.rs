@@ -46,8 +46,9 @@ fn new_life(model: &Model, lag: impl FnMut(usize) -> usize) -> Life {
     let (jobs, pods) = (caches.store::<Job>(), caches.store::<Pod>());
     let events = Recorder::channel(Metrics::default()).0;
     let orphans = Orphans { client: client.clone(), jobs: jobs.clone(), pods: pods.clone() };
-    let control = PodControl { client, events };
-    let jobs = Jobs { control, jobs, pods, caught_up: Default::default() };
+    let control = PodControl { client, events, pods: pods.clone() };
+    let namespaces = caches.store();
+    let jobs = Jobs { control, jobs, pods, namespaces, caught_up: Default::default() };
     let mut life = Life { jobs, orphans, seen: [0, 0] };
     life.see(model, [length, length].map(lag));
     life

@@ -27,7 +27,7 @@ fn view(spec: Value, status: Value, pods: Vec<Value>) -> View {
     rkube_api::patch::merge::apply(&mut job["spec"], &spec);
     let pods: Vec<Arc<Pod>> = pods.into_iter().map(|p| Arc::new(from_value(p).unwrap())).collect();
     let taken = pods.iter().filter_map(|pod| pod.metadata.name.clone()).collect();
-    View { job: Arc::new(from_value(job).unwrap()), pods, taken }
+    View { job: Arc::new(from_value(job).unwrap()), pods, taken, is_namespace_going: false }
 }
 
 /// A tracked pod of the job.
@@ -229,6 +229,38 @@ fn a_deadline_is_kept() {
     let target = condition("FailureTarget", "DeadlineExceeded", message, NOW);
     assert_eq!(late[0]["record"]["conditions"], json!([target]));
     assert_eq!(late[1], json!({"delete": ["a"]}));
+}
+
+#[test]
+fn a_pod_that_was_seen_to_run_is_let_go_only_as_it_was_seen() {
+    let version = |phase: &str| {
+        let pod = with(pod("a", phase), "/metadata/resourceVersion", json!("7"));
+        match super::pods::untracked(&from_value(pod).unwrap()) {
+            kube::api::Patch::Merge(patch) | kube::api::Patch::Strategic(patch) => {
+                patch["metadata"]["resourceVersion"].clone()
+            }
+            other => panic!("{other:?}"),
+        }
+    };
+    assert_eq!((version("Running"), version("Succeeded")), (json!("7"), Value::Null));
+}
+
+#[test]
+fn a_namespace_that_goes_away_gets_the_pods_that_were_kept_for_successors() {
+    for more in [json!({}), json!({"suspend": true}), json!({"parallelism": 0})] {
+        let mut spec =
+            json!({"completions": 1, "completionMode": "Indexed", "backoffLimitPerIndex": 2});
+        rkube_api::patch::merge::apply(&mut spec, &more);
+        let kept =
+            with(of_index(0, "a", "Failed"), "/metadata/deletionTimestamp", json!(time(NOW)));
+        let mut view = view(spec, started(), vec![kept]);
+        let untrack = json!({"untrack": ["a"]});
+        assert!(!told(plan(&view)).contains(&untrack), "{more}");
+        view.is_namespace_going = true;
+        let told = told(plan(&view));
+        assert_eq!(told[0]["record"]["uncountedTerminatedPods"], json!({"failed": ["a"]}));
+        assert!(told.contains(&untrack), "{more}");
+    }
 }
 
 #[test]

@@ -53,7 +53,7 @@ async fn start<K: Replicated>(ctx: Context) {
         change.both().flat_map(|pod| owners_of(&all, &pod.metadata, selector)).collect()
     });
     let events = ctx.recorder(K::OWNER.component);
-    let control = PodControl { client: ctx.client.clone(), events };
+    let control = PodControl { client: ctx.client.clone(), events, pods: pods.clone() };
     let controller = Replicas { ctx: ctx.clone(), sets, pods, control };
     ctx.run(controller, queue, 4).await;
 }

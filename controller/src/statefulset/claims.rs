@@ -51,12 +51,17 @@ fn new_claim(
 }
 
 /// A claim that must go before the place gets a new pod: it is being deleted, or about to be, since it
-/// belongs to the pod that was there before.
+/// belongs to the pod that was there before or to a former set of this name.
 pub(super) fn outgoing<'a>(work: &'a Work, ordinal: i32) -> Option<&'a Arc<PersistentVolumeClaim>> {
     let pod = pod_name(work.set, ordinal);
+    let set = &work.set.metadata;
+    let is_former = |owner: &OwnerReference| match owner.kind.as_str() {
+        "Pod" => owner.name == pod,
+        "StatefulSet" => owner.name == name(set) && owner.uid != uid(set),
+        _ => false,
+    };
     let goes = |claim: &&Arc<PersistentVolumeClaim>| {
-        claim.metadata.deletion_timestamp.is_some()
-            || owners(claim).any(|owner| owner.kind == "Pod" && owner.name == pod)
+        claim.metadata.deletion_timestamp.is_some() || owners(claim).any(is_former)
     };
     present(work, ordinal).find(goes)
 }

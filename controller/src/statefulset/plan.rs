@@ -266,17 +266,16 @@ impl<'a> Work<'a> {
 
     fn create(&mut self, ordinal: i32) {
         let pod_name = identity::pod_name(self.set, ordinal);
-        if self.view.pods.iter().any(|pod| name(&pod.metadata) == pod_name) {
+        if let Some(other) = self.view.pods.iter().find(|pod| name(&pod.metadata) == pod_name) {
             // Somebody else's, or let go: the name is free once it is gone.
+            if !is_going(other) {
+                self.warn_of(&pod_name, "a pod that is not the set's has this name");
+            }
             return;
         }
         if let Some(claim) = claims::outgoing(self, ordinal) {
             if claim.metadata.deletion_timestamp.is_some() {
-                let (claim, set) = (name(&claim.metadata), name(&self.set.metadata));
-                let message = format!(
-                    "create Pod {pod_name} in StatefulSet {set} failed error: pvc {claim} is being deleted"
-                );
-                self.plan.push(Action::Warn { reason: "FailedCreate", message });
+                self.warn_of(&pod_name, &format!("pvc {} is being deleted", name(&claim.metadata)));
             }
             return;
         }
@@ -290,6 +289,13 @@ impl<'a> Work<'a> {
         let template = template.unwrap_or_else(|| self.set.spec.template.clone());
         let pod = identity::new_pod(self.set, template, name(&revision.metadata), ordinal);
         self.coming.push(NewPod { pod, claims: claims::missing(self, ordinal) });
+    }
+
+    /// Tells why a pod can't be created.
+    fn warn_of(&mut self, pod: &str, why: &str) {
+        let set = name(&self.set.metadata);
+        let message = format!("create Pod {pod} in StatefulSet {set} failed error: {why}");
+        self.plan.push(Action::Warn { reason: "FailedCreate", message });
     }
 
     /// Plans the end of a pod, unless it is on its way already.

@@ -75,6 +75,19 @@ fn a_new_pod_waits_for_the_end_of_the_claim_that_its_predecessor_takes_along() {
 }
 
 #[test]
+fn a_new_set_waits_for_the_end_of_the_claim_that_a_former_one_takes_along() {
+    let mut world = World::new(with_claims(1, "Delete", "Retain"));
+    let former = controlled_by(&world.set().metadata, "apps/v1", "StatefulSet");
+    let mut claim = PersistentVolumeClaim::default();
+    claim.metadata.name = Some("data-web-0".into());
+    claim.metadata.owner_references = Some(vec![OwnerReference { uid: "former".into(), ..former }]);
+    world.claims.put(claim);
+    assert_eq!(world.look(), ["revision 1 is nginx:1", "status"]);
+    world.claims.remove("data-web-0");
+    assert_eq!(world.look(), ["create web-0 of nginx:1 with data-web-0"]);
+}
+
+#[test]
 fn another_controller_of_a_claim_decides_about_it() {
     let mut world = World::new(with_claims(1, "Delete", "Delete"));
     let other = controlled_by(&world.set().metadata, "example.com/v1", "Backup");

@@ -108,7 +108,9 @@ fn pods_are_adopted_by_name_and_let_go_by_label() {
     world.settle();
     world.change("web-0", |pod| pod.metadata.labels = None);
     assert_eq!(world.look(), ["release web-0"]);
-    assert_eq!(world.look(), ["status"], "its name is taken");
+    let taken = "FailedCreate: create Pod web-0 in StatefulSet web failed error: a pod that is not \
+                 the set's has this name";
+    assert_eq!(world.look(), ["status", taken]);
     world.pods.remove("web-0");
     assert_eq!(world.look(), ["create web-0 of nginx:1"]);
 }
