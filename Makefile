@@ -14,8 +14,8 @@ TEST_NEEDED := chromium-headless-shell:chromium-headless-shell certutil:libnss3-
 # What the figures are put beside.
 BENCH_NEEDED := etcd:etcd-server haproxy:haproxy wrk:wrk
 
-.PHONY: up build packages images clients test lint audit newest e2e soak soak-members soak-nodes soak-shop vm \
-	package vms test-vms test-node vms-image test-s3 test-upgrade properties mutants cargo-mutants fuzz bench clean
+.PHONY: up build packages images clients test lint audit newest e2e soak soak-control soak-members soak-nodes \
+	soak-shop vm package vms test-vms test-node vms-image test-s3 test-upgrade properties mutants cargo-mutants fuzz bench clean
 
 ## A cluster of three nodes on this machine, until Ctrl-C
 up: packages build images
@@ -95,6 +95,12 @@ newest:
 ## Only the tests with real containers
 e2e: packages images clients
 	cargo test --test e2e
+
+## Whole control planes under users' actions and faults, one for each of SEEDS (a number, or a range)
+# So many at once keep two cores busy. The directories lie in memory, since no disk is under test.
+soak-control:
+	cargo test --release -p rkube-sim --no-run
+	TMPDIR=/dev/shm SIM_SEEDS=$(or $(SEEDS),10000) SIM_AT_ONCE=32 cargo test --release -p rkube-sim -- --nocapture
 
 ## Three real members, their leader killed, paused and cut off under load: FAULTS of each kind
 FAULTS ?= 100

@@ -39,7 +39,7 @@ impl Carried {
     /// A pod comes to a node (`by` is 1) or goes (-1).
     pub fn pod(&mut self, pod: &PodInfo, node: &NodeState, by: i64) {
         for (effect, term) in pod.affinity_terms.iter().flat_map(|terms| terms.effects()) {
-            let Some(value) = node.labels.get(&term.topology_key) else { continue };
+            let Some(domain) = node.topology.domain(&term.topology_key) else { continue };
             if !self.0.contains_key(term) {
                 self.0.insert(term.clone(), Vec::new());
             }
@@ -49,7 +49,7 @@ impl Carried {
                 effects.len() - 1
             });
             let domains = Arc::make_mut(&mut effects[at].1);
-            domains.change(value, by, 0);
+            domains.change(domain, by, 0);
             if domains.len() == 0 {
                 effects.swap_remove(at);
             }

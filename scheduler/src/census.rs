@@ -8,20 +8,21 @@
 use crate::domains::Domains;
 use crate::node::NodeState;
 use crate::pod::{AffinityTerm, Namespaces, PodInfo, SpreadConstraint};
+use crate::topology::{DomainId, TopologyKey};
 use k8s_openapi::api::core::v1::Toleration;
 use rkube_api::affinity::NodeTerm;
 use rkube_api::selector::LabelSelector;
 use std::cell::RefCell;
 use std::sync::Arc;
 
-/// Questions whose counts are kept. One by host name over 5,000 nodes takes 0.4 MB.
+/// Questions whose counts are kept. One by host name over 5,000 nodes takes 0.2 MB.
 const KEPT: usize = 256;
 
 /// What is counted, by the domains of which label.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Question {
     /// Pods that all of these terms select.
-    Selected { terms: Vec<AffinityTerm>, topology_key: String },
+    Selected { terms: Vec<AffinityTerm>, topology_key: TopologyKey },
     /// Pods that a spread constraint selects.
     Spread(Box<Spread>),
 }
@@ -31,9 +32,9 @@ pub(crate) enum Question {
 pub(crate) struct Spread {
     namespace: String,
     selector: LabelSelector,
-    topology_key: String,
+    topology_key: TopologyKey,
     /// Nodes without one of these labels don't count.
-    keys: Vec<String>,
+    keys: Vec<TopologyKey>,
     node_selector: Vec<(String, String)>,
     required_nodes: Option<Vec<NodeTerm>>,
     /// None if taints don't matter.
@@ -74,7 +75,7 @@ impl Spread {
 
     fn looks_at(&self, node: &NodeState) -> bool {
         node.known
-            && self.keys.iter().all(|key| node.labels.contains_key(key))
+            && self.keys.iter().all(|key| node.topology.domain(key).is_some())
             && node.is_selected(&self.node_selector, self.required_nodes.as_deref())
             && self.tolerations.as_ref().is_none_or(|t| node.untolerated(t).is_none())
     }
@@ -82,11 +83,11 @@ impl Spread {
 
 impl Question {
     /// The node's domain; None if the node does not count.
-    pub fn domain<'n>(&self, node: &'n NodeState) -> Option<&'n String> {
+    pub fn domain(&self, node: &NodeState) -> Option<DomainId> {
         match self {
-            Question::Selected { topology_key, .. } => node.labels.get(topology_key),
+            Question::Selected { topology_key, .. } => node.topology.domain(topology_key),
             Question::Spread(spread) => {
-                spread.looks_at(node).then(|| node.labels.get(&spread.topology_key)).flatten()
+                node.topology.domain(&spread.topology_key).filter(|_| spread.looks_at(node))
             }
         }
     }
@@ -114,9 +115,9 @@ impl Question {
 
     /// Counts a node with all its pods, or takes them off.
     fn count(&self, domains: &mut Domains, node: &NodeState, by: i64, namespaces: &Namespaces) {
-        if let Some(value) = self.domain(node) {
+        if let Some(domain) = self.domain(node) {
             let pods = node.pods.values().filter(|pod| self.selects(pod, namespaces)).count();
-            domains.change(value, by * pods as i64, by);
+            domains.change(domain, by * pods as i64, by);
         }
     }
 
@@ -151,9 +152,9 @@ impl Censuses {
     pub fn pod(&mut self, pod: &PodInfo, node: &NodeState, by: i64, namespaces: &Namespaces) {
         for Census { question, domains } in self.kept.get_mut() {
             if question.selects(pod, namespaces)
-                && let Some(value) = question.domain(node)
+                && let Some(domain) = question.domain(node)
             {
-                Arc::make_mut(domains).change(value, by, 0);
+                Arc::make_mut(domains).change(domain, by, 0);
             }
         }
     }

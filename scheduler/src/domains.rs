@@ -1,11 +1,13 @@
 //! Pods counted by domain: the nodes with one value of a label are one.
 
-use std::collections::{BTreeMap, HashMap};
+use crate::topology::DomainId;
+use foldhash::HashMap;
+use std::collections::BTreeMap;
 
 /// How many pods each domain of one label has.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Domains {
-    by_value: HashMap<String, Domain>,
+    by_id: HashMap<DomainId, Domain>,
     /// How many domains have each number of pods, so that the emptiest is found at once.
     levels: BTreeMap<i64, usize>,
     total: i64,
@@ -20,15 +22,15 @@ struct Domain {
 
 impl Domains {
     /// Pods and nodes come to a domain, or go where the number is negative.
-    pub fn change(&mut self, value: &str, pods: i64, nodes: i64) {
-        let old = self.by_value.get_mut(value);
+    pub fn change(&mut self, id: DomainId, pods: i64, nodes: i64) {
+        let old = self.by_id.get_mut(&id);
         let before = old.as_deref().copied();
         let Domain { pods: had, nodes: on } = before.unwrap_or_default();
         let after = Domain { pods: had + pods, nodes: on + nodes };
         match old {
-            _ if after == Domain::default() => drop(self.by_value.remove(value)),
+            _ if after == Domain::default() => drop(self.by_id.remove(&id)),
             Some(old) => *old = after,
-            None => drop(self.by_value.insert(value.into(), after)),
+            None => drop(self.by_id.insert(id, after)),
         }
         self.total += pods;
         if before.is_some()
@@ -45,8 +47,8 @@ impl Domains {
     }
 
     /// The pods of a domain.
-    pub fn at(&self, value: &str) -> i64 {
-        self.by_value.get(value).map_or(0, |domain| domain.pods)
+    pub fn at(&self, id: DomainId) -> i64 {
+        self.by_id.get(&id).map_or(0, |domain| domain.pods)
     }
 
     /// The pods of all domains.
@@ -56,7 +58,7 @@ impl Domains {
 
     /// How many domains there are.
     pub fn len(&self) -> usize {
-        self.by_value.len()
+        self.by_id.len()
     }
 
     /// The pods of the fullest domain.
@@ -70,8 +72,8 @@ impl Domains {
     }
 
     /// The same as if a domain had `more` pods.
-    pub fn emptiest_with(&self, value: &str, more: i64) -> Option<i64> {
-        let Some(domain) = self.by_value.get(value) else { return self.emptiest() };
+    pub fn emptiest_with(&self, id: DomainId, more: i64) -> Option<i64> {
+        let Some(domain) = self.by_id.get(&id) else { return self.emptiest() };
         let alone = |(pods, count): &(&i64, &usize)| **pods == domain.pods && **count == 1;
         let others = self.levels.iter().find(|level| !alone(level)).map(|(pods, _)| *pods);
         let own = domain.pods + more;

@@ -39,6 +39,7 @@ pub mod resources;
 pub mod scoring;
 mod shell;
 pub mod snapshot;
+pub mod topology;
 pub mod volumes;
 
 pub use configuration::Configuration;

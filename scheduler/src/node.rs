@@ -3,6 +3,7 @@
 use crate::images;
 use crate::pod::{Labels, PodInfo};
 use crate::resources::Resources;
+use crate::topology::Topology;
 use k8s_openapi::api::core::v1::{Taint, Toleration};
 use rkube_api::affinity::NodeTerm;
 use rkube_api::host_port::HostPort;
@@ -17,6 +18,8 @@ pub struct NodeState {
     pub name: Arc<str>,
     /// Its labels.
     pub labels: Arc<Labels>,
+    /// The same for those who ask in which domain it lies.
+    pub(crate) topology: Topology,
     /// Its taints.
     pub taints: Arc<[Taint]>,
     /// It is cordoned.
@@ -53,6 +56,7 @@ impl NodeState {
         NodeState {
             name,
             labels: Arc::default(),
+            topology: Topology::default(),
             taints: Arc::default(),
             unschedulable: false,
             allocatable: Resources::default(),

@@ -5,6 +5,7 @@ use crate::images;
 use crate::profile::Profile;
 use crate::resize;
 use crate::resources::{self, Resources};
+use crate::topology::TopologyKey;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
     Affinity, PodAffinity, PodAffinityTerm, PodAntiAffinity, Toleration, TopologySpreadConstraint,
@@ -109,7 +110,7 @@ pub struct AffinityTerm {
     /// The pods' labels.
     pub selector: LabelSelector,
     /// Nodes with one value of this label are one domain.
-    pub topology_key: String,
+    pub topology_key: TopologyKey,
     /// The pods' namespaces.
     pub namespaces: Vec<String>,
     /// … or those whose labels it selects.
@@ -122,7 +123,7 @@ pub struct SpreadConstraint {
     /// Pods of the same namespace that are counted.
     pub selector: LabelSelector,
     /// Nodes with one value of this label are one domain.
-    pub topology_key: String,
+    pub topology_key: TopologyKey,
     /// How many more a domain may have than the emptiest.
     pub max_skew: i64,
     /// With fewer domains than this the emptiest counts as having none.
@@ -344,7 +345,7 @@ fn affinity_term(term: &PodAffinityTerm, labels: &Labels, namespace: &str) -> Af
     }
     AffinityTerm {
         selector,
-        topology_key: term.topology_key.clone(),
+        topology_key: TopologyKey::new(&term.topology_key),
         namespaces,
         namespace_selector,
     }
@@ -355,7 +356,7 @@ fn spread_constraint(constraint: &TopologySpreadConstraint, labels: &Labels) -> 
     let selector = selector(constraint.label_selector.as_ref());
     SpreadConstraint {
         selector: and_own(selector, own, Operator::In, labels),
-        topology_key: constraint.topology_key.clone(),
+        topology_key: TopologyKey::new(&constraint.topology_key),
         max_skew: i64::from(constraint.max_skew),
         min_domains: i64::from(constraint.min_domains.unwrap_or(1)),
         required: constraint.when_unsatisfiable != "ScheduleAnyway",

@@ -15,6 +15,7 @@ use crate::images::Images;
 use crate::node::NodeState;
 use crate::pod::{Labels, Namespaces, PodInfo};
 use crate::resources::Resources;
+use crate::topology::Topology;
 use crate::volumes::{Choice, Volumes};
 use k8s_openapi::api::core::v1::Node;
 use rkube_api::claims::{LOCAL_FREE, annotation};
@@ -84,6 +85,7 @@ impl Snapshot {
         }
         let state = &mut self.nodes[i];
         (state.known, state.unschedulable) = (true, unschedulable);
+        state.topology = Topology::of(&labels);
         (state.labels, state.taints) = (labels.into(), taints.into());
         (state.max_pods, state.allocatable) = (max_pods, allocatable);
         if recount {

@@ -62,11 +62,10 @@ fn lost_writes(record: &Record) -> Vec<String> {
         .map(|e| (e.object["metadata"]["uid"].as_str().unwrap_or_default(), e.revision))
         .collect();
     let watched = |kind: &str| crate::history::KINDS.iter().any(|(k, _)| *k == kind);
-    // A watch may still be about to tell the last ones.
-    let last = record.events.last().map_or(0, |e| e.revision);
-    let lost = record.acknowledged.iter().filter(|a| {
-        watched(&a.kind) && a.revision <= last && !told.contains(&(&a.uid, a.revision))
-    });
+    let lost = record
+        .acknowledged
+        .iter()
+        .filter(|a| watched(&a.kind) && !told.contains(&(&a.uid, a.revision)));
     lost.map(|a| format!("lost: {} gave {} of {}", a.what, a.revision, a.uid)).collect()
 }
 

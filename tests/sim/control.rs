@@ -19,7 +19,8 @@ use tokio_util::task::TaskTracker;
 pub const GRACE: Duration = Duration::from_millis(2500);
 
 /// The controllers whose day is short. What the others measure began by the API server's clock.
-const FAST: [&str; 4] = ["job", "cronjob", "ttl-after-finished", "daemonset"];
+const FAST: [&str; 5] =
+    ["job", "cronjob", "ttl-after-finished", "daemonset", "horizontal-pod-autoscaler"];
 
 /// A component that runs.
 struct Running {
@@ -88,10 +89,14 @@ impl ControlPlane {
         }
     }
 
+    /// A new term, with controllers and caches of its own. What those of the old one have sent is still
+    /// on its way. The scheduler goes on as one outside would.
     pub async fn restart_api(&mut self, down: Duration) {
         self.stop_api().await;
+        self.controllers.take().into_iter().for_each(|running| running.task.abort());
         tokio::time::sleep(down).await;
         self.start_api().await;
+        self.start_controllers();
     }
 
     pub fn start_controllers(&mut self) {
@@ -106,7 +111,9 @@ impl ControlPlane {
         let others = FAST.iter().map(|name| format!("-{name}")).chain(["*".to_owned()]).collect();
         let fast = run(self.parts(fast, Arc::new(self.clock)));
         let others = run(self.parts(others, Arc::new(SystemClock)));
+        let end = caches.end_on_drop();
         let task = tokio::spawn(async move {
+            let _end = end;
             tokio::join!(fast, others);
         });
         self.controllers = Some(Running { task, stop, requests });

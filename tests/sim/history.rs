@@ -1,6 +1,7 @@
 //! What the watches tell, from the first revision on: every event of every kind, and the state
 //! that follows.
 
+use crate::wire::Acknowledged;
 use futures::StreamExt;
 use http::Request;
 use kube::Client;
@@ -11,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The kinds that are watched, and where.
-pub const KINDS: [(&str, &str); 16] = [
+pub const KINDS: [(&str, &str); 18] = [
     ("Namespace", "/api/v1/namespaces"),
     ("Node", "/api/v1/nodes"),
     ("Pod", "/api/v1/pods"),
@@ -26,6 +27,8 @@ pub const KINDS: [(&str, &str); 16] = [
     ("Job", "/apis/batch/v1/jobs"),
     ("CronJob", "/apis/batch/v1/cronjobs"),
     ("PodDisruptionBudget", "/apis/policy/v1/poddisruptionbudgets"),
+    ("HorizontalPodAutoscaler", "/apis/autoscaling/v2/horizontalpodautoscalers"),
+    ("Endpoints", "/api/v1/endpoints"),
     ("EndpointSlice", "/apis/discovery.k8s.io/v1/endpointslices"),
     ("Lease", "/apis/coordination.k8s.io/v1/leases"),
 ];
@@ -140,6 +143,14 @@ impl History {
     /// The highest revision told.
     pub fn revision(&self) -> u64 {
         self.kinds.values().map(|k| k.lock().revision).max().unwrap_or(0)
+    }
+
+    /// Whether the watches have come as far as these writes.
+    pub fn has_reached(&self, writes: &[Acknowledged]) -> bool {
+        let reached = |write: &Acknowledged| {
+            self.kinds.get(&*write.kind).is_none_or(|kind| kind.lock().revision >= write.revision)
+        };
+        writes.iter().all(reached)
     }
 
     pub fn faults(&self) -> Vec<String> {

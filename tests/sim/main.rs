@@ -2,11 +2,11 @@
 //!
 //! API server and store are real and on a real directory; controllers and scheduler are wired as
 //! `rkube server` wires them; nodes are simulated. Users create, scale, change, pause, roll back,
-//! evict and delete workloads of every kind; components are dropped and started anew, the API server
-//! is shut down and opened again, answers are lost, nodes die and come back. Then all faults end, the
-//! cluster has to come to rest, a calm phase follows, of rollouts, schedules and evictions, and what
-//! the watches told is checked as a whole ([`check`]). For jobs, schedules and daemons a minute is two
-//! seconds.
+//! evict and delete the workloads of the seed's [`cast`]; components are dropped and started anew, the
+//! API server is shut down and opened again, answers are lost, watches lag, nodes die and come back. Then
+//! all faults end, the cluster has to come to rest, a calm phase follows, of rollouts, schedules and
+//! evictions, and what the watches told is checked as a whole ([`check`]). For jobs, schedules, daemons
+//! and autoscalers a minute is two seconds.
 //!
 //! A seed fixes what is drawn, not when tokio runs whom, and what is drawn depends on what there
 //! is at that moment. So a seed is a neighbourhood, not a replay: a failure repeats often, not
@@ -15,50 +15,58 @@
 //! `SIM_SEED=7` runs one seed, `SIM_SEEDS=100` the seeds 1 to 100, `SIM_SEEDS=101-300` those from 101 on,
 //! `SIM_AT_ONCE` so many side by side; `SIM_STEPS` sets how many actions and faults there are.
 
+mod cast;
 mod check;
 mod clock;
 mod control;
 mod history;
+mod load;
 mod nodes;
+mod provisioner;
 mod rest;
 mod user;
 mod wire;
 
+use cast::Cast;
 use control::ControlPlane;
 use futures::StreamExt;
 use history::History;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use serde_json::json;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use wire::Wire;
 
-/// Run by default.
-const FIXED_SEEDS: [u64; 4] = [1, 2, 3, 4];
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// So many are run by default: the whole cast once, and each leading workload twice.
+const FIXED_SEEDS: u64 = 15;
 /// How long the cluster may take to come to rest. Far more than it needs on a busy machine.
 const REST_WITHIN: Duration = Duration::from_secs(120);
 
 fn seeds() -> Vec<u64> {
-    let number = |text: &str| text.parse::<u64>().expect("a number of a seed");
+    let seed = |text: &str| text.parse::<u64>().expect("a number of a seed");
     let (one, many) = (std::env::var("SIM_SEED"), std::env::var("SIM_SEEDS"));
     match (one.as_deref(), many.as_deref()) {
-        (Ok(seed), _) => vec![number(seed)],
+        (Ok(one), _) => vec![seed(one)],
         (_, Ok(range)) => {
             let (first, last) = range.split_once('-').unwrap_or(("1", range));
-            (number(first)..=number(last)).collect()
+            (seed(first)..=seed(last)).collect()
         }
-        _ => FIXED_SEEDS.to_vec(),
+        _ => (1..=FIXED_SEEDS).collect(),
     }
 }
 
 /// Seeds side by side: they mostly wait.
 fn at_once() -> usize {
-    std::env::var("SIM_AT_ONCE").ok().and_then(|n| n.parse().ok()).unwrap_or(4)
+    number("SIM_AT_ONCE").unwrap_or(4)
 }
 
-/// User actions and faults of a run.
-fn steps() -> usize {
-    std::env::var("SIM_STEPS").ok().and_then(|s| s.parse().ok()).unwrap_or(120)
+fn number(variable: &str) -> Option<usize> {
+    std::env::var(variable).ok().map(|text| text.parse().expect("a number"))
 }
 
 #[test]
@@ -108,32 +116,42 @@ async fn simulate(seed: u64) -> Vec<String> {
     control.start_controllers();
     control.start_scheduler();
     let nodes = nodes::Nodes::new(wire.clone(), history.clone(), clock, rng.random());
-    let user = user::User::new(wire.client("sim-user"), history.clone(), rng.random());
+    let cast = Cast::draw(seed, &mut rng);
+    let steps = number("SIM_STEPS").unwrap_or(cast.steps);
+    let user = user::User::new(wire.client("sim-user"), history.clone(), cast, rng.random());
+    let provisioner = tokio::spawn(provisioner::run(wire.client("sim-storage"), history.clone()));
     let mut sim = Sim { wire, history, control, nodes, user, rng, drain: None };
-    let mut faults = sim.run(seed).await;
+    let mut faults = sim.run(seed, steps).await;
+    provisioner.abort();
     sim.control.stop().await;
     if !faults.is_empty() {
-        faults.extend(sim.user.journal.iter().map(|line| format!("  did: {line}")));
+        faults.push(format!("all that happened stands in {}", sim.write_down(seed).display()));
+    }
+    // Each client holds the wire.
+    let wire = Arc::downgrade(&sim.wire);
+    drop(sim);
+    if !history::wait_until(REST_WITHIN, || wire.strong_count() == 0).await {
+        faults.push(format!("{} clients outlive their components", wire.strong_count()));
     }
     faults
 }
 
 impl Sim {
-    async fn run(&mut self, seed: u64) -> Vec<String> {
+    async fn run(&mut self, seed: u64, steps: usize) -> Vec<String> {
         self.user.found().await;
-        self.chaos().await;
+        self.chaos(steps).await;
         let chaos_actions = self.user.journal.len();
         self.end_faults().await;
         if let Err(why) = self.rest_refurnished().await {
             let why = why.into_iter().map(|w| format!("no rest: {w}"));
-            return why.chain(check::check(&self.record(None))).collect();
+            return why.chain(check::check(&self.record(None).await)).collect();
         }
         let calm = self.history.revision();
         let (rollouts, mut faults) = self.calm().await;
         let upto = self.history.revision();
         faults.extend(self.schedules_and_drain().await);
         faults.extend(self.history.compare(&self.wire.client("sim-user")).await);
-        faults.extend(check::check(&self.record(Some((calm, upto)))));
+        faults.extend(check::check(&self.record(Some((calm, upto))).await));
         let events = self.history.merged().len();
         println!(
             "seed {seed}: {chaos_actions} actions, {rollouts} calm changes, {events} events, {} \
@@ -143,10 +161,26 @@ impl Sim {
         faults
     }
 
-    fn record(&self, calm: Option<(u64, u64)>) -> check::Record {
+    /// A file with a line of JSON for each thing that the user did, then for each event.
+    fn write_down(&self, seed: u64) -> PathBuf {
+        let did = self.user.journal.iter().map(|line| json!({"did": line}));
+        let events = self.history.merged().into_iter().map(|event| {
+            let change = format!("{:?}", event.change);
+            json!({"at": event.revision, "kind": event.kind, "change": change, "object": event.object})
+        });
+        let lines: String = did.chain(events).map(|line| format!("{line}\n")).collect();
+        let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("sim-{seed}.jsonl"));
+        std::fs::write(&path, lines).expect("room for the history");
+        path
+    }
+
+    async fn record(&self, calm: Option<(u64, u64)>) -> check::Record {
+        let acknowledged = self.wire.acknowledged();
+        // What does not come is found as lost.
+        history::wait_until(REST_WITHIN, || self.history.has_reached(&acknowledged)).await;
         check::Record {
             events: self.history.merged(),
-            acknowledged: self.wire.acknowledged(),
+            acknowledged,
             let_go: self.user.let_go.clone(),
             calm,
             drain: self.drain,
@@ -155,13 +189,20 @@ impl Sim {
     }
 
     /// User actions and faults, each when the seed says.
-    async fn chaos(&mut self) {
+    async fn chaos(&mut self, steps: usize) {
         self.wire.set_faulty(true);
-        for _ in 0..steps() {
+        for _ in 0..steps {
             match self.rng.random_range(0..100) {
-                0..3 => self.control.restart_controllers(self.rng.random()).await,
-                3..6 => self.control.restart_scheduler(self.rng.random()).await,
+                0..3 => {
+                    self.note("controllers");
+                    self.control.restart_controllers(self.rng.random()).await;
+                }
+                3..6 => {
+                    self.note("scheduler");
+                    self.control.restart_scheduler(self.rng.random()).await;
+                }
                 6..8 => {
+                    self.note("API server");
                     let down = Duration::from_millis(self.rng.random_range(0..300));
                     self.control.restart_api(down).await;
                 }
@@ -172,6 +213,10 @@ impl Sim {
         }
     }
 
+    fn note(&mut self, restarted: &str) {
+        self.user.journal.push(format!("RESTART {restarted} → \"{}\"", self.history.revision()));
+    }
+
     async fn end_faults(&mut self) {
         self.wire.set_faulty(false);
         self.nodes.heal().await;
@@ -180,10 +225,13 @@ impl Sim {
 
     /// At rest, and what users had deleted is there again, at rest too.
     async fn rest_refurnished(&mut self) -> Result<(), Vec<String>> {
-        rest::wait(&self.history, REST_WITHIN).await?;
+        tokio::select! {
+            rested = rest::wait(&self.history, &self.wire, REST_WITHIN) => rested?,
+            never = self.user.sweep() => match never {},
+        }
         self.user.found().await;
         self.user.set_schedules(false).await;
-        rest::wait(&self.history, REST_WITHIN).await
+        rest::wait(&self.history, &self.wire, REST_WITHIN).await
     }
 
     /// Changes that must keep every promise: no fault, and one change of a Deployment at a time.
@@ -191,7 +239,7 @@ impl Sim {
         let mut changes = 0;
         for _ in 0..2 {
             changes += self.user.roll_all().await;
-            if let Err(why) = rest::wait(&self.history, REST_WITHIN).await {
+            if let Err(why) = rest::wait(&self.history, &self.wire, REST_WITHIN).await {
                 return (changes, why.iter().map(|w| format!("no rest in calm: {w}")).collect());
             }
         }
@@ -210,7 +258,8 @@ impl Sim {
 
     /// What does not come to rest.
     async fn rest(&self) -> Vec<String> {
-        let unrest = rest::wait(&self.history, REST_WITHIN).await.err().unwrap_or_default();
+        let unrest =
+            rest::wait(&self.history, &self.wire, REST_WITHIN).await.err().unwrap_or_default();
         unrest.into_iter().map(|why| format!("no rest: {why}")).collect()
     }
 }

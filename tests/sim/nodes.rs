@@ -22,10 +22,10 @@ use tokio_util::task::TaskTracker;
 
 const COUNT: usize = 4;
 /// Small, so that room is scarce.
-pub const MILLI_CPU: u64 = 2300;
+pub const MILLI_CPU: u64 = 2700;
 pub const MEBIBYTES: u64 = 2048;
-pub const PODS: usize = 20;
-const RENEW_EVERY: Duration = Duration::from_millis(400);
+pub const PODS: usize = 22;
+const RENEW_EVERY: Duration = Duration::from_millis(700);
 const LOOK_EVERY: Duration = Duration::from_millis(40);
 
 /// The nodes; those without a task are dead.

@@ -1,9 +1,13 @@
 //! When a cluster is at rest: everything is as it was asked for.
 
 mod claims;
+mod services;
 mod workloads;
 
-use crate::history::{History, Name, Objects};
+pub use claims::claim_of;
+
+use crate::history::{History, Name, Objects, wait_until};
+use crate::wire::Wire;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,7 +35,7 @@ impl State {
         unrest
     }
 
-    /// Objects whose owner is gone.
+    /// Objects whose owner is gone, and that stay.
     fn dangling(&self) -> Vec<String> {
         let all = || self.0.iter().flat_map(|(k, o)| o.values().map(move |o| (*k, o)));
         let uids: BTreeSet<&str> =
@@ -42,7 +46,7 @@ impl State {
                 .is_some_and(|o| !o.iter().any(|o| uids.contains(o["uid"].as_str().unwrap_or(""))))
         };
         all()
-            .filter(|(_, o)| gone(o))
+            .filter(|(_, o)| gone(o) && !is_going(o))
             .map(|(k, o)| format!("{k} {:?}: its owner is gone", crate::history::name_of(o)))
             .collect()
     }
@@ -75,6 +79,11 @@ pub fn is_ready(pod: &Value) -> bool {
     condition(pod, "Ready") == Some("True")
 }
 
+/// Whether a set's pods get a new template only when somebody deletes them.
+pub fn is_on_delete(set: &Value) -> bool {
+    set["spec"]["updateStrategy"]["type"] == "OnDelete"
+}
+
 /// Whether a job has ended.
 pub fn is_finished(job: &Value) -> bool {
     ["Complete", "Failed"].iter().any(|end| condition(job, end) == Some("True"))
@@ -88,7 +97,7 @@ pub fn controller(object: &Value) -> Option<&str> {
 
 type Test = fn(&State, &Value) -> Option<String>;
 
-const TESTS: [(&str, Test); 13] = [
+const TESTS: [(&str, Test); 14] = [
     ("Namespace", |_, ns| going(ns)),
     ("Node", |_, node| {
         let taints = node["spec"]["taints"].as_array().is_some_and(|t| !t.is_empty());
@@ -98,6 +107,7 @@ const TESTS: [(&str, Test); 13] = [
     ("Pod", |_, pod| {
         let serves = is_terminal(pod) || is_ready(pod);
         going(pod)
+            .or_else(|| controller(pod).is_none().then(|| "nobody's".into()))
             .or_else(|| (!serves).then(|| format!("{} {}", pod["spec"]["nodeName"], pod["status"])))
     }),
     ("ReplicaSet", |state, set| {
@@ -123,7 +133,8 @@ const TESTS: [(&str, Test); 13] = [
     ("PodDisruptionBudget", workloads::budget),
     ("PersistentVolumeClaim", claims::claim),
     ("PersistentVolume", claims::volume),
-    ("Service", endpoints_differ),
+    ("HorizontalPodAutoscaler", workloads::autoscaler),
+    ("Service", services::service),
 ];
 
 fn going(object: &Value) -> Option<String> {
@@ -135,29 +146,16 @@ fn observed(object: &Value) -> bool {
     object["status"]["observedGeneration"] == object["metadata"]["generation"]
 }
 
-fn endpoints_differ(state: &State, service: &Value) -> Option<String> {
-    let app = service["spec"]["selector"]["app"].as_str()?;
-    let (namespace, name) = (&service["metadata"]["namespace"], &service["metadata"]["name"]);
-    let here = |object: &Value| &object["metadata"]["namespace"] == namespace;
-    let pods = state.kind("Pod").filter(|(_, p)| {
-        here(p) && is_active(p) && is_ready(p) && p["metadata"]["labels"]["app"] == app
-    });
-    let wanted: BTreeSet<&str> = pods.filter_map(|(_, p)| p["status"]["podIP"].as_str()).collect();
-    let slices = state
-        .kind("EndpointSlice")
-        .filter(|(_, s)| here(s) && &s["metadata"]["labels"]["kubernetes.io/service-name"] == name);
-    let endpoints = slices.flat_map(|(_, s)| s["endpoints"].as_array().into_iter().flatten());
-    let ready = endpoints.filter(|e| e["conditions"]["ready"] == true);
-    let told: BTreeSet<&str> = ready.filter_map(|e| e["addresses"][0].as_str()).collect();
-    (wanted != told).then(|| format!("endpoints {told:?}, pods {wanted:?}"))
-}
-
 /// Waits until the cluster rests; gives what does not.
-pub async fn wait(history: &History, within: Duration) -> Result<(), Vec<String>> {
+pub async fn wait(history: &History, wire: &Wire, within: Duration) -> Result<(), Vec<String>> {
     let end = Instant::now() + within;
     let mut quiet_at = None;
     loop {
-        let unrest = State::of(history).unrest();
+        // On a busy machine the watches may be so late that nothing seems to happen.
+        let written = wire.acknowledged();
+        let is_told = wait_until(within, || history.has_reached(&written)).await;
+        let mut unrest = State::of(history).unrest();
+        unrest.extend((!is_told).then(|| "a write was never told".to_owned()));
         let revision = resting_revision(history);
         // At rest twice in a row with nothing written between.
         if unrest.is_empty() && quiet_at == Some(revision) {

@@ -1,9 +1,13 @@
 //! Users: what they do is drawn from the seed, whom they do it to from what there is.
 
+mod autoscalers;
 mod claims;
+mod services;
 mod workloads;
 
+use crate::cast::{APPS, Cast, DAEMON, SCALED, STATEFUL};
 use crate::history::{History, Name, path_of};
+use crate::rest::{controller, is_going};
 use http::Request;
 use kube::Client;
 use rand::rngs::StdRng;
@@ -11,20 +15,36 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-const NAMESPACES: [&str; 2] = ["sim-a", "sim-b"];
-const APPS: [&str; 4] = ["web", "db", "cache", "port"];
 /// A finalizer that only the user takes away.
 pub const HOLD: &str = "sim.example.com/hold";
-/// What a pod may be made to belong to.
-const LABELS: [&str; 7] = ["web", "db", "cache", "port", "ordered", "parallel", workloads::DAEMON];
+/// To what users turn, and how often.
+const TARGETS: [(&str, u32); 14] = [
+    ("Deployment", 26),
+    ("Pod", 26),
+    ("Node", 7),
+    ("ReplicaSet", 4),
+    ("StatefulSet", 20),
+    ("DaemonSet", 12),
+    ("Job", 15),
+    ("CronJob", 8),
+    ("PodDisruptionBudget", 3),
+    ("HorizontalPodAutoscaler", 30),
+    ("Endpoints", 10),
+    ("Namespace", 1),
+    ("PersistentVolumeClaim", 4),
+    ("PersistentVolume", 1),
+];
 
 pub struct User {
     client: Client,
     history: Arc<History>,
     rng: StdRng,
+    cast: Cast,
     /// What was done, and with what answer.
     pub journal: Vec<String>,
     /// Uids whose finalizer the user was about to take away.
@@ -35,6 +55,15 @@ type Act = (&'static str, &'static str, String, Value);
 
 fn deployments(namespace: &str) -> String {
     format!("/apis/apps/v1/namespaces/{namespace}/deployments")
+}
+
+/// How many pods a user may ask of a Deployment. None would switch an autoscaler off.
+fn sizes(app: &str) -> RangeInclusive<u32> {
+    match app {
+        "port" => 0..=2,
+        SCALED => 1..=4,
+        _ => 0..=4,
+    }
 }
 
 fn pod_path((namespace, name): &Name) -> String {
@@ -59,9 +88,9 @@ fn eviction(name: &Name) -> (String, Value) {
 }
 
 impl User {
-    pub fn new(client: Client, history: Arc<History>, seed: u64) -> Self {
+    pub fn new(client: Client, history: Arc<History>, cast: Cast, seed: u64) -> Self {
         let rng = StdRng::seed_from_u64(seed);
-        User { client, history, rng, journal: Vec::new(), let_go: BTreeSet::new() }
+        User { client, history, rng, cast, journal: Vec::new(), let_go: BTreeSet::new() }
     }
 
     async fn send(&mut self, method: &str, path: &str, body: Value) -> kube::Result<Value> {
@@ -84,36 +113,28 @@ impl User {
 
     /// The namespaces, their Services and first workloads.
     pub async fn found(&mut self) {
-        for namespace in NAMESPACES {
-            self.make_namespace(namespace).await;
-            for app in APPS {
-                self.create(namespace, app).await;
-            }
-            self.create_workloads(namespace).await;
+        for namespace in self.cast.namespaces {
+            self.furnish(namespace).await;
         }
     }
 
-    async fn refurnish(&mut self) {
-        let namespace = NAMESPACES[self.rng.random_range(0..NAMESPACES.len())];
+    async fn furnish(&mut self, namespace: &str) {
         self.make_namespace(namespace).await;
-        let app = APPS[self.rng.random_range(0..APPS.len())];
-        self.create(namespace, app).await;
-        match self.rng.random() {
-            true => self.create_job(namespace).await,
-            false => self.create_workloads(namespace).await,
+        self.create_services(namespace).await;
+        for app in self.cast.among(&APPS) {
+            self.create(namespace, app).await;
         }
+        self.create_workloads(namespace).await;
+    }
+
+    fn any_namespace(&mut self) -> &'static str {
+        self.cast.namespaces.choose(&mut self.rng).expect("there is one")
     }
 
     async fn make_namespace(&mut self, namespace: &str) {
         let object =
             json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}});
         let _ = self.send("POST", "/api/v1/namespaces", object).await;
-        let service = json!({
-            "apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"},
-            "spec": {"selector": {"app": "web"}, "ports": [{"port": 80}]},
-        });
-        let path = format!("/api/v1/namespaces/{namespace}/services");
-        let _ = self.send("POST", &path, service).await;
     }
 
     async fn create(&mut self, namespace: &str, app: &str) {
@@ -141,8 +162,7 @@ impl User {
                 "memory": format!("{}Mi", rng.random_range(1..=3) * 32),
             }},
         });
-        let most = if app == "port" { 2 } else { 4 };
-        let replicas = rng.random_range(0..=most);
+        let replicas = rng.random_range(sizes(app));
         if app == "port" {
             container["ports"] = json!([{"containerPort": 80, "hostPort": 8080}]);
         }
@@ -169,21 +189,13 @@ impl User {
 
     /// One action.
     pub async fn act(&mut self) {
-        let kind = match self.rng.random_range(0..100) {
-            0..26 => "Deployment",
-            26..52 => "Pod",
-            52..59 => "Node",
-            59..63 => "ReplicaSet",
-            63..76 => "StatefulSet",
-            76..81 => "DaemonSet",
-            81..88 => "Job",
-            88..91 => "CronJob",
-            91..93 => "PodDisruptionBudget",
-            93 => "Namespace",
-            94..97 => "PersistentVolumeClaim",
-            97 => "PersistentVolume",
-            _ => return self.refurnish().await,
-        };
+        if self.rng.random_bool(0.04) {
+            let namespace = self.any_namespace();
+            return self.furnish(namespace).await;
+        }
+        let weight =
+            |(kind, weight): &(&str, u32)| if self.cast.has_kind(kind) { *weight } else { 0 };
+        let (kind, _) = *TARGETS.choose_weighted(&mut self.rng, weight).expect("there are nodes");
         if kind == "Namespace" {
             return self.delete_namespace().await;
         }
@@ -199,6 +211,8 @@ impl User {
             "Job" => self.on_job(&name, &object),
             "CronJob" => self.on_cron(&name, &object),
             "PodDisruptionBudget" => self.on_budget(&name),
+            "HorizontalPodAutoscaler" => self.on_autoscaler(&name),
+            "Endpoints" => self.on_endpoints(&name.0, &name.1),
             "PersistentVolumeClaim" => self.on_claim(&name),
             "PersistentVolume" => self.on_volume(&name, &object),
             _ => {
@@ -212,7 +226,7 @@ impl User {
     }
 
     async fn delete_namespace(&mut self) {
-        let namespace = NAMESPACES[self.rng.random_range(0..2)];
+        let namespace = self.any_namespace();
         let path = format!("/api/v1/namespaces/{namespace}");
         let _ = self.send("DELETE", &path, Value::Null).await;
     }
@@ -220,10 +234,9 @@ impl User {
     fn on_deployment(&mut self, name: &Name, object: &Value) -> Option<Act> {
         let path = format!("{}/{}", deployments(&name.0), name.1);
         let patch = |body| Some(("PATCH", "", path.clone(), body));
-        let most = if name.1 == "port" { 2 } else { 4 };
         match self.rng.random_range(0..100) {
             0..25 => {
-                let scale = json!({"spec": {"replicas": self.rng.random_range(0..=most)}});
+                let scale = json!({"spec": {"replicas": self.rng.random_range(sizes(&name.1))}});
                 Some(("PATCH", "/scale", path, scale))
             }
             25..55 => patch(self.image()),
@@ -233,10 +246,10 @@ impl User {
             83..88 => self.delete(path),
             88..92 => patch(json!({"metadata": {"finalizers": [HOLD]}})),
             92..95 => patch(self.let_go(object)),
-            _ => Some(("POST", "", deployments(&name.0), {
-                let app = APPS[self.rng.random_range(0..APPS.len())];
-                self.deployment(app)
-            })),
+            _ => {
+                let app = *self.cast.among(&APPS).choose(&mut self.rng)?;
+                Some(("POST", "", deployments(&name.0), self.deployment(app)))
+            }
         }
     }
 
@@ -249,7 +262,7 @@ impl User {
     fn roll_back(&mut self, path: &str, deployment: &Value) -> Option<Act> {
         let sets = self.history.objects("ReplicaSet");
         let uid = deployment["metadata"]["uid"].as_str();
-        let own: Vec<_> = sets.values().filter(|s| crate::rest::controller(s) == uid).collect();
+        let own: Vec<_> = sets.values().filter(|s| controller(s) == uid).collect();
         let mut template = own.choose(&mut self.rng)?["spec"]["template"].clone();
         let labels = template["metadata"]["labels"].as_object_mut()?;
         labels.remove("pod-template-hash");
@@ -303,7 +316,8 @@ impl User {
             35..48 => patch(json!({"metadata": {"labels": {"app": "stray"}}})),
             // A job keeps its pods whatever their labels, and a budget can't count with it.
             48..62 if object["spec"]["restartPolicy"] == "Always" => {
-                let app = LABELS[self.rng.random_range(0..LABELS.len())];
+                let adopting = self.cast.among(&[&APPS[..], &STATEFUL, &[DAEMON]].concat());
+                let app = adopting.choose(&mut self.rng)?;
                 patch(json!({"metadata": {"labels": {"app": app}}}))
             }
             75..82 => patch(hold(object)),
@@ -314,28 +328,27 @@ impl User {
         }
     }
 
-    /// A pod of its own, of which a node has room for one.
+    /// A pod of its own, of which a node has room for one. Some preempt.
     fn large_pod(&mut self) -> Value {
+        let class = self.rng.random_bool(0.3).then_some("system-cluster-critical");
         json!({
             "apiVersion": "v1", "kind": "Pod",
             "metadata": {"generateName": "large-", "labels": {"app": "large"}},
-            "spec": {"terminationGracePeriodSeconds": 1, "containers": [{
+            "spec": {"terminationGracePeriodSeconds": 1, "priorityClassName": class, "containers": [{
                 "name": "main", "image": "image:0",
-                "resources": {"requests": {"cpu": format!("{}m", self.rng.random_range(8..15) * 100)}},
+                "resources": {"requests": {"cpu": format!("{}m", self.rng.random_range(10..18) * 100)}},
             }]},
         })
     }
 
-    /// Takes back what keeps a cluster from rest: holds, pauses, cordons, pods that nobody owns.
+    /// Takes back what keeps a cluster from rest: holds, pauses, cordons.
     pub async fn tidy_up(&mut self) {
-        for (name, node) in self.history.objects("Node").iter() {
-            if node["spec"]["unschedulable"] == true {
-                let path = format!("/api/v1/nodes/{}", name.1);
-                self.insist("PATCH", &path, json!({"spec": {"unschedulable": null}})).await;
-            }
+        for (_, node) in self.history.objects("Node").keys() {
+            let path = format!("/api/v1/nodes/{node}");
+            self.insist("PATCH", &path, json!({"spec": {"unschedulable": null}})).await;
         }
         self.set_schedules(false).await;
-        for namespace in NAMESPACES {
+        for namespace in self.cast.namespaces {
             for (path, deployment) in self.all("Deployment", namespace).await {
                 self.release(&path, &deployment).await;
                 self.insist("PATCH", &path, json!({"spec": {"paused": null}})).await;
@@ -344,9 +357,23 @@ impl User {
             for (path, pod) in self.all("Pod", namespace).await {
                 self.release(&path, &pod).await;
             }
-            // Sets that were orphaned keep their pods; those would take room from the Deployments.
-            self.delete_orphans("ReplicaSet", namespace).await;
-            self.delete_orphans("Pod", namespace).await;
+        }
+    }
+
+    /// Deletes what nobody owns, which would take room and names from others. Controllers that were late
+    /// may still let go of something, so it goes on until it is dropped.
+    pub async fn sweep(&mut self) -> Infallible {
+        loop {
+            for kind in ["ReplicaSet", "Pod"] {
+                let all = self.history.objects(kind);
+                let orphans = all.iter().filter(|(_, o)| controller(o).is_none() && !is_going(o));
+                for ((namespace, name), object) in orphans {
+                    let seen = json!({"resourceVersion": object["metadata"]["resourceVersion"]});
+                    let path = format!("{}/{name}", path_of(kind, namespace));
+                    let _ = self.send("DELETE", &path, json!({"preconditions": seen})).await;
+                }
+            }
+            tokio::time::sleep(Duration::from_millis(200)).await;
         }
     }
 
@@ -357,14 +384,6 @@ impl User {
         let items = list["items"].as_array().cloned().unwrap_or_default();
         let name = |object: &Value| object["metadata"]["name"].as_str().map(str::to_owned);
         items.into_iter().map(|o| (format!("{all}/{}", name(&o).unwrap_or_default()), o)).collect()
-    }
-
-    async fn delete_orphans(&mut self, kind: &str, namespace: &str) {
-        for (path, object) in self.all(kind, namespace).await {
-            if crate::rest::controller(&object).is_none() {
-                self.insist("DELETE", &path, Value::Null).await;
-            }
-        }
     }
 
     /// Takes the user's finalizer away, wherever in the list others have moved it.

@@ -1,7 +1,8 @@
 //! The way from components to the API server of the moment: requests get lost on it, answers too,
-//! and each acknowledged write is noted.
+//! watches lag, and each acknowledged write is noted.
 
 use bytes::Bytes;
+use futures::StreamExt;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::BodyExt;
 use parking_lot::{Mutex, RwLock};
@@ -93,6 +94,25 @@ impl Wire {
         }
     }
 
+    /// The answer of a watch, which stalls now and then while there are faults.
+    fn lagging(self: Arc<Self>, body: Body) -> Body {
+        Body::stream(body.into_data_stream().then(move |chunk| {
+            let stall = self.stall();
+            async move {
+                if let Some(stall) = stall {
+                    tokio::time::sleep(stall).await;
+                }
+                chunk
+            }
+        }))
+    }
+
+    fn stall(&self) -> Option<Duration> {
+        let mut rng = self.rng.lock();
+        let stalls = self.faulty.load(Ordering::SeqCst) && rng.random_bool(0.05);
+        stalls.then(|| Duration::from_millis(rng.random_range(0..500)))
+    }
+
     fn note(&self, what: String, body: &[u8]) {
         let Ok(object) = serde_json::from_slice::<Value>(body) else { return };
         let text = |v: &Value| v.as_str().unwrap_or_default().to_owned();
@@ -116,6 +136,10 @@ struct Link {
 
 impl Link {
     async fn pass(self, request: Request<kube::client::Body>) -> Result<Response<Body>, BoxError> {
+        // A task that is being aborted on another thread may get this far; a dead process would not.
+        if self.tracker.is_closed() {
+            return Err("the sender has ended".into());
+        }
         let is_watch = request.uri().query().is_some_and(|q| q.contains("watch="));
         let is_write = matches!(*request.method(), Method::POST | Method::PATCH | Method::PUT);
         let what = format!("{} {}", request.method(), request.uri());
@@ -126,8 +150,14 @@ impl Link {
             Fate::IsLate(by) => tokio::time::sleep(by).await,
             _ => {}
         }
+        if let Some(answer) = crate::load::answer(request.uri().path()) {
+            return Ok(Response::new(Body::from(Bytes::from(answer.to_string()))));
+        }
         let server = self.wire.server.read().clone().ok_or("connection refused")?;
         let Ok(answer) = server.local(self.identity).call(request).await;
+        if is_watch && self.touched {
+            return Ok(answer.map(|body| self.wire.lagging(body)));
+        }
         let answer = match is_write && answer.status().is_success() {
             true => self.wire.read_noting(what, answer).await?,
             false => answer,

@@ -16,6 +16,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     ("rkube-process", &[]),
     ("rkube-proto", &[]),
     ("rkube-etcd-api", &[]),
+    ("rkube-sim", &[]),
     ("rkube-tidy", &[]),
     ("rkube-workspace-hack", &[]),
     ("rkube-streaming", &[]),
@@ -99,6 +100,18 @@ fn crates_know_only_whom_they_may() {
     let known = |name: &String| MAY_KNOW.iter().any(|(n, _)| n == name);
     for name in dependencies.keys().filter(|n| n.starts_with("rkube-")) {
         assert!(known(name), "say in MAY_KNOW whom {name} may know");
+    }
+}
+
+/// One that is missing there may change the features of others, and `cargo test -p` builds the house anew.
+#[test]
+fn every_library_is_in_the_workspace_hack() {
+    let dependencies = dependencies();
+    let known = &dependencies["rkube-workspace-hack"];
+    for (name, has) in &dependencies {
+        for library in has.iter().filter(|d| !d.starts_with("rkube-")) {
+            assert!(known.contains(library), "{library} of {name} belongs in workspace-hack");
+        }
     }
 }
 

@@ -13,6 +13,7 @@ use crate::node::NodeState;
 use crate::pod::{AffinityTerm, AffinityTerms, PodInfo};
 use crate::reason::{ClusterEvents, Explain, Summary};
 use crate::snapshot::Snapshot;
+use crate::topology::TopologyKey;
 use std::fmt;
 use std::sync::Arc;
 
@@ -38,24 +39,24 @@ pub enum Unmet {
     /// Required affinity: no pod that it selects is in the node's domain.
     Affinity {
         /// The label.
-        topology_key: String,
+        topology_key: TopologyKey,
     },
     /// Required anti-affinity: a pod that it selects is in the node's domain.
     AntiAffinity {
         /// The label.
-        topology_key: String,
+        topology_key: TopologyKey,
     },
     /// Required anti-affinity of a pod that is in the node's domain.
     ExistingAntiAffinity {
         /// The label.
-        topology_key: String,
+        topology_key: TopologyKey,
     },
 }
 
 /// What terms that go by one label come to in each domain.
 #[derive(Clone, Debug)]
 struct Sum {
-    topology_key: Arc<str>,
+    topology_key: TopologyKey,
     /// Pods, each of which counts with the weight beside them.
     parts: Vec<(i64, Arc<Domains>)>,
     /// What the domain of the node in question has more than counted, once adjusted.
@@ -153,8 +154,8 @@ impl fmt::Display for Unmet {
 impl InterPodAffinity {
     /// The pod's own terms. For affinity a pod counts if all terms select it, not just the one.
     fn count_own(&mut self, pod: &PodInfo, terms: &AffinityTerms, snapshot: &Snapshot) {
-        let count = |terms: &[AffinityTerm], topology_key: &str| {
-            let topology_key = topology_key.to_owned();
+        let count = |terms: &[AffinityTerm], topology_key: &TopologyKey| {
+            let topology_key = topology_key.clone();
             snapshot.ask(Question::Selected { terms: terms.to_vec(), topology_key }).domains
         };
         let alone = |term: &AffinityTerm| count(std::slice::from_ref(term), &term.topology_key);
@@ -200,7 +201,7 @@ impl InterPodAffinity {
     fn check(&self, node: &NodeState) -> Result<(), Unmet> {
         self.affinity.iter().try_for_each(|sum| match sum.at(node) {
             Some(pods) if self.first_of_group || pods > 0 => Ok(()),
-            _ => Err(Unmet::Affinity { topology_key: sum.topology_key.to_string() }),
+            _ => Err(Unmet::Affinity { topology_key: sum.topology_key.clone() }),
         })?;
         if let Some(topology_key) = occupied(&self.anti_affinity, node) {
             return Err(Unmet::AntiAffinity { topology_key });
@@ -213,13 +214,13 @@ impl InterPodAffinity {
 }
 
 impl Sum {
-    fn new(topology_key: &str, parts: Vec<(i64, Arc<Domains>)>) -> Self {
-        Sum { topology_key: topology_key.into(), parts, here: 0 }
+    fn new(topology_key: &TopologyKey, parts: Vec<(i64, Arc<Domains>)>) -> Self {
+        Sum { topology_key: topology_key.clone(), parts, here: 0 }
     }
 
     /// The sum that goes by this label, made if there is none.
-    fn by<'s>(sums: &'s mut Vec<Sum>, topology_key: &str) -> &'s mut Sum {
-        let at = sums.iter().position(|sum| *sum.topology_key == *topology_key);
+    fn by<'s>(sums: &'s mut Vec<Sum>, topology_key: &TopologyKey) -> &'s mut Sum {
+        let at = sums.iter().position(|sum| sum.topology_key == *topology_key);
         let at = at.unwrap_or_else(|| {
             sums.push(Sum::new(topology_key, Vec::new()));
             sums.len() - 1
@@ -229,8 +230,8 @@ impl Sum {
 
     /// What it comes to in the node's domain; None if the node is in none.
     fn at(&self, node: &NodeState) -> Option<i64> {
-        let value = node.labels.get(&*self.topology_key)?;
-        let parts = self.parts.iter().map(|(weight, domains)| weight * domains.at(value));
+        let domain = node.topology.domain(&self.topology_key)?;
+        let parts = self.parts.iter().map(|(weight, domains)| weight * domains.at(domain));
         Some(parts.sum::<i64>() + self.here)
     }
 
@@ -239,14 +240,14 @@ impl Sum {
     }
 
     fn adjust(&mut self, change: Change<'_>) {
-        if change.node.labels.contains_key(&*self.topology_key) {
+        if change.node.topology.domain(&self.topology_key).is_some() {
             self.here += change.by;
         }
     }
 }
 
 /// The key of the first term that selects a pod in the node's domain.
-fn occupied(terms: &[Sum], node: &NodeState) -> Option<String> {
+fn occupied(terms: &[Sum], node: &NodeState) -> Option<TopologyKey> {
     let here = |sum: &&Sum| sum.at(node).is_some_and(|pods| pods > 0);
-    terms.iter().find(here).map(|sum| sum.topology_key.to_string())
+    terms.iter().find(here).map(|sum| sum.topology_key.clone())
 }

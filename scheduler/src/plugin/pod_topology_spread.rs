@@ -6,8 +6,8 @@ use crate::node::NodeState;
 use crate::pod::{PodInfo, SpreadConstraint};
 use crate::reason::{ClusterEvents, Explain, Summary};
 use crate::snapshot::Snapshot;
+use crate::topology::TopologyKey;
 use std::fmt;
-use std::sync::Arc;
 
 /// Refuses a node whose domain would have too many pods more than the emptiest; prefers nodes in domains
 /// with few of them.
@@ -20,7 +20,7 @@ pub enum Uneven {
     /// The domain would have too many more pods than the emptiest.
     Skew {
         /// The label.
-        topology_key: String,
+        topology_key: TopologyKey,
         /// How many more, with the pod.
         skew: i64,
         /// `maxSkew`
@@ -29,14 +29,14 @@ pub enum Uneven {
     /// The node lacks the label.
     MissingTopologyKey {
         /// The label.
-        topology_key: String,
+        topology_key: TopologyKey,
     },
 }
 
 /// The pods that a constraint selects in each domain.
 #[derive(Clone, Debug)]
 struct SpreadCounts {
-    topology_key: Arc<str>,
+    topology_key: TopologyKey,
     required: bool,
     max_skew: i64,
     census: Census,
@@ -116,7 +116,7 @@ impl SpreadCounts {
         let question = Question::Spread(Box::new(Spread::new(constraint, pod)));
         let census = snapshot.ask(question);
         let mut counts = SpreadCounts {
-            topology_key: constraint.topology_key.as_str().into(),
+            topology_key: constraint.topology_key.clone(),
             required: constraint.required,
             max_skew: constraint.max_skew,
             emptiest: census.domains.emptiest().unwrap_or(0),
@@ -134,21 +134,21 @@ impl SpreadCounts {
     fn adjust(&mut self, change: Change<'_>, snapshot: &Snapshot) {
         let Census { question, domains } = &self.census;
         if question.selects(change.other, snapshot.namespaces())
-            && let Some(value) = question.domain(change.node)
+            && let Some(domain) = question.domain(change.node)
         {
             self.here += change.by;
             if !self.few {
-                self.emptiest = domains.emptiest_with(value, self.here).unwrap_or(0);
+                self.emptiest = domains.emptiest_with(domain, self.here).unwrap_or(0);
             }
         }
     }
 
     fn filter(&self, node: &NodeState) -> Result<(), Uneven> {
-        let topology_key = || self.topology_key.to_string();
-        let Some(value) = node.labels.get(&*self.topology_key) else {
+        let topology_key = || self.topology_key.clone();
+        let Some(domain) = node.topology.domain(&self.topology_key) else {
             return Err(Uneven::MissingTopologyKey { topology_key: topology_key() });
         };
-        let skew = self.census.domains.at(value) + self.here + self.itself - self.emptiest;
+        let skew = self.census.domains.at(domain) + self.here + self.itself - self.emptiest;
         if skew > self.max_skew {
             return Err(Uneven::Skew { topology_key: topology_key(), skew, max: self.max_skew });
         }
@@ -158,7 +158,7 @@ impl SpreadCounts {
     /// The pods in the node's domain; a node outside all domains is the worst.
     fn score(&self, node: &NodeState) -> i64 {
         let domains = &self.census.domains;
-        let value = node.labels.get(&*self.topology_key);
-        value.map_or_else(|| domains.fullest().map_or(1, |n| n + 1), |value| domains.at(value))
+        let domain = node.topology.domain(&self.topology_key);
+        domain.map_or_else(|| domains.fullest().map_or(1, |n| n + 1), |domain| domains.at(domain))
     }
 }

@@ -1,8 +1,9 @@
 //! Claims and volumes: a volume is one claim's from the moment that the claim names it until somebody
-//! gives it free.
+//! gives it free. Neither a rollout nor an eviction costs a claim.
 
 use super::{Law, Now, uid};
 use crate::history::{Change, Event, name_of};
+use crate::rest::is_going;
 use serde_json::Value;
 
 pub struct Claims;
@@ -12,6 +13,10 @@ impl Law for Claims {
         match event.kind {
             "PersistentVolumeClaim" if event.change != Change::Deleted => {
                 faults.extend(without_volume(now, &event.object));
+                let goes = old.is_some_and(|old| !is_going(old)) && is_going(&event.object);
+                if goes && (now.is_calm || now.is_drain) {
+                    faults.push("deleted though nobody asked for it".into());
+                }
             }
             "PersistentVolume" => {
                 let holder =

@@ -3,7 +3,7 @@
 
 use super::{Law, Now, uid};
 use crate::history::{Change, Event};
-use crate::rest::{is_active, is_ready};
+use crate::rest::{is_active, is_on_delete, is_ready};
 use serde_json::Value;
 use std::collections::{BTreeSet, HashMap};
 
@@ -24,7 +24,8 @@ impl Law for Daemons {
     fn take(&mut self, now: &Now, event: &Event, _: Option<&Value>, faults: &mut Vec<String>) {
         let pod = &*event.object;
         let Some(set) = now.owner("DaemonSet", pod).filter(|_| event.kind == "Pod") else { return };
-        let surge = set["spec"]["updateStrategy"]["rollingUpdate"]["maxSurge"] != 0;
+        let rolls = !is_on_delete(set);
+        let surge = rolls && set["spec"]["updateStrategy"]["rollingUpdate"]["maxSurge"] != 0;
         if event.change == Change::Added {
             self.made_by.insert(uid(pod).to_owned(), uid(set).to_owned());
             let made = |p: &&Value| self.made_by.get(uid(p)).is_some_and(|by| by == uid(set));
@@ -41,7 +42,7 @@ impl Law for Daemons {
             let serve = now.owned("Pod", uid(set)).filter(|p| is_active(p) && is_ready(p));
             let serve: BTreeSet<_> = serve.filter_map(|p| p["spec"]["nodeName"].as_str()).collect();
             let nodes = now.all("Node").count();
-            if serve.len() + usize::from(!surge) < nodes {
+            if serve.len() + usize::from(rolls && !surge) < nodes {
                 faults.push(format!("serves on {serve:?} alone, surge {surge}"));
             }
         }

@@ -1,9 +1,9 @@
 //! Names that mean something: what ran under one has ended before it is free, and a StatefulSet that
-//! keeps an order begins with the lowest.
+//! keeps an order begins with the lowest. In calm no more of its pods are away than its strategy allows.
 
 use super::{Law, Now, uid};
 use crate::history::{Change, Event, Name, name_of};
-use crate::rest::{controller, is_active, is_ready, is_terminal};
+use crate::rest::{controller, is_active, is_on_delete, is_ready, is_terminal};
 use serde_json::Value;
 use std::collections::{HashMap, HashSet};
 
@@ -34,8 +34,11 @@ impl Law for Identities {
         if now.is_calm && set["status"]["replicas"] == set["spec"]["replicas"] {
             let wanted = set["spec"]["replicas"].as_i64().unwrap_or(1);
             let serve = now.owned("Pod", uid(set)).filter(|p| is_active(p) && is_ready(p)).count();
-            if (serve as i64) < wanted - 1 {
-                faults.push(format!("{serve} of {wanted} serve, though one may be away"));
+            let rolling = &set["spec"]["updateStrategy"]["rollingUpdate"];
+            let away =
+                if is_on_delete(set) { 0 } else { rolling["maxUnavailable"].as_i64().unwrap_or(1) };
+            if (serve as i64) < wanted - away {
+                faults.push(format!("{serve} of {wanted} serve, though {away} may be away"));
             }
         }
     }

@@ -23,7 +23,7 @@ fn pod(name: &str, node: &str) -> Value {
     json!({
         "metadata": {"name": name, "namespace": "x", "uid": name},
         "spec": {"nodeName": node, "containers": [{
-            "resources": {"requests": {"cpu": "1200m"}},
+            "resources": {"requests": {"cpu": "1400m"}},
         }]},
     })
 }
@@ -52,7 +52,7 @@ fn pods_neither_move_nor_crowd() {
     use Change::{Added, Deleted, Modified};
     let bound = |r, name, node| event(r, "Pod", Added, pod(name, node));
     assert_eq!(first(vec![bound(1, "a", "n1"), bound(2, "b", "n2")]), "");
-    assert!(first(vec![bound(1, "a", "n1"), bound(2, "b", "n1")]).contains("2400m"));
+    assert!(first(vec![bound(1, "a", "n1"), bound(2, "b", "n1")]).contains("2800m"));
     let moved = event(2, "Pod", Modified, pod("a", "n2"));
     assert!(first(vec![bound(1, "a", "n1"), moved]).contains("moved"));
     assert!(first(vec![bound(1, "a", "n1"), bound(2, "a", "n1")]).contains("Added"));
@@ -134,6 +134,34 @@ fn places_are_filled_in_order_and_left_by_what_has_ended() {
     let gone = |phase| vec![event(6, "Pod", Deleted, ready("s-0", phase))];
     assert!(first([two.clone(), gone("Running")].concat()).contains("may still run"));
     assert!(!first([two, gone("Failed")].concat()).contains("may still run"));
+}
+
+#[test]
+fn a_calm_set_loses_no_more_pods_than_its_strategy_allows() {
+    let fault = |strategy: Value| {
+        let mut set = object("s", json!({"replicas": 3, "updateStrategy": strategy}));
+        set["status"] = json!({"replicas": 3});
+        let mut pod = part("s-0", "StatefulSet", "s");
+        pod["status"] = json!({"conditions": [{"type": "Ready", "status": "True"}]});
+        first(vec![
+            event(1, "StatefulSet", Change::Added, set),
+            event(2, "Pod", Change::Added, pod),
+        ])
+    };
+    assert_eq!(fault(json!({"rollingUpdate": {"maxUnavailable": 2}})), "");
+    assert!(fault(json!({"rollingUpdate": {"maxUnavailable": 1}})).contains("1 may be away"));
+    assert!(fault(json!({"type": "OnDelete"})).contains("0 may be away"));
+}
+
+#[test]
+fn no_claim_goes_in_calm() {
+    let claim = object("c", json!({}));
+    let mut going = claim.clone();
+    going["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+    let made = event(1, "PersistentVolumeClaim", Change::Added, claim);
+    let goes = |at| event(at, "PersistentVolumeClaim", Change::Modified, going.clone());
+    assert!(first(vec![made.clone(), goes(2)]).contains("nobody asked"));
+    assert_eq!(first(vec![made, goes(101)]), "");
 }
 
 #[test]

@@ -1,14 +1,33 @@
 //! When claims and volumes are at rest: who can have a volume has one, and each volume says whose it is.
 
-use super::{State, going};
+use super::{State, going, is_going};
+use crate::history::name_of;
+use crate::provisioner::is_provided;
 use serde_json::Value;
 
 pub(super) fn claim(state: &State, claim: &Value) -> Option<String> {
+    if is_going(claim) && is_used(state, claim) {
+        return None;
+    }
     let mut volumes = state.kind("PersistentVolume");
-    let is_free = volumes.any(|(_, volume)| volume["status"]["phase"] == "Available");
+    let is_free =
+        is_provided(claim) || volumes.any(|(_, volume)| volume["status"]["phase"] == "Available");
     let phase = &claim["status"]["phase"];
     going(claim)
         .or_else(|| (phase != "Bound" && is_free).then(|| format!("{phase}, and a volume is free")))
+}
+
+/// Whether a pod on a node has the claim, which then outlasts its deletion.
+fn is_used(state: &State, claim: &Value) -> bool {
+    let (namespace, name) = name_of(claim);
+    let mut pods = state.kind("Pod").filter(|(pod, _)| pod.0 == namespace);
+    pods.any(|(_, pod)| pod["spec"]["nodeName"].is_string() && claim_of(pod) == Some(&name))
+}
+
+/// The claim of a pod of a StatefulSet.
+pub fn claim_of(pod: &Value) -> Option<&str> {
+    let mut volumes = pod["spec"]["volumes"].as_array()?.iter();
+    volumes.find_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str())
 }
 
 pub(super) fn volume(state: &State, volume: &Value) -> Option<String> {
@@ -20,5 +39,5 @@ pub(super) fn volume(state: &State, volume: &Value) -> Option<String> {
         false => "Released",
     };
     let phase = &volume["status"]["phase"];
-    (phase != right).then(|| format!("{phase}, should be {right}"))
+    going(volume).or_else(|| (phase != right).then(|| format!("{phase}, should be {right}")))
 }

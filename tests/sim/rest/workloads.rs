@@ -1,7 +1,10 @@
-//! When StatefulSets, DaemonSets, jobs and budgets are at rest: their status says what there is, and
+//! When StatefulSets, DaemonSets, jobs, autoscalers and budgets are at rest: their status says what there is, and
 //! nothing is left over.
 
-use super::{State, controller, going, is_active, is_finished, is_ready, observed};
+use super::{
+    State, claim_of, controller, going, is_active, is_finished, is_going, is_on_delete, is_ready,
+    observed,
+};
 use crate::check::is_tracked;
 use crate::history::name_of;
 use serde_json::Value;
@@ -37,7 +40,7 @@ pub(super) fn stateful_set(state: &State, set: &Value) -> Option<String> {
     let updated = pods.iter().filter(|p| label(p, REVISION) == update).count();
     let all = ["replicas", "readyReplicas", "availableReplicas"];
     let right = named
-        && updated >= wanted.saturating_sub(partition as usize)
+        && (is_on_delete(set) || updated >= wanted.saturating_sub(partition as usize))
         && are(status, &all, wanted)
         && are(status, &["updatedReplicas"], updated)
         && (updated < wanted || status["currentRevision"] == update)
@@ -48,7 +51,21 @@ pub(super) fn stateful_set(state: &State, set: &Value) -> Option<String> {
     let past = past.count() as u64;
     going(set)
         .or_else(|| (!right).then(|| format!("{names:?} of {wanted}, {updated} new: {status}")))
+        .or_else(|| pods.iter().find_map(|pod| claim_is_amiss(state, set, pod)))
         .or_else(|| too_much_past(spec, past))
+}
+
+/// The claim of a pod is there, and goes with the set if the set's policy says so.
+fn claim_is_amiss(state: &State, set: &Value, pod: &Value) -> Option<String> {
+    let name = (name_of(pod).0, claim_of(pod)?.to_owned());
+    let Some(claim) = state.0["PersistentVolumeClaim"].get(&name) else {
+        return Some(format!("{name:?} is missing"));
+    };
+    let goes_along = set["spec"]["persistentVolumeClaimRetentionPolicy"]["whenDeleted"] == "Delete";
+    let has_templates = set["spec"]["volumeClaimTemplates"].is_array();
+    let owner = set["metadata"]["uid"].as_str().filter(|_| goes_along);
+    let right = !has_templates || is_going(claim) || controller(claim) == owner;
+    (!right).then(|| format!("{name:?} belongs to {:?}", controller(claim)))
 }
 
 fn too_much_past(spec: &Value, past: u64) -> Option<String> {
@@ -60,20 +77,21 @@ pub(super) fn daemon_set(state: &State, set: &Value) -> Option<String> {
     let (nodes, status) = (state.kind("Node").count(), &set["status"]);
     let pods: Vec<_> = state.owned("Pod", set).collect();
     let on: BTreeSet<_> = pods.iter().filter_map(|p| p["spec"]["nodeName"].as_str()).collect();
-    let all = [
-        "desiredNumberScheduled",
-        "currentNumberScheduled",
-        "updatedNumberScheduled",
-        "numberReady",
-        "numberAvailable",
-    ];
+    let all =
+        ["desiredNumberScheduled", "currentNumberScheduled", "numberReady", "numberAvailable"];
     let right = pods.len() == nodes && on.len() == nodes && are(status, &all, nodes);
     let right = right && are(status, &["numberMisscheduled", "numberUnavailable"], 0);
-    let of_one = pods.iter().map(|p| label(p, REVISION)).collect::<BTreeSet<_>>().len() <= 1;
-    let past = state.owned("ControllerRevision", set).count().saturating_sub(1) as u64;
+    let revisions = || state.owned("ControllerRevision", set);
+    let newest = revisions().max_by_key(|revision| revision["revision"].as_i64());
+    let newest = newest.map_or("", |revision| label(revision, REVISION));
+    let updated = pods.iter().filter(|p| label(p, REVISION) == newest).count();
+    let rolled = are(status, &["updatedNumberScheduled"], updated)
+        && (updated == nodes || is_on_delete(set));
+    let live: BTreeSet<&str> = pods.iter().map(|p| label(p, REVISION)).chain([newest]).collect();
+    let past = revisions().filter(|r| !live.contains(label(r, REVISION))).count() as u64;
     going(set)
         .or_else(|| {
-            let right = right && of_one && observed(set);
+            let right = right && rolled && observed(set);
             (!right).then(|| format!("{} pods on {on:?}: {status}", pods.len()))
         })
         .or_else(|| too_much_past(&set["spec"], past))
@@ -100,6 +118,16 @@ pub(super) fn cron_job(state: &State, cron: &Value) -> Option<String> {
         kept("Complete", "successfulJobsHistoryLimit") && kept("Failed", "failedJobsHistoryLimit");
     let right = active == 0 && history;
     going(cron).or_else(|| (!right).then(|| format!("history kept: {history}: {}", cron["status"])))
+}
+
+pub(super) fn autoscaler(state: &State, autoscaler: &Value) -> Option<String> {
+    let (spec, status) = (&autoscaler["spec"], &autoscaler["status"]);
+    let replicas = &state.0["Deployment"].get(&name_of(autoscaler))?["spec"]["replicas"];
+    let bound = |key: &str| spec[key].as_u64().expect("a bound");
+    let load = crate::load::of(autoscaler).expect("a load");
+    let wanted = load.clamp(bound("minReplicas"), bound("maxReplicas"));
+    let right = *replicas == wanted && are(status, &["desiredReplicas"], wanted as usize);
+    (!(right && observed(autoscaler))).then(|| format!("{replicas} of {wanted}: {status}"))
 }
 
 pub(super) fn budget(state: &State, budget: &Value) -> Option<String> {

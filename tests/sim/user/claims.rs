@@ -2,10 +2,9 @@
 
 use super::{Act, User};
 use crate::history::{Name, path_of};
+use crate::provisioner::{VOLUMES, is_provided};
 use rand::Rng;
 use serde_json::{Value, json};
-
-const VOLUMES: &str = "/api/v1/persistentvolumes";
 
 impl User {
     /// Claims, and volumes for some of them, as far as they are not there.
@@ -39,7 +38,7 @@ impl User {
             {"op": "test", "path": "/spec/claimRef/uid", "value": volume["spec"]["claimRef"]["uid"]},
             {"op": "remove", "path": "/spec/claimRef"},
         ]);
-        let is_released = volume["status"]["phase"] == "Released";
+        let is_released = volume["status"]["phase"] == "Released" && !is_provided(volume);
         is_released.then(|| ("PATCH", "", format!("{VOLUMES}/{}", name.1), free))
     }
 }

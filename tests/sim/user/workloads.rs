@@ -1,19 +1,15 @@
 //! What users make and do of workloads that are not Deployments, and of disruption budgets.
 
 use super::{Act, HOLD, User};
+use crate::cast::{CLAIMS, CRON, DAEMON, GUARDED, JOB, SCALED, STATEFUL};
 use crate::history::{Name, Objects, path_of};
+use crate::provisioner::CLASS;
+use crate::rest::is_going;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
-
-/// The StatefulSets: one that keeps an order, one that does not.
-pub(super) const STATEFUL: [&str; 2] = ["ordered", "parallel"];
-/// The DaemonSet, whose pods bear this label.
-pub(super) const DAEMON: &str = "daemon";
-/// What has a budget.
-const GUARDED: [&str; 2] = ["web", "ordered"];
 
 fn template(app: &str, restart: &str) -> Value {
     json!({
@@ -29,56 +25,87 @@ fn template(app: &str, restart: &str) -> Value {
 }
 
 impl User {
-    /// One of each kind, as far as it is not there.
+    /// Those of the cast, as far as they are not there.
     pub(super) async fn create_workloads(&mut self, namespace: &str) {
-        for name in STATEFUL {
+        for name in self.cast.among(&STATEFUL) {
             let set = self.stateful_set(name);
             self.post("StatefulSet", namespace, set).await;
         }
-        let (set, cron) = (self.daemon_set(), self.cron_job());
-        self.post("DaemonSet", namespace, set).await;
-        self.post("CronJob", namespace, cron).await;
-        for app in GUARDED {
+        for app in self.cast.among(&GUARDED) {
             let budget = self.budget(app);
             self.post("PodDisruptionBudget", namespace, budget).await;
         }
-        self.create_job(namespace).await;
-        self.create_claims(namespace).await;
-    }
-
-    pub(super) async fn create_job(&mut self, namespace: &str) {
-        let job = self.job();
-        self.post("Job", namespace, job).await;
+        let others = [
+            (DAEMON, "DaemonSet", self.daemon_set()),
+            (CRON, "CronJob", self.cron_job()),
+            (JOB, "Job", self.job()),
+            (SCALED, "HorizontalPodAutoscaler", self.autoscaler()),
+        ];
+        for (name, kind, object) in others {
+            if self.cast.has(name) {
+                self.post(kind, namespace, object).await;
+            }
+        }
+        if self.cast.has(CLAIMS) {
+            self.create_claims(namespace).await;
+        }
     }
 
     /// That it is there already, or its namespace goes away, is the user's bad luck.
-    async fn post(&mut self, kind: &str, namespace: &str, object: Value) {
+    pub(super) async fn post(&mut self, kind: &str, namespace: &str, object: Value) {
         let _ = self.send("POST", &path_of(kind, namespace), object).await;
     }
 
     fn stateful_set(&mut self, name: &str) -> Value {
         let policy = if name == "parallel" { "Parallel" } else { "OrderedReady" };
-        json!({
+        let mut set = json!({
             "apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": name},
             "spec": {
                 "replicas": self.rng.random_range(0..4), "podManagementPolicy": policy,
                 "selector": {"matchLabels": {"app": name}}, "serviceName": name,
                 "revisionHistoryLimit": self.rng.random_range(0..3),
+                "updateStrategy": self.stateful_strategy(0),
                 "template": template(name, "Always"),
             },
-        })
+        });
+        if self.rng.random() {
+            let mut policy = || if self.rng.random() { "Delete" } else { "Retain" };
+            set["spec"]["persistentVolumeClaimRetentionPolicy"] =
+                json!({"whenDeleted": policy(), "whenScaled": policy()});
+            set["spec"]["volumeClaimTemplates"] = json!([{
+                "metadata": {"name": "own"},
+                "spec": {"accessModes": ["ReadWriteOnce"], "storageClassName": CLASS,
+                    "resources": {"requests": {"storage": "1Gi"}}},
+            }]);
+        }
+        set
+    }
+
+    fn stateful_strategy(&mut self, partition: u32) -> Value {
+        if self.rng.random_bool(0.2) {
+            return json!({"type": "OnDelete", "rollingUpdate": null});
+        }
+        let rolling =
+            json!({"partition": partition, "maxUnavailable": self.rng.random_range(1..3)});
+        json!({"type": "RollingUpdate", "rollingUpdate": rolling})
     }
 
     fn daemon_set(&mut self) -> Value {
-        let (surge, unavailable) = if self.rng.random() { (1, 0) } else { (0, 1) };
+        let rolling = |surge: u32, unavailable: u32| {
+            let bounds = json!({"maxSurge": surge, "maxUnavailable": unavailable});
+            json!({"type": "RollingUpdate", "rollingUpdate": bounds})
+        };
+        let strategy = match self.rng.random_range(0..5) {
+            0 => json!({"type": "OnDelete"}),
+            1 | 2 => rolling(1, 0),
+            _ => rolling(0, 1),
+        };
         json!({
             "apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": {"name": DAEMON},
             "spec": {
                 "selector": {"matchLabels": {"app": DAEMON}},
                 "revisionHistoryLimit": self.rng.random_range(0..3),
-                "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {
-                    "maxSurge": surge, "maxUnavailable": unavailable,
-                }},
+                "updateStrategy": strategy,
                 "template": template(DAEMON, "Always"),
             },
         })
@@ -125,7 +152,7 @@ impl User {
         // What comes again and again must not pile up.
         spec["completions"] = 1.into();
         json!({
-            "apiVersion": "batch/v1", "kind": "CronJob", "metadata": {"name": "cron"},
+            "apiVersion": "batch/v1", "kind": "CronJob", "metadata": {"name": CRON},
             "spec": {
                 "schedule": "* * * * *", "concurrencyPolicy": policies.choose(&mut self.rng),
                 "successfulJobsHistoryLimit": self.rng.random_range(0..3),
@@ -162,8 +189,8 @@ impl User {
             0..40 => Some(("PATCH", "/scale", path, json!({"spec": {"replicas": number}}))),
             40..70 => Some(("PATCH", "", path, self.image())),
             70..80 => {
-                let rolling = json!({"rollingUpdate": {"partition": number}});
-                Some(("PATCH", "", path, json!({"spec": {"updateStrategy": rolling}})))
+                let strategy = self.stateful_strategy(number);
+                Some(("PATCH", "", path, json!({"spec": {"updateStrategy": strategy}})))
             }
             80..90 => self.delete(path),
             _ => self.hold_or_let_go(path, object),
@@ -225,24 +252,25 @@ impl User {
         Some(("PATCH", "", path, patch))
     }
 
-    /// Jobs that rest or may run nothing go on.
+    /// Jobs that rest or may run nothing go on, but not to help their namespace go away.
     pub(super) async fn tidy_workloads(&mut self, namespace: &str) {
+        let path = format!("/api/v1/namespaces/{namespace}");
+        let stays = !is_going(&self.insist("GET", &path, Value::Null).await);
         for kind in ["StatefulSet", "DaemonSet", "CronJob", "Job"] {
             for (path, object) in self.all(kind, namespace).await {
                 self.release(&path, &object).await;
-                if kind == "Job" {
+                if kind == "Job" && stays {
                     let parallelism = object["spec"]["parallelism"].as_i64().unwrap_or(1).max(1);
                     let spec = json!({"suspend": false, "parallelism": parallelism});
                     self.insist("PATCH", &path, json!({ "spec": spec })).await;
                 }
             }
         }
-        self.delete_orphans("ControllerRevision", namespace).await;
     }
 
     /// Lets all schedules run, or rest.
     pub async fn set_schedules(&mut self, run: bool) {
-        for namespace in super::NAMESPACES {
+        for namespace in self.cast.namespaces {
             for (path, _) in self.all("CronJob", namespace).await {
                 self.insist("PATCH", &path, json!({"spec": {"suspend": !run}})).await;
             }

@@ -1,0 +1,60 @@
+//! Where a node lies: for each of its labels, in the domain of the nodes with the same value.
+//!
+//! Affinity and spreading ask that of hundreds of nodes for each pod, so keys and domains go by numbers
+//! instead of text. The numbers are hashes under a key of this process: nobody can make two the same, and
+//! among 100,000 domains chance does so once in four billion starts.
+
+use crate::pod::Labels;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::{Arc, LazyLock};
+
+static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+
+/// The key of a label that divides nodes into domains.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TopologyKey {
+    name: Arc<str>,
+    id: u64,
+}
+
+/// A value of such a label.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct DomainId(u64);
+
+/// The domains of one node.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Topology(Arc<[(u64, DomainId)]>);
+
+impl TopologyKey {
+    /// The key of this name.
+    pub fn new(name: &str) -> Self {
+        TopologyKey { name: name.into(), id: HASHER.hash_one(name) }
+    }
+}
+
+impl std::hash::Hash for TopologyKey {
+    fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
+        self.id.hash(state);
+    }
+}
+
+impl std::fmt::Display for TopologyKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.name.fmt(f)
+    }
+}
+
+impl Topology {
+    pub fn of(labels: &Labels) -> Self {
+        let ids = labels.iter().map(|(key, value)| {
+            (HASHER.hash_one(key.as_str()), DomainId(HASHER.hash_one(value.as_str())))
+        });
+        Topology(ids.collect())
+    }
+
+    /// None if the node lacks the label.
+    #[inline]
+    pub fn domain(&self, key: &TopologyKey) -> Option<DomainId> {
+        self.0.iter().find(|(id, _)| *id == key.id).map(|(_, domain)| *domain)
+    }
+}

@@ -1,0 +1,76 @@
+//! Who takes part in a run. Where there are few workloads, each is hit by many actions in a short time,
+//! which is when controllers go wrong; and such a run is cheap. So most seeds have one or two, and every
+//! hundredth has all, which then compete for the nodes.
+
+use rand::Rng;
+use rand::seq::IndexedRandom;
+
+/// The names of the Deployments.
+pub const APPS: [&str; 5] = ["web", "db", "cache", "port", SCALED];
+/// The one that has an autoscaler.
+pub const SCALED: &str = "queue";
+/// The StatefulSets: one that keeps an order, one that does not.
+pub const STATEFUL: [&str; 2] = ["ordered", "parallel"];
+/// The DaemonSet.
+pub const DAEMON: &str = "daemon";
+/// Jobs that users make.
+pub const JOB: &str = "job";
+/// The CronJob.
+pub const CRON: &str = "cron";
+/// Claims that compete for a few volumes.
+pub const CLAIMS: &str = "claims";
+/// A Service whose Endpoints the user writes.
+pub const OUTSIDE: &str = "outside";
+/// What has a budget, and a Service.
+pub const GUARDED: [&str; 2] = ["web", "ordered"];
+
+const NAMESPACES: [&str; 2] = ["sim-a", "sim-b"];
+
+#[derive(Clone, Debug)]
+pub struct Cast {
+    workloads: Vec<&'static str>,
+    /// Each has all the workloads.
+    pub namespaces: &'static [&'static str],
+    /// User actions and faults.
+    pub steps: usize,
+}
+
+impl Cast {
+    pub fn draw(seed: u64, rng: &mut impl Rng) -> Self {
+        let all = [&APPS[..], &STATEFUL, &[DAEMON, JOB, CRON, CLAIMS, OUTSIDE]].concat();
+        if seed % 100 == 1 {
+            return Cast { workloads: all, namespaces: &NAMESPACES, steps: 120 };
+        }
+        let leading = [&STATEFUL[..], &[APPS[0], SCALED, DAEMON, JOB, CRON]].concat();
+        let mut workloads = vec![leading[seed as usize % leading.len()]];
+        workloads.extend(all.choose(rng).filter(|_| rng.random_bool(0.3)));
+        Cast { workloads, namespaces: &NAMESPACES[..1], steps: 30 }
+    }
+
+    pub fn has(&self, workload: &str) -> bool {
+        self.workloads.contains(&workload)
+    }
+
+    /// Those of these that take part.
+    pub fn among(&self, workloads: &[&'static str]) -> Vec<&'static str> {
+        workloads.iter().copied().filter(|workload| self.has(workload)).collect()
+    }
+
+    /// Whether there are to be objects of a kind.
+    pub fn has_kind(&self, kind: &str) -> bool {
+        let makers: &[&str] = match kind {
+            "Deployment" | "ReplicaSet" => &APPS,
+            "StatefulSet" => &STATEFUL,
+            "DaemonSet" => &[DAEMON],
+            "Job" => &[JOB, CRON],
+            "CronJob" => &[CRON],
+            "HorizontalPodAutoscaler" => &[SCALED],
+            "Endpoints" => &[OUTSIDE],
+            "PodDisruptionBudget" => &GUARDED,
+            "PersistentVolumeClaim" => &[CLAIMS, STATEFUL[0], STATEFUL[1]],
+            "PersistentVolume" => &[CLAIMS],
+            _ => return true,
+        };
+        makers.iter().any(|workload| self.has(workload))
+    }
+}

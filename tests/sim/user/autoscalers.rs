@@ -1,0 +1,38 @@
+//! What users make and do of autoscalers.
+
+use super::{Act, User};
+use crate::cast::SCALED;
+use crate::history::{Name, path_of};
+use crate::load;
+use rand::Rng;
+use serde_json::{Value, json};
+
+impl User {
+    pub(super) fn autoscaler(&mut self) -> Value {
+        let mut spec = self.demand();
+        spec["scaleTargetRef"] =
+            json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": SCALED});
+        let window = self.rng.random_range(0..30);
+        spec["behavior"] = json!({"scaleDown": {"stabilizationWindowSeconds": window}});
+        json!({
+            "apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler",
+            "metadata": {"name": SCALED}, "spec": spec,
+        })
+    }
+
+    /// Load and bounds; often no pod is needed.
+    fn demand(&mut self) -> Value {
+        let rng = &mut self.rng;
+        let load = rng.random_range(0..8_u32).saturating_sub(2);
+        json!({
+            "minReplicas": u32::from(rng.random_bool(0.3)), "maxReplicas": rng.random_range(1..5),
+            "metrics": [load::metric(load)],
+        })
+    }
+
+    /// It is never deleted: the next one would take a target without pods for switched off.
+    pub(super) fn on_autoscaler(&mut self, name: &Name) -> Option<Act> {
+        let path = format!("{}/{}", path_of("HorizontalPodAutoscaler", &name.0), name.1);
+        Some(("PATCH", "", path, json!({"spec": self.demand()})))
+    }
+}
