@@ -15,7 +15,8 @@ TEST_NEEDED := chromium-headless-shell:chromium-headless-shell certutil:libnss3-
 BENCH_NEEDED := etcd:etcd-server haproxy:haproxy wrk:wrk
 
 .PHONY: up build packages images clients test lint audit newest e2e soak soak-control soak-members soak-nodes \
-	soak-shop vm package vms test-vms test-node vms-image test-s3 test-upgrade properties mutants cargo-mutants fuzz bench clean
+	soak-shop vm package vms test-vms test-node vms-image test-s3 test-upgrade properties mutants cargo-mutants \
+	fuzz bench clean
 
 ## A cluster of three nodes on this machine, until Ctrl-C
 up: packages build images

@@ -144,6 +144,10 @@ impl<'a> Walk<'a> {
         calm && !self.calm_broken
     }
 
+    fn is_drain(&self, event: &Event) -> bool {
+        self.record.drain.is_some_and(|from| from < event.revision) && !self.calm_broken
+    }
+
     fn take(&mut self, event: &Event) {
         let objects = self.objects.entry(event.kind).or_default();
         let old = objects.get(&name_of(&event.object)).cloned();
@@ -156,7 +160,7 @@ impl<'a> Walk<'a> {
         self.generations(event, old.as_deref());
         match event.kind {
             "Pod" => self.pod(event),
-            "Node" if self.is_calm(event) => {
+            "Node" if self.is_calm(event) || self.is_drain(event) => {
                 // A node that lost its time slice is a fault, of the machine's.
                 self.calm_broken |= condition(&event.object, "Ready") != Some("True");
             }
@@ -166,8 +170,8 @@ impl<'a> Walk<'a> {
     }
 
     fn laws(&mut self, event: &Event, old: Option<&Value>) {
-        let is_drain = self.record.drain.is_some_and(|from| from < event.revision);
-        let now = Now { objects: &self.objects, is_calm: self.is_calm(event), is_drain };
+        let (is_calm, is_drain) = (self.is_calm(event), self.is_drain(event));
+        let now = Now { objects: &self.objects, is_calm, is_drain };
         let mut faults = Vec::new();
         self.laws.iter_mut().for_each(|law| law.take(&now, event, old, &mut faults));
         faults.iter().for_each(|fault| self.fault(event, fault));

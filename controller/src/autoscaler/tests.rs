@@ -336,7 +336,7 @@ fn an_autoscaler_wakes_what_it_has_emptied() {
     let orphaned = |total| with(total, 0).with(json!({"status": announced}));
     let woken = orphaned(25_000).wanting(0).decide().rescale.unwrap();
     assert_eq!((woken.to, woken.announcement()), (3, None));
-    let [Action::PatchStatus(status)] = &orphaned(20_000).decide().actions[..] else { panic!() };
+    let [Action::PatchStatus(status)] = &orphaned(10_000).decide().actions[..] else { panic!() };
     assert_eq!(status["conditions"][3]["reason"], "NotScaledToZero");
 }
 
