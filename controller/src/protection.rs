@@ -59,8 +59,7 @@ fn uses(pod: &Pod, claim: &str) -> bool {
 
 /// The claims that a pod with a node uses until it has ended.
 fn claims_of(pod: &Pod) -> impl Iterator<Item = String> {
-    let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or("");
-    let uses = !node.is_empty() && !is_terminal(pod);
+    let uses = pod.node().is_some() && !is_terminal(pod);
     uses.then(|| volume::claims_of(pod)).into_iter().flatten()
 }
 

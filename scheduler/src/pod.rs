@@ -150,7 +150,7 @@ impl PodInfo {
         let labels = meta.labels.clone().unwrap_or_default();
         let key = ObjectKey::of(meta);
         let affinity = spec.affinity.as_ref();
-        let waits = spec.node_name.as_deref().is_none_or(str::is_empty);
+        let waits = pod.node().is_none();
         let counted = resize::counted(pod);
         let controller =
             meta.owner_references.iter().flatten().find(|o| o.controller == Some(true));
@@ -160,7 +160,7 @@ impl PodInfo {
             preempts: profile.preempts && spec.preemption_policy.as_deref() != Some("Never"),
             created: meta.creation_timestamp.as_ref().map_or(Timestamp::UNIX_EPOCH, |t| t.0),
             terminating: meta.deletion_timestamp.is_some(),
-            node: spec.node_name.as_deref().filter(|n| !n.is_empty()).map(Into::into),
+            node: pod.node().map(Into::into),
             nominated: pod
                 .status
                 .as_ref()

@@ -53,10 +53,6 @@ pub struct User {
 
 type Act = (&'static str, &'static str, String, Value);
 
-fn deployments(namespace: &str) -> String {
-    format!("/apis/apps/v1/namespaces/{namespace}/deployments")
-}
-
 /// How many pods a user may ask of a Deployment. None would switch an autoscaler off.
 fn sizes(app: &str) -> RangeInclusive<u32> {
     match app {
@@ -122,7 +118,8 @@ impl User {
         self.make_namespace(namespace).await;
         self.create_services(namespace).await;
         for app in self.cast.among(&APPS) {
-            self.create(namespace, app).await;
+            let deployment = self.deployment(app);
+            self.post("Deployment", namespace, deployment).await;
         }
         self.create_workloads(namespace).await;
     }
@@ -135,12 +132,6 @@ impl User {
         let object =
             json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}});
         let _ = self.send("POST", "/api/v1/namespaces", object).await;
-    }
-
-    async fn create(&mut self, namespace: &str, app: &str) {
-        let deployment = self.deployment(app);
-        // That it is there already, or its namespace goes away, is the user's bad luck.
-        let _ = self.send("POST", &deployments(namespace), deployment).await;
     }
 
     fn deployment(&mut self, app: &str) -> Value {
@@ -232,7 +223,7 @@ impl User {
     }
 
     fn on_deployment(&mut self, name: &Name, object: &Value) -> Option<Act> {
-        let path = format!("{}/{}", deployments(&name.0), name.1);
+        let path = format!("{}/{}", path_of("Deployment", &name.0), name.1);
         let patch = |body| Some(("PATCH", "", path.clone(), body));
         match self.rng.random_range(0..100) {
             0..25 => {
@@ -248,7 +239,7 @@ impl User {
             92..95 => patch(self.let_go(object)),
             _ => {
                 let app = *self.cast.among(&APPS).choose(&mut self.rng)?;
-                Some(("POST", "", deployments(&name.0), self.deployment(app)))
+                Some(("POST", "", path_of("Deployment", &name.0), self.deployment(app)))
             }
         }
     }

@@ -35,7 +35,7 @@ struct Rank {
 }
 
 fn rank(pod: &Pod, on_node: &HashMap<String, usize>) -> Rank {
-    let node = pod.spec.as_ref().and_then(|s| s.node_name.as_deref()).unwrap_or("");
+    let node = pod.node().unwrap_or("");
     let ready = is_ready(pod);
     let since = pod_condition(pod, "Ready").and_then(|c| c.last_transition_time.as_ref());
     let created = pod.metadata.creation_timestamp.as_ref();

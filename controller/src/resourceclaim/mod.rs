@@ -24,7 +24,7 @@ pub(crate) async fn start(ctx: Context) {
 }
 
 fn is_bound(pod: &Pod) -> bool {
-    pod.spec.as_ref().and_then(|spec| spec.node_name.as_ref()).is_some_and(|node| !node.is_empty())
+    pod.node().is_some()
 }
 
 /// The pod that a claim was made for.
