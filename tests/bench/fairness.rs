@@ -1,5 +1,6 @@
 //! What one user's flood does to another: the 99th percentile of a calm user's gets beside it, over that on
-//! an idle server. The flood's generator needs a core too, and on a small machine the figure shows that.
+//! an idle server. The flood and its generator take cores too, so the floor is the same flood on another server
+//! of the same machine.
 
 use crate::connection::{Connection, Credentials};
 use crate::process::{Server, block_on, load};
@@ -18,28 +19,34 @@ const PAUSE: Duration = Duration::from_millis(4);
 
 /// One figure for each sort of flood.
 pub fn floods() -> Vec<Figure> {
-    let (server, _) = Server::start();
-    let kubeconfig = server.kubeconfig();
-    load(&kubeconfig, &["pods", "1000"]);
-    let credentials = Credentials::read(&kubeconfig).expect("a kubeconfig");
+    let [server, neighbour] = [(); 2].map(|()| {
+        let (server, _) = Server::start();
+        load(&server.kubeconfig(), &["pods", "1000"]);
+        server
+    });
+    let credentials = Credentials::read(&server.kubeconfig()).expect("a kubeconfig");
     let figures = block_on(async {
         let mut connection = credentials.connect().await;
         let mut figures = Vec::new();
         for (name, what, total) in FLOODS {
             let idle = p99(&mut connection, |asked| asked == 1000).await;
-            let kubeconfig = kubeconfig.clone();
-            let flood = std::thread::spawn(move || {
-                load(&kubeconfig, &["requests", what, "64", total, "run"])
-            });
-            let beside = p99(&mut connection, |_| flood.is_finished()).await;
-            let flood = flood.join().expect("the flood's figures");
+            let mut beside = async |flooded: &Server| {
+                let kubeconfig = flooded.kubeconfig();
+                let flood = std::thread::spawn(move || {
+                    load(&kubeconfig, &["requests", what, "64", total, "run"])
+                });
+                let p99 = p99(&mut connection, |_| flood.is_finished()).await;
+                (p99, flood.join().expect("the flood's figures"))
+            };
+            let (floor, _) = beside(&neighbour).await;
+            let (beside, flood) = beside(&server).await;
             figures.push(Figure {
                 name,
                 value: beside / idle,
                 unit: "times",
                 target: Target::Below(2.0),
                 note: format!(
-                    "{beside:.2} ms, idle {idle:.2} ms; the flood: {:.0}/s, p99 {:.2} ms",
+                    "{beside:.2} ms, idle {idle:.2} ms, floor {floor:.2} ms; the flood: {:.0}/s, p99 {:.2} ms",
                     flood[0], flood[1]
                 ),
             });
@@ -47,6 +54,7 @@ pub fn floods() -> Vec<Figure> {
         figures
     });
     server.stop();
+    neighbour.stop();
     figures
 }
 
