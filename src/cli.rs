@@ -7,7 +7,7 @@ mod rotate;
 
 pub use backup::{BackupCommand, BackupSchedule};
 pub use machine::{ImageCommand, InstallArgs, Role};
-pub use rotate::{RotateArgs, RotateCommand};
+pub use rotate::{KeysArgs, RotateCommand};
 
 use crate::access::AccessArgs;
 use crate::cluster_network::ClusterNetwork;
@@ -365,6 +365,8 @@ pub enum MemberCommand {
     Measure(AdminArgs),
     /// Remove a member for good; it stops, and its data directory can't be used again
     Remove(MemberRemoveArgs),
+    /// Shut a lost or stolen member out: remove it, revoke its node, and replace all keys that it has
+    Revoke(MemberRevokeArgs),
     /// Make a stopped member a cluster of its own, when most members are lost for good
     Recover(MemberRecoverArgs),
 }
@@ -374,6 +376,22 @@ pub enum MemberCommand {
 pub struct MemberRemoveArgs {
     #[command(flatten)]
     pub admin: AdminArgs,
+    #[command(flatten)]
+    pub removal: Removal,
+}
+
+/// `rkube member revoke`
+#[derive(Debug, Args)]
+pub struct MemberRevokeArgs {
+    #[command(flatten)]
+    pub keys: KeysArgs,
+    #[command(flatten)]
+    pub removal: Removal,
+}
+
+/// Which member goes.
+#[derive(Clone, Debug, Args)]
+pub struct Removal {
     /// The member
     #[arg(value_name = "NAME|ID")]
     pub member: String,

@@ -101,6 +101,14 @@ pub async fn set(client: &Client, map: &str, key: &str, value: &str) -> kube::Re
     maps.patch(map, &PatchParams::default(), &entry).await.map(drop)
 }
 
+/// Whether a delete found anything.
+pub fn was_there<T>(deleted: kube::Result<T>) -> kube::Result<bool> {
+    match deleted {
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(false),
+        other => other.map(|_| true),
+    }
+}
+
 /// The body of the answer to a request; of a refusal, what it says.
 pub async fn ask(client: &Client, request: http::Request<Body>) -> Result<Body> {
     let (head, body) = client.send(request).await?.into_parts();

@@ -87,7 +87,9 @@ async fn dispatch(cli: Cli) -> Result<()> {
         Command::Snapshot(command) => snapshot::run(command).await,
         Command::Kubeconfig(args) => kubeconfig::run(&args),
         Command::Node(NodeCommand::OfUp(command)) => up::node_command(command).await,
-        Command::Node(NodeCommand::Revoke { admin, name }) => revoke::run(&admin, &name).await,
+        Command::Node(NodeCommand::Revoke { admin, name }) => {
+            member::revoke_node(&admin, &name).await
+        }
         Command::Install(args) => install::install(&args).await,
         Command::Upgrade => install::upgrade().await,
         Command::Stop { all } => install::stop(all).await,

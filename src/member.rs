@@ -1,8 +1,8 @@
 //! `rkube member`: who belongs to the control plane, who has to go, and what is left after a
 //! disaster ([`crate::recover`]).
 
-use crate::cli::{AdminArgs, MemberCommand, MemberRemoveArgs};
-use crate::{client, election, recover};
+use crate::cli::{AdminArgs, MemberCommand, Removal};
+use crate::{client, election, recover, revoke};
 use anyhow::{Context, Result, bail};
 use kube::Client;
 use rkube_apiserver::member_requests::{self, warning_of_two};
@@ -18,9 +18,23 @@ pub async fn run(command: MemberCommand) -> Result<()> {
             let peers = peer_addresses(&client::admin(&args).await?).await?;
             election::measure(&args.data.data_dir, &peers).await
         }
-        MemberCommand::Remove(args) => remove(&args).await,
+        MemberCommand::Remove(args) => remove(&args.admin, &args.removal).await.map(drop),
+        MemberCommand::Revoke(args) => {
+            let name = remove(&args.keys.admin, &args.removal).await?;
+            revoke::removed_member(&args.keys, &name).await
+        }
         MemberCommand::Recover(args) => recover::run(&args).await,
     }
+}
+
+/// `rkube node revoke`, which is too little for a member.
+pub async fn revoke_node(admin: &AdminArgs, name: &str) -> Result<()> {
+    let client = client::admin(admin).await?;
+    revoke::node(&client, name).await?;
+    if peer_addresses(&client).await?.contains_key(name) {
+        eprintln!("A member has that name too, and the cluster's keys: rkube member revoke {name}");
+    }
+    Ok(())
 }
 
 /// What the API says of the members, as far as it is shown.
@@ -151,15 +165,16 @@ struct Removed {
     name: String,
 }
 
-async fn remove(args: &MemberRemoveArgs) -> Result<()> {
+/// Gives the member's name.
+async fn remove(admin: &AdminArgs, args: &Removal) -> Result<String> {
     let valid = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.' | b'_');
     if args.member.is_empty() || !args.member.bytes().all(valid) {
         bail!("{:?} is neither the name nor the id of a member", args.member);
     }
-    let client = client::admin(&args.admin).await?;
+    let client = client::admin(admin).await?;
     let removed = ask_to_remove(&client, &args.member, args.force).await?;
     println!("member {} ({}) removed", removed.name, removed.id);
-    Ok(())
+    Ok(removed.name)
 }
 
 async fn ask_to_remove(client: &Client, member: &str, force: bool) -> Result<Removed> {

@@ -12,7 +12,7 @@ use http_body_util::BodyExt;
 use hyper::body::{Body as _, Incoming};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use rkube_process::{Door, Visit};
+use rkube_process::{Door, Revocable, Visit, revocable};
 use rustls::pki_types::UnixTime;
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -33,9 +33,9 @@ const LINGER: Duration = Duration::from_secs(1);
 /// idle connection ends then: later than clients let go of theirs (90 s in Go and hyper), or a
 /// request would now and then meet a connection that is being closed.
 const HEAD_DEADLINE: Duration = Duration::from_secs(120);
-/// How long requests may go on once a key is no longer believed.
-const DISTRUST_GRACE: Duration = Duration::from_secs(2);
 const MAX_HEADER_BYTES: u32 = 64 * 1024;
+
+type Stream = Revocable<TcpStream>;
 
 /// Accepts until `shutdown`; each connection is served by a task of `tracker`.
 pub async fn accept(
@@ -64,6 +64,7 @@ async fn serve_one(
 ) {
     let _ = stream.set_nodelay(true);
     let keys = api.keys.now();
+    let stream = Revocable::new(stream, &keys.distrusted);
     let acceptor = TlsAcceptor::from(Arc::clone(&keys.tls.config));
     // Both boxed, or the task would keep room for several copies of the TLS state.
     let Some(stream) = Box::pin(handshake(acceptor, stream, peer)).await else { return };
@@ -95,7 +96,7 @@ async fn serve_one(
         // Whatever it was let in by, its client has to show it again.
         () = distrusted.cancelled() => {
             connection.as_mut().graceful_shutdown();
-            tokio::time::timeout(DISTRUST_GRACE, connection).await.unwrap_or(Ok(()))
+            tokio::time::timeout(revocable::GRACE, connection).await.unwrap_or(Ok(()))
         }
         () = shutdown.cancelled() => {
             connection.as_mut().graceful_shutdown();
@@ -109,9 +110,9 @@ async fn serve_one(
 
 async fn handshake(
     acceptor: TlsAcceptor,
-    stream: TcpStream,
+    stream: Stream,
     peer: SocketAddr,
-) -> Option<Box<TlsStream<TcpStream>>> {
+) -> Option<Box<TlsStream<Stream>>> {
     match tokio::time::timeout(HANDSHAKE_DEADLINE, acceptor.accept(stream).into_fallible()).await {
         Ok(Ok(stream)) => return Some(Box::new(stream)),
         Ok(Err((error, stream))) => {
@@ -148,7 +149,7 @@ impl Visitor {
 /// Lets the client read the alert that says why its handshake failed (that its key is not its
 /// certificate's, say): closing while its first request waits unread would reset the connection
 /// and throw the alert away.
-async fn linger(mut stream: TcpStream) {
+async fn linger(mut stream: Stream) {
     let _ = stream.shutdown().await;
     let mut unread = [0; 4096];
     while stream.read(&mut unread).await.is_ok_and(|n| n > 0) {}

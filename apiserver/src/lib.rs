@@ -96,6 +96,7 @@ pub mod webhook_client;
 mod webhook_file;
 
 pub use access_config::{AuditConfig, Limits, Rotation, TokenWebhookConfig, UsersConfig};
+pub use aggregation::front_proxy::{NAMESPACE as FRONT_PROXY_NAMESPACE, SECRET as FRONT_PROXY_CA};
 pub use authn::Identity;
 pub use config::ApiServerConfig;
 pub use context::LEADER_TERM;

@@ -1,14 +1,17 @@
 //! What every part needs of the process that it runs in, whichever parts run beside it.
 //!
 //! [`Tasks`] owns what runs for long and starts it again when it falls; [`descriptors`] shares out the
-//! file descriptors; a [`Door`] lets connections in, and strangers out again.
+//! file descriptors; a [`Door`] lets connections in, and strangers out again; a [`Revocable`] one ends
+//! with the key that it was let in by.
 
 pub mod backoff;
 pub mod descriptors;
 pub mod door;
 pub mod folder;
 pub mod host;
+pub mod revocable;
 pub mod tasks;
 
 pub use door::{Door, Visit};
+pub use revocable::Revocable;
 pub use tasks::Tasks;

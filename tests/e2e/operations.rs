@@ -8,6 +8,7 @@ use crate::run::eventually;
 pub const TESTS: &[Test] = &[
     ("years_pass_and_nothing_is_restarted", years),
     ("keys_are_rotated_and_nothing_is_restarted", rotated),
+    ("keys_in_other_hands_are_worthless_at_once", all_rotated),
     ("a_node_moves_and_is_shut_out", moved_and_shut_out),
     ("installed_without_systemd_and_without_a_registry", installed),
     ("upgraded_one_at_a_time (make test-upgrade)", upgraded),
@@ -138,6 +139,59 @@ fn rotated(_: &Cluster) {
     machine.cleanup();
 }
 
+fn all_rotated(_: &Cluster) {
+    let machine = Machine::start();
+    let shell = |script: &str| machine.shell(script).ok();
+    let start = |command: &str| shell(&format!("setsid -f {command} >>log 2>&1"));
+    let agent = format!("{AGENT} --node-name=n --token=$(cat token)");
+    start(SERVER);
+    until(&machine, "rkube token create >token");
+    start(&agent);
+    machine.apply_pod();
+    let container = machine.container_after("");
+    let pods_token = "$(find data/agent/pods -name token -type l -exec cat {} +)";
+    shell(&format!("cp -r data/server/pki stolen; echo {pods_token} >stolen/token"));
+    let by_token =
+        |token: &str| format!("curl -sfk https://10.9.0.1:6443/api --oauth2-bearer {token}");
+    shell(&by_token("$(cat stolen/token)"));
+
+    // What a thief has open: an upgraded connection to the API, and one to the node itself.
+    let curl = "curl -vskN --http1.1 --cert stolen/admin.crt --key stolen/admin.key";
+    let upgrade = "-H Connection:Upgrade -H Upgrade:websocket -H Sec-WebSocket-Version:13 \
+        -H Sec-WebSocket-Key:AAAAAAAAAAAAAAAAAAAAAA==";
+    let open = [
+        ("api", format!("{upgrade} https://10.9.0.1:6443/api/v1/pods?watch=1"), 101),
+        ("node", "https://10.9.0.1:10250/containerLogs/default/p/c?follow=true".into(), 200),
+    ];
+    for (name, request, code) in &open {
+        shell(&format!("setsid -f sh -c '{curl} {request}; touch {name}.ended' >{name} 2>&1"));
+        until(&machine, &format!("grep -a 'HTTP/1.1 {code}' {name}"));
+    }
+    shell(
+        r#"echo '{apiVersion: v1, kind: Node, metadata: {name: away}, status: {conditions: [{type: Ready,
+        status: Unknown}]}}' | rkubectl create -f -; test ! -e api.ended -a ! -e node.ended"#,
+    );
+
+    // It would take an hour if it waited for the silent node.
+    let said = shell("timeout 120 rkube rotate all --timeout=1h 2>&1");
+    assert!(said.contains("still believe the old CA: away."), "{said}");
+    machine.shell(&by_token("$(cat stolen/token)")).fails();
+    until(&machine, "test -e api.ended -a -e node.ended");
+    until(&machine, &format!("! {curl} https://10.9.0.1:10250/healthz"));
+    until(&machine, &by_token(pods_token));
+
+    // The thief's server, at an address that the node knows, would take it in by its first token.
+    until(&machine, "! pkill -f '^rkube agent'");
+    shell("mkdir -p thief/server/pki; cp stolen/ca.* stolen/sa.key thief/server/pki");
+    start(&format!("{SERVER} --data-dir=thief --secure-port=7443 --peer-port=2381"));
+    until(&machine, "curl -sfk https://10.9.0.1:7443/rkube/v1/ca | cmp - stolen/ca.crt");
+    start(&agent.replace("--server", "--server=https://10.9.0.1:7443 --server"));
+    until(&machine, "rkubectl get --raw /api/v1/nodes/n/proxy/healthz");
+    assert!(shell("rkubectl get pod p -o yaml").contains(&container));
+    until(&machine, "! pkill -f '^rkube server.*thief'");
+    machine.cleanup();
+}
+
 fn moved_and_shut_out(_: &Cluster) {
     let machine = Machine::start();
     machine.shell(&format!("setsid -f {SERVER} >>log 2>&1")).ok();
@@ -195,6 +249,9 @@ fn installed(_: &Cluster) {
     shell(&format!("setsid -f env -i -C / PATH=$PATH {} >>log 2>&1", said.lines().last().unwrap()));
     machine.apply_pod();
     machine.container_after("");
+    // The sandbox's and the container's.
+    let filters = shell("for pid in $(pgrep -x pause); do grep Seccomp: /proc/$pid/status; done");
+    assert_eq!(filters, "Seccomp:\t2\n".repeat(2));
 
     assert_eq!(
         shell("rkube image load file.tar - <piped.tar"),

@@ -5,7 +5,16 @@ use crate::cluster::{Cluster, PATIENCE};
 use crate::run::{eventually, run};
 use std::time::Duration;
 
-pub const TESTS: &[Test] = &[("a lost member's keys become worthless", lost_member)];
+pub const TESTS: &[Test] = &[
+    ("a lost member's keys become worthless", lost_member),
+    ("a stolen member is revoked, in the midst of a rotation too", stolen_member),
+];
+
+/// What a member says to the administrator of `owner`.
+fn answers(cluster: &Cluster, owner: usize, member: usize) -> u16 {
+    let answer = cluster.get(&cluster.client(owner, &[member]), "/api", Duration::from_secs(10));
+    answer.expect("an answer").code
+}
 
 fn lost_member() {
     let cluster = Cluster::machines(4);
@@ -15,11 +24,7 @@ fn lost_member() {
     let rotate = |member, args: &[&str]| cluster.rkube(member, &[&["rotate"], args].concat());
     let file = |member, name: &str| cluster.data_dir(member).join("server").join(name);
     let read = |member, name: &str| std::fs::read_to_string(file(member, name)).unwrap();
-    let answers = |owner, member| {
-        let answer =
-            cluster.get(&cluster.client(owner, &[member]), "/api", Duration::from_secs(10));
-        answer.expect("an answer").code
-    };
+    let answers = |owner, member| answers(&cluster, owner, member);
     // Of a link that is made with a member's certificate.
     let is_peer = |owner| {
         let [cert, key] =
@@ -69,4 +74,47 @@ fn lost_member() {
     cluster.await_health(3);
     cluster.rkubectl(1, &["get", "configmap", "kept"]).ok();
     assert!(!read(1, "key").contains(old_key.trim()));
+}
+
+fn stolen_member() {
+    let cluster = Cluster::machines(3);
+    cluster.found(0);
+    cluster.join_all(1..3);
+    let pki = |member, name: &str| cluster.data_dir(member).join("server/pki").join(name);
+    let keys = |member| ["ca.key", "sa.key"].map(|name| std::fs::read(pki(member, name)).unwrap());
+    let front_proxy = || {
+        let get = ["-n", "kube-system", "get", "secret", "front-proxy-ca", "-o=jsonpath={.data}"];
+        eventually("there is a front proxy's CA", PATIENCE, || {
+            let ran = cluster.rkubectl(1, &get);
+            (ran.code == 0).then_some(ran.stdout)
+        })
+    };
+    let (first_keys, first_proxy) = (keys(1), front_proxy());
+    assert!(cluster.rkube(1, &["member", "revoke", "m9"]).fails().contains("m9"));
+    assert_eq!(keys(1), first_keys);
+
+    // The founder, which runs on and most likely leads, has the new keys as well.
+    cluster.rkube(1, &["rotate", "ca"]).ok();
+    cluster.rkube(1, &["rotate", "token-key"]).ok();
+    let stolen = keys(0);
+    let said = cluster.rkube(1, &["member", "revoke", "m1"]).ok();
+    assert!(said.contains("m1 (") && said.contains("no longer hold"), "{said}");
+    assert_eq!(keys(1), keys(2));
+    assert!(keys(1).iter().all(|key| !stolen.contains(key)));
+    assert_ne!(front_proxy(), first_proxy);
+    assert_eq!(
+        cluster.rkube(2, &["rotate", "status"]).ok(),
+        "ca         one key\ntoken-key  one key\n"
+    );
+    let certificate = ["admin.crt", "admin.key"].map(|name| pki(0, name).display().to_string());
+    for member in [1, 2] {
+        let url = format!("{}/api", cluster.url(member));
+        let [cert, key] = certificate.each_ref().map(String::as_str);
+        let said = run("curl", &["-sk", "--noproxy", "*", "--cert", cert, "--key", key, &url]).ok();
+        assert!(said.contains("Unauthorized"), "{said}");
+        assert_eq!(answers(&cluster, member, member), 200);
+    }
+    let revoked =
+        ["-n", "kube-system", "get", "configmap", "revoked-nodes", "-o=jsonpath={.data.m1}"];
+    assert_ne!(cluster.rkubectl(2, &revoked).ok(), "");
 }

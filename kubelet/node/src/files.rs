@@ -42,7 +42,7 @@ impl Membership {
 }
 
 /// A node's own files, below `pki/`: `node.key`, `cluster.json` with all that the cluster told it,
-/// and from that `node.crt` and `ca.crt` for the kubelet's server.
+/// from that `node.crt` and `ca.crt` for the kubelet's server, and `token-id.json`.
 pub struct NodeFiles {
     dir: PathBuf,
 }
@@ -87,6 +87,16 @@ impl NodeFiles {
     /// Keeps the API servers for the next start.
     pub fn save_servers(&self, servers: &[String]) -> Result<()> {
         write_private(&self.dir.join("servers.json"), &serde_json::to_vec_pretty(servers)?)
+    }
+
+    /// The id of the last token that was of this node's own cluster.
+    pub fn token_id(&self) -> Result<Option<String>> {
+        read_json(&self.dir.join("token-id.json"))
+    }
+
+    /// Keeps it for the next start.
+    pub fn save_token_id(&self, id: &str) -> Result<()> {
+        write_private(&self.dir.join("token-id.json"), &serde_json::to_vec(id)?)
     }
 
     /// Keeps what makes this a node of the cluster; the key first, for nobody else to read.

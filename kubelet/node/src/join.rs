@@ -56,6 +56,29 @@ pub async fn ensure_member(
     join(files, servers, &token.parse()?, node_name, addresses).await
 }
 
+/// Notes a token that is of the node's own cluster, for [`is_outdated`].
+pub fn note_token(files: &NodeFiles, membership: &Membership, token: &str) -> Result<()> {
+    match token.parse::<Token>() {
+        Ok(token) if membership.is_of(&token.ca_hash) && !is_noted(files, &token)? => {
+            files.save_token_id(token.id())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Whether a token names a CA that the node's cluster has given up. It would lead to whoever has that one's
+/// key, a stolen member among the node's servers for instance.
+pub fn is_outdated(files: &NodeFiles, token: &str) -> Result<bool> {
+    let (Ok(token), Some(membership)) = (token.parse::<Token>(), files.membership()?) else {
+        return Ok(false);
+    };
+    Ok(!membership.is_of(&token.ca_hash) && is_noted(files, &token)?)
+}
+
+fn is_noted(files: &NodeFiles, token: &Token) -> Result<bool> {
+    Ok(files.token_id()?.as_deref() == Some(token.id()))
+}
+
 /// Whether one of the servers is of the token's cluster.
 async fn is_served(servers: &[String], token: &Token) -> bool {
     for server in servers {

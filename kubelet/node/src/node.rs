@@ -109,6 +109,13 @@ impl Node {
         stop: CancellationToken,
     ) -> BoxFuture<'a, Result<()>> {
         let run = async move {
+            let token = match token {
+                Some(token) if join::is_outdated(&self.files, token)? => {
+                    tracing::info!("the token names a CA that was given up, and does not count");
+                    None
+                }
+                token => token,
+            };
             // In this order: a containerd outlives us, and none must be left by a node that may not join.
             let joined = self.join(token).await?;
             let endpoint = self.start_containerd().await?;
@@ -132,6 +139,9 @@ impl Node {
         let is_new = self.files.membership()?.is_none();
         let membership =
             join::ensure_member(&self.files, &self.servers, token, &self.name, &addresses).await?;
+        if let Some(token) = token {
+            join::note_token(&self.files, &membership, token)?;
+        }
         if is_new {
             self.clear_earlier().await;
         }

@@ -25,6 +25,13 @@ pub struct Token {
     pub ca_hash: String,
 }
 
+impl Token {
+    /// The part that is no secret.
+    pub fn id(&self) -> &str {
+        self.bearer.split_once('.').map_or("", |(id, _)| id)
+    }
+}
+
 impl std::str::FromStr for Token {
     type Err = anyhow::Error;
 

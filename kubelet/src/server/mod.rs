@@ -24,6 +24,7 @@ use http_body_util::{BodyExt, Full, StreamBody, combinators::UnsyncBoxBody};
 use hyper::body::{Frame, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use rkube_process::Revocable;
 use rkube_process::door::{Door, Room, Visit};
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -32,9 +33,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tls::Caller;
+use tls::{Caller, Trust};
 use tokio::net::{TcpListener, TcpStream};
-use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -75,7 +75,11 @@ pub(crate) async fn start(
     let door = Arc::new(Door::new(listener, Room::part(8, CONNECTIONS)));
     let tasks = shared.context.tasks.clone();
     let task = tasks.spawn("kubelet-server", move || {
-        accept(Arc::clone(&door), Arc::clone(&files), shared.clone(), shutdown.clone())
+        let files = Arc::clone(&files);
+        let serve = accept(Arc::clone(&door), Arc::clone(&files), shared.clone(), shutdown.clone());
+        async move {
+            tokio::join!(serve, files.follow());
+        }
     });
     Ok(Some(Served { address, _task: task }))
 }
@@ -92,7 +96,7 @@ async fn accept(
         let (files, shared) = (Arc::clone(&files), shared.clone());
         connections.spawn(async move {
             tokio::select! {
-                () = serve(stream, files.acceptor(), shared, &visit) => {}
+                () = serve(stream, files.current(), shared, &visit) => {}
                 () = visit.is_over() => {}
             }
         });
@@ -102,8 +106,9 @@ async fn accept(
     std::future::pending().await
 }
 
-async fn serve(stream: TcpStream, acceptor: TlsAcceptor, shared: Shared, visit: &Visit) {
-    let greeted = tokio::time::timeout(HANDSHAKE, acceptor.accept(stream)).await;
+async fn serve(stream: TcpStream, trust: Trust, shared: Shared, visit: &Visit) {
+    let stream = Revocable::new(stream, &trust.distrusted);
+    let greeted = tokio::time::timeout(HANDSHAKE, trust.acceptor.accept(stream)).await;
     let Ok(Ok(stream)) = greeted else { return };
     let caller = Arc::new(Caller::of(stream.get_ref().1));
     if caller.is_master() {

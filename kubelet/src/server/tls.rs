@@ -2,6 +2,7 @@
 
 use crate::KubeletError;
 use crate::config::KubeletConfig;
+use crate::notices::Notices;
 use parking_lot::Mutex;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -10,6 +11,7 @@ use rustls::{RootCertStore, ServerConfig, ServerConnection};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
 use x509_parser::prelude::{AttributeTypeAndValue, FromDer, X509Certificate};
 
 const MASTERS: &str = "system:masters";
@@ -19,7 +21,17 @@ pub struct FromFiles {
     /// Certificate, key and the CAs of clients.
     paths: [PathBuf; 3],
     /// What they held, and what was made of it.
-    last: Mutex<(Contents, TlsAcceptor)>,
+    last: Mutex<(Contents, Trust)>,
+}
+
+/// Whom the server believes, for a time.
+#[derive(Clone)]
+pub struct Trust {
+    /// Greets a client.
+    pub acceptor: TlsAcceptor,
+    /// Cancelled once one of the CAs is no longer believed.
+    pub distrusted: CancellationToken,
+    cas: Vec<CertificateDer<'static>>,
 }
 
 type Contents = [Option<Vec<u8>>; 3];
@@ -33,21 +45,44 @@ impl FromFiles {
             return Ok(None);
         };
         let paths = [cert, key, ca].map(PathBuf::clone);
-        let last = Mutex::new((contents(&paths), acceptor(&paths)?));
+        let last = Mutex::new((contents(&paths), trust(&paths)?));
         Ok(Some(Arc::new(FromFiles { paths, last })))
     }
 
-    /// What greets the next client; the last one that could be made.
-    pub fn acceptor(&self) -> TlsAcceptor {
+    /// What holds for the next client; the last one that could be made.
+    pub fn current(&self) -> Trust {
         let now = contents(&self.paths);
         let mut last = self.last.lock();
         if last.0 != now {
-            match acceptor(&self.paths) {
-                Ok(next) => *last = (now, next),
+            match trust(&self.paths) {
+                Ok(next) => *last = (now, last.1.pass_on(next)),
                 Err(error) => tracing::warn!("{error}"),
             }
         }
         last.1.clone()
+    }
+
+    /// Notices a CA that goes while no client comes.
+    pub async fn follow(&self) {
+        let [.., ca] = &self.paths;
+        match Notices::of(ca.parent().unwrap_or(ca)) {
+            Ok(notices) => loop {
+                self.current();
+                notices.wait().await;
+            },
+            Err(error) => tracing::warn!(%error, "{} can't be watched", ca.display()),
+        }
+    }
+}
+
+impl Trust {
+    /// Connections go on under the next one if it believes all whom this one did.
+    fn pass_on(&self, next: Trust) -> Trust {
+        if self.cas.iter().all(|ca| next.cas.contains(ca)) {
+            return Trust { distrusted: self.distrusted.clone(), ..next };
+        }
+        self.distrusted.cancel();
+        next
     }
 }
 
@@ -55,12 +90,13 @@ fn contents(paths: &[PathBuf; 3]) -> Contents {
     paths.each_ref().map(|path| std::fs::read(path).ok())
 }
 
-fn acceptor([cert, key, ca]: &[PathBuf; 3]) -> Result<TlsAcceptor, KubeletError> {
+fn trust([cert, key, ca]: &[PathBuf; 3]) -> Result<Trust, KubeletError> {
     let chain = certificates(cert).map_err(|error| failed(cert, error))?;
     let key = PrivateKeyDer::from_pem_file(key).map_err(|error| failed(key, error.to_string()))?;
+    let cas = certificates(ca).map_err(|error| failed(ca, error))?;
     let mut roots = RootCertStore::empty();
-    for certificate in certificates(ca).map_err(|error| failed(ca, error))? {
-        roots.add(certificate).map_err(|error| failed(ca, error.to_string()))?;
+    for certificate in &cas {
+        roots.add(certificate.clone()).map_err(|error| failed(ca, error.to_string()))?;
     }
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     // Monitors show a token instead.
@@ -76,7 +112,7 @@ fn acceptor([cert, key, ca]: &[PathBuf; 3]) -> Result<TlsAcceptor, KubeletError>
         .map_err(|error| failed(cert, error.to_string()))?;
     // Upgraded streams need HTTP/1.1; nothing here gains from HTTP/2.
     server.alpn_protocols = vec![b"http/1.1".to_vec()];
-    Ok(TlsAcceptor::from(Arc::new(server)))
+    Ok(Trust { acceptor: Arc::new(server).into(), distrusted: CancellationToken::new(), cas })
 }
 
 fn failed(what: &Path, error: String) -> KubeletError {

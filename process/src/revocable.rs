@@ -1,0 +1,105 @@
+//! A connection that ends with the trust by which it was let in.
+//!
+//! To end its server's task is not enough: after an upgrade (`exec`, a WebSocket) the connection belongs
+//! to another one.
+
+use futures::FutureExt;
+use futures::future::{BoxFuture, Fuse, FusedFuture};
+use std::io::{self, ErrorKind, IoSlice};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_util::sync::CancellationToken;
+
+/// How long requests in flight may go on.
+pub const GRACE: Duration = Duration::from_secs(2);
+
+/// See the module.
+pub struct Revocable<S> {
+    stream: S,
+    end: Fuse<BoxFuture<'static, ()>>,
+}
+
+impl<S: Unpin> Revocable<S> {
+    /// Reads and writes fail from [`GRACE`] after `revoked` on.
+    pub fn new(stream: S, revoked: &CancellationToken) -> Self {
+        // A token of its own, or each poll of each connection would take one lock.
+        let revoked = revoked.child_token();
+        let end = async move {
+            revoked.cancelled().await;
+            tokio::time::sleep(GRACE).await;
+        };
+        Revocable { stream, end: end.boxed().fuse() }
+    }
+
+    fn open(&mut self, cx: &mut Context<'_>) -> io::Result<Pin<&mut S>> {
+        if self.end.is_terminated() || self.end.poll_unpin(cx).is_ready() {
+            return Err(io::Error::new(ErrorKind::ConnectionAborted, "a key was given up"));
+        }
+        Ok(Pin::new(&mut self.stream))
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Revocable<S> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.get_mut().open(cx)?.poll_read(cx, buffer)
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for Revocable<S> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.get_mut().open(cx)?.poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.get_mut().open(cx)?.poll_write_vectored(cx, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.get_mut().stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.get_mut().stream).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+
+    #[tokio::test]
+    async fn it_ends_only_after_the_grace_and_wakes_who_waits_on_it() {
+        let (revoked, (near, mut far)) = (CancellationToken::new(), duplex(8));
+        let mut near = Revocable::new(near, &revoked);
+        let reader = tokio::spawn(async move {
+            assert_eq!(near.read_u8().await.unwrap(), 7);
+            [near.read_u8().await.map(drop), near.write_u8(1).await]
+        });
+        tokio::task::yield_now().await;
+        let began = std::time::Instant::now();
+        revoked.cancel();
+        far.write_u8(7).await.unwrap();
+        let ends = tokio::time::timeout(30 * GRACE, reader).await.unwrap().unwrap();
+        assert_eq!(ends.map(|end| end.unwrap_err().kind()), [ErrorKind::ConnectionAborted; 2]);
+        assert!(began.elapsed() >= GRACE);
+    }
+}
