@@ -23,6 +23,8 @@ use tokio::net::TcpStream;
 
 const FOLDER: &str = "/etc/rkube";
 const CONFIG_FILE: &str = "/etc/rkube/config.yaml";
+/// What a new machine begins with. As a default of the flag it would break pods that run on others.
+const FIRST_CONFIG: &str = "seccomp-default: true";
 const PATIENCE: Duration = Duration::from_secs(180);
 const ANSWER: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(250);
@@ -137,7 +139,9 @@ impl Service {
     fn new(role: Role, typed: &[String]) -> Result<Self> {
         ensure!(nix::unistd::geteuid().is_root(), "the service is root's: run this as root");
         let config = match std::fs::read(CONFIG_FILE) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Config::new(role, "", typed),
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                Config::new(role, FIRST_CONFIG, typed)
+            }
             file => {
                 let read = || Config::new(role, &rkube_api::text::decode(file?)?, typed);
                 read().with_context(|| format!("with the settings of {CONFIG_FILE}"))
