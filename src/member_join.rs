@@ -10,7 +10,7 @@ use rkube_apiserver::member_file::MemberFile;
 use rkube_apiserver::member_requests::{self, MemberAnswer, MemberRequest};
 use rkube_apiserver::shared_keys::SharedKeys;
 use rkube_apiserver::store_setup::{check_key, member_in};
-use rkube_apiserver::{ApiServerConfig, HexId, pki};
+use rkube_apiserver::{ApiServer, ApiServerConfig, HexId, pki};
 use rkube_node::token::{self, Token};
 use std::net::SocketAddr;
 use tokio::net::TcpListener;
@@ -59,6 +59,7 @@ pub async fn ensure_member(args: &PeerArgs, config: &ApiServerConfig) -> Result<
 /// What would keep the member from starting is found before it is added: it would stay on the others'
 /// list, and count.
 async fn check_start(config: &ApiServerConfig) -> Result<()> {
+    ApiServer::check_access(config)?;
     if let Some(file) = &config.encryption_key {
         check_key(file)?;
     }
@@ -164,6 +165,10 @@ mod tests {
         let config = ApiServerConfig { encryption_key: key, ..config };
         let said = refused(args(url, Some(&token("0"))), &config).await;
         assert!(said.contains("the file is missing"), "{said}");
+        let mut config = config;
+        config.users.authentication_file = Some(dir.path().join("no-users"));
+        let said = refused(args(url, Some(&token("0"))), &config).await;
+        assert!(said.contains("no-users"), "{said}");
     }
 
     #[tokio::test]

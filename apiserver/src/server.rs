@@ -69,6 +69,16 @@ impl ApiServer {
         Self::open(config).boxed()
     }
 
+    /// Reads the settings of users and audit as a start would.
+    ///
+    /// # Errors
+    /// What is wrong with them.
+    pub fn check_access(config: &ApiServerConfig) -> Result<(), StartError> {
+        Users::open(&config.users)?;
+        config.audit.as_ref().map(Audit::open).transpose()?;
+        Ok(())
+    }
+
     async fn open(config: ApiServerConfig) -> Result<Arc<Self>, StartError> {
         let users = Users::open(&config.users)?;
         let audit = config.audit.as_ref().map(Audit::open).transpose()?;
