@@ -5,7 +5,8 @@ use super::update::{Change, modify_value};
 use crate::context::Cx;
 use crate::core::Core;
 use crate::object::value_of;
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
+use rkube_api::meta::metadata_str;
 use rkube_api::registry::Target;
 use rkube_api::selector::LabelSelector;
 use rkube_api::{ApiError, Cause, Reason};
@@ -61,8 +62,7 @@ pub async fn spend(api: &Arc<Core>, cx: &Cx, pod: &Value, dry: bool) -> Result<A
     let mut own = Cx::own(RESOURCE, &cx.info.namespace)?.in_term(cx.term);
     own.info.name = metadata::name(budget).to_owned();
     let change = Change { trusted: true, ..Change::plain(Target::Status, "status", dry) };
-    let name = metadata::name(pod);
-    let spent = modify_value(api, &own, kind, &change, |old| spend_one(old, name, cx.now)).await;
+    let spent = modify_value(api, &own, kind, &change, |old| spend_one(old, pod, cx.now)).await;
     spent.map(|_| Allowed::Surely)
 }
 
@@ -101,7 +101,7 @@ fn may_go_unready(budget: &Value, pod: &Value) -> bool {
 }
 
 /// The budget with one disruption less, and the pod noted as on its way out.
-fn spend_one(budget: &Value, pod: &str, now: Timestamp) -> Result<Value, ApiError> {
+fn spend_one(budget: &Value, pod: &Value, now: Timestamp) -> Result<Value, ApiError> {
     let name = metadata::name(budget);
     let status = &budget["status"];
     let observed = status["observedGeneration"].as_i64().unwrap_or(0);
@@ -134,11 +134,18 @@ fn spend_one(budget: &Value, pod: &str, now: Timestamp) -> Result<Value, ApiErro
     if !status["disruptedPods"].is_object() {
         status["disruptedPods"] = json!({});
     }
-    status["disruptedPods"][pod] = metadata::time(now).into();
+    status["disruptedPods"][metadata::name(pod)] = metadata::time(noted_at(pod, now)).into();
     if left == 1 {
         set_used_up(status, &metadata::time(now));
     }
     Ok(new)
+}
+
+/// A note has no uid, so the controller tells a successor of the same name by its being younger than the note.
+/// Times are whole seconds, and a successor may come within this one.
+fn noted_at(pod: &Value, now: Timestamp) -> Timestamp {
+    let created = metadata_str(pod, "creationTimestamp").parse().unwrap_or(now);
+    created.max(now - SignedDuration::from_secs(1))
 }
 
 /// Sets the condition that says that nothing is left.
@@ -187,15 +194,25 @@ mod tests {
                 "desiredHealthy": 2, "currentHealthy": 2}})
     }
 
+    fn pod(name: &str) -> Value {
+        json!({"metadata": {"name": name, "creationTimestamp": "1970-01-01T00:00:00Z"}})
+    }
+
+    #[test]
+    fn a_note_is_older_than_any_successor_and_never_than_its_pod() {
+        let at = |second| Timestamp::from_second(second).unwrap();
+        assert_eq!([9, 1, 0, -5].map(|now| noted_at(&pod("p"), at(now))), [8, 0, 0, 0].map(at));
+    }
+
     #[test]
     fn a_budget_is_spent_until_nothing_is_left() {
         let now = Timestamp::UNIX_EPOCH;
-        let spent = spend_one(&budget(1), "p", now).unwrap();
+        let spent = spend_one(&budget(1), &pod("p"), now).unwrap();
         assert_eq!(spent["status"]["disruptionsAllowed"], 0);
         assert_eq!(spent["status"]["disruptedPods"], json!({"p": "1970-01-01T00:00:00Z"}));
         assert_eq!(spent["status"]["conditions"][0]["reason"], "InsufficientPods");
-        assert!(spend_one(&budget(2), "p", now).unwrap()["status"]["conditions"].is_null());
-        let error = spend_one(&spent, "q", now).unwrap_err();
+        assert!(spend_one(&budget(2), &pod("p"), now).unwrap()["status"]["conditions"].is_null());
+        let error = spend_one(&spent, &pod("q"), now).unwrap_err();
         assert_eq!(error.reason, Reason::TooManyRequests);
         let why = "The disruption budget b needs 2 healthy pods and has 2 currently";
         assert_eq!(error.causes[0].message, why);
@@ -205,7 +222,7 @@ mod tests {
     fn a_budget_that_is_not_worked_out_holds_everything_up() {
         let mut new = budget(5);
         new["metadata"]["generation"] = 2.into();
-        let error = spend_one(&new, "p", Timestamp::UNIX_EPOCH).unwrap_err();
+        let error = spend_one(&new, &pod("p"), Timestamp::UNIX_EPOCH).unwrap_err();
         assert_eq!(error.retry_after_seconds, Some(RETRY_SECONDS));
     }
 

@@ -177,6 +177,10 @@ fn expect_deletions(
     let Some(noted) = noted else { return waiting };
     for pod in view.pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none()) {
         let Some(since) = noted.get(name(&pod.metadata)) else { continue };
+        // A StatefulSet's next pod, if the end of the evicted one was not seen.
+        if pod.metadata.creation_timestamp.as_ref().is_some_and(|created| created.0 > since.0) {
+            continue;
+        }
         let due = after(since.0, DELETION_TIMEOUT);
         if due < now {
             plan.push(Action::TellNotDeleted(pod.clone()));
@@ -307,6 +311,12 @@ mod tests {
         assert!(matches!(plan.actions[0], Action::TellNotDeleted(_)));
         assert_eq!(patch(&late)["currentHealthy"], 3);
         assert_eq!(patch(&late)["disruptedPods"], Value::Null);
+        let healthy_if_made_at = |second| {
+            let mut pods = three();
+            pods[0].metadata.creation_timestamp = Some(seconds(at(second)));
+            patch(&view(json!({"minAvailable": 2}), note(90), pods))["currentHealthy"].clone()
+        };
+        assert_eq!([90, 91].map(healthy_if_made_at), [2, 3], "the evicted pod, and its successor");
     }
 
     #[test]
