@@ -385,6 +385,18 @@ fn recreate_ends_every_old_pod_before_it_begins() {
 }
 
 #[test]
+fn recreate_and_another_size_amid_a_rolling_update_arrive() {
+    let mut world = World::new(4, 1, 1);
+    world.settle();
+    world.set_image("web:1");
+    while world.reconcile_deployment() {}
+    assert_eq!(world.sets.values().filter(|set| set.spec.replicas > Some(0)).count(), 2);
+    merge(&mut world.deployment.spec, &json!({"replicas": 3, "strategy": {"type": "Recreate"}}));
+    world.settle();
+    world.assert_arrived("web:1", 3);
+}
+
+#[test]
 fn a_change_of_size_amid_a_rollout_is_shared_in_proportion() {
     let mut world = World::new(10, 3, 2);
     world.settle();

@@ -11,8 +11,12 @@ use std::{cmp::Reverse, sync::Arc};
 
 /// Whether the Deployment's size has changed since its sets were last sized.
 pub(super) fn is_scaling(work: &Work) -> bool {
-    let mut active = work.sets().filter(|set| size_of(set) > 0);
-    active.any(|set| number(set, DESIRED).is_some_and(|desired| desired != work.replicas()))
+    let active = || work.sets().filter(|set| size_of(set) > 0);
+    // Recreate has no shares, so this would never end. The rollout brings the size.
+    if work.strategy() == "Recreate" && active().count() > 1 {
+        return false;
+    }
+    active().any(|set| number(set, DESIRED).is_some_and(|desired| desired != work.replicas()))
 }
 
 fn number(set: &ReplicaSet, key: &str) -> Option<i32> {
