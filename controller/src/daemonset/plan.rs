@@ -132,7 +132,7 @@ pub(super) struct Work<'a> {
     pub now: Timestamp,
     /// The nodes by their names.
     pub places: BTreeMap<String, Place>,
-    /// Pods for nodes that are not there.
+    /// Pods for nodes that are not there, and adopted ones that are for none.
     pub strays: Vec<Arc<Pod>>,
     pub plan: Plan<Action>,
     pub withdraw: Vec<Arc<Pod>>,
@@ -163,8 +163,7 @@ impl<'a> Work<'a> {
             (!bound, pod.metadata.creation_timestamp.clone(), pod.metadata.name.clone())
         });
         for pod in pods {
-            let Some(node) = node_of(&pod) else { continue };
-            match places.get_mut(node) {
+            match node_of(&pod).and_then(|node| places.get_mut(node)) {
                 Some(place) => place.pods.push(pod),
                 None => strays.push(pod),
             }

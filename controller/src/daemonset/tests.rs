@@ -287,6 +287,16 @@ fn of_several_pods_on_a_node_the_oldest_stays() {
 }
 
 #[test]
+fn an_adopted_pod_that_is_for_no_node_goes() {
+    let mut cluster = Cluster::running(&["n1"], json!({"type": "OnDelete"}));
+    let mut adopted = cluster.view.pods[0].as_ref().clone();
+    adopted.metadata.name = Some("a".into());
+    adopted.spec.as_mut().unwrap().affinity = None;
+    cluster.view.pods.push(Arc::new(adopted.clone()));
+    assert_eq!(cluster.plan().actions, [Action::Withdraw(vec![Arc::new(adopted)])]);
+}
+
+#[test]
 fn an_update_leaves_enough_pods() {
     let mut cluster = Cluster::running(&["n1", "n2", "n3"], rolling(json!(0), json!("34%")));
     cluster.update("nginx:2");
