@@ -211,6 +211,10 @@ fn ends_are_counted_once() {
     let counts = job(6, Modified, 1, json!([]), true);
     assert_eq!(after(vec![lists.clone(), lets_go.clone(), counts.clone()]), "");
     assert!(after(vec![lists.clone(), counts.clone()]).contains("before it was let go"));
+    let mut orphan = object("p", json!({}));
+    orphan["metadata"]["finalizers"] = json!(["batch.kubernetes.io/job-tracking"]);
+    let orphaned = event(5, "Pod", Modified, orphan);
+    assert_eq!(after(vec![lists.clone(), orphaned, counts.clone()]), "");
     assert!(after(vec![counts.clone()]).contains("0 → 1, though 0 left"));
     assert!(after(vec![job(4, Modified, 0, json!([]), true)]).contains("p missed"));
     let again = job(7, Modified, 1, json!(["p"]), false);
