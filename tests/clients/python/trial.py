@@ -2,6 +2,7 @@
 informer, server-side apply, exec, leader election. Called with a namespace that it may fill; the
 cluster is the one that KUBECONFIG names."""
 
+import contextlib
 import json
 import sys
 import threading
@@ -170,9 +171,21 @@ def leader_election():
         lock, lease_duration=3, renew_deadline=2, retry_period=1,
         onstarted_leading=lead, onstopped_leading=lambda: None,
     )
-    runs = threading.Thread(target=leaderelection.LeaderElection(settings).run, daemon=True)
+
+    def elect():
+        with contextlib.suppress(Stopped):
+            leaderelection.LeaderElection(settings).run()
+
+    def stop(*_):
+        raise Stopped
+
+    runs = threading.Thread(target=elect, daemon=True)
     runs.start()
     assert led.wait(20), "nobody leads"
+    # A thread that is still in OpenSSL while the interpreter ends can crash it.
+    lock.get = stop
+    runs.join(20)
+    assert not runs.is_alive(), "the election goes on"
 
 
 def main():
