@@ -15,11 +15,20 @@ pub struct Schedules {
 impl Law for Schedules {
     fn take(&mut self, now: &Now, event: &Event, _: Option<&Value>, faults: &mut Vec<String>) {
         let job = &*event.object;
-        let made = event.kind == "Job" && event.change == Change::Added;
-        let Some(cron) = now.owner("CronJob", job).filter(|_| made) else { return };
+        let comes_or_goes = event.kind == "Job" && event.change != Change::Modified;
+        let Some(cron) = now.owner("CronJob", job).filter(|_| comes_or_goes) else { return };
         let time =
             &job["metadata"]["annotations"]["batch.kubernetes.io/cronjob-scheduled-timestamp"];
-        if !self.started.insert((uid(cron).to_owned(), time.to_string())) {
+        let run = (uid(cron).to_owned(), time.to_string());
+        if event.change == Change::Deleted {
+            // Deleted before its CronJob has noted it, it leaves no trace to go by.
+            let parse = |time: &Value| time.as_str()?.parse::<jiff::Timestamp>().ok();
+            if !is_finished(job) && parse(&cron["status"]["lastScheduleTime"]) < parse(time) {
+                self.started.remove(&run);
+            }
+            return;
+        }
+        if !self.started.insert(run) {
             faults.push(format!("a second job for {time}"));
         }
         let runs = |job: &&Value| !is_finished(job) && !is_going(job);

@@ -237,6 +237,16 @@ fn a_schedule_starts_one_job_for_a_time() {
     assert_eq!(first(start.clone()), "");
     assert!(first([start.clone(), vec![job(3, "b", "1")]].concat()).contains("a second job"));
     assert!(first([start, vec![job(3, "b", "2")]].concat()).contains("2 jobs at once"));
+
+    let again_after = |noted: &str| {
+        let mut cron = object("c", json!({}));
+        cron["status"] = json!({"lastScheduleTime": noted});
+        let run = |r, change| Event { change, ..job(r, "a", "2026-01-01T00:01:00Z") };
+        let runs = [run(2, Change::Added), run(3, Change::Deleted), run(4, Change::Added)];
+        first([vec![event(1, "CronJob", Change::Added, cron)], runs.into()].concat())
+    };
+    assert_eq!(again_after("2026-01-01T00:00:00Z"), "");
+    assert!(again_after("2026-01-01T00:01:00Z").contains("a second job"));
 }
 
 #[test]
