@@ -144,8 +144,7 @@ async fn advance<T>(
 ) -> Result<T> {
     loop {
         let next = within(args.timeout, async || {
-            let status = status(&args.admin).await?;
-            check_members(&status)?;
+            let status = agreed(&args.admin).await?;
             let reached = reached(stage(key, &status));
             if reached.is_none() {
                 step(key, &args.admin, &status).await?;
@@ -205,13 +204,15 @@ async fn step(key: SharedKey, admin: &AdminArgs, from: &Status) -> Result<()> {
     ask(admin, http::Request::post(PATH).body(step)?).await.map(drop)
 }
 
-/// The status once all members agree on it.
+/// The status if all members agree on it.
+async fn agreed(admin: &AdminArgs) -> Result<Status> {
+    let status = status(admin).await?;
+    check_members(&status).map(|()| status)
+}
+
+/// The same once they do.
 async fn settled(args: &KeysArgs) -> Result<Status> {
-    within(args.timeout, async || {
-        let status = status(&args.admin).await?;
-        check_members(&status).map(|()| status)
-    })
-    .await
+    within(args.timeout, || agreed(&args.admin)).await
 }
 
 async fn within<T>(timeout: Duration, attempt: impl AsyncFn() -> Result<T>) -> Result<T> {

@@ -3,7 +3,7 @@
 
 use super::{Law, Now, uid};
 use crate::history::{Change, Event};
-use crate::rest::{controller, is_active, is_finished, is_going, is_terminal};
+use crate::rest::{is_active, is_finished, is_going, is_terminal};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
@@ -113,7 +113,7 @@ impl Jobs {
                 faults.push(format!("{end}: {pod} is counted again"));
             }
             // An orphan is gone for the job, and let go by another controller.
-            let own = now.all("Pod").filter(|p| controller(p) == Some(uid(new)));
+            let own = now.owned("Pod", uid(new));
             let held = own.filter(|p| is_tracked(p) && before.contains(uid(p)));
             for pod in held.filter(|p| !after.contains(uid(p))) {
                 faults.push(format!("{end}: {} was counted before it was let go", uid(pod)));
