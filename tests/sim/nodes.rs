@@ -2,8 +2,8 @@
 //! late at times; they die, come back, and are deleted while dead.
 
 use crate::clock::FastClock;
-use crate::history::{History, Name, revision_of};
-use crate::rest::{condition, is_ready, is_terminal};
+use crate::history::{History, Name, path_of, revision_of};
+use crate::rest::{claim_of, condition, is_going, is_ready, is_terminal};
 use crate::wire::Wire;
 use http::Request;
 use jiff::Timestamp;
@@ -198,7 +198,7 @@ impl Node {
 
     /// What a kubelet does next about a pod, when it is time; what fails is tried again.
     async fn step(&mut self, (namespace, name): &Name, pod: &Value) {
-        let going = !pod["metadata"]["deletionTimestamp"].is_null();
+        let going = is_going(pod);
         let step = match (going, is_terminal(pod)) {
             (true, true) => "remove",
             (true, false) => "stop",
@@ -226,6 +226,7 @@ impl Node {
                 }
                 return;
             }
+            "run" if !self.can_mount(namespace, pod).await => return,
             "run" => self.outcome(pod),
             _ => self.end(going),
         };
@@ -235,6 +236,18 @@ impl Node {
         if self.send("PATCH", &format!("{path}/status"), patch).await.is_ok() {
             self.due.remove(&(uid.to_owned(), step));
         }
+    }
+
+    /// Whether the pod's claim, if it has one, is there and bound. The scheduler may not have heard of its deletion,
+    /// and while things go wrong its protection may have been decided against before the pod got here.
+    async fn can_mount(&self, namespace: &str, pod: &Value) -> bool {
+        let Some(name) = claim_of(pod) else { return true };
+        let path = format!("{}/{name}", path_of("PersistentVolumeClaim", namespace));
+        let request = Request::get(path).body(Vec::new()).expect("a request");
+        self.client.request::<Value>(request).await.is_ok_and(|claim| {
+            let may_vanish = is_going(&claim) && self.slow.load(Ordering::SeqCst);
+            claim["status"]["phase"] == "Bound" && !may_vanish
+        })
     }
 
     /// Most pods run; a few fail while things go wrong.
