@@ -14,9 +14,9 @@ TEST_NEEDED := chromium-headless-shell:chromium-headless-shell certutil:libnss3-
 # What the figures are put beside.
 BENCH_NEEDED := etcd:etcd-server haproxy:haproxy wrk:wrk
 
-.PHONY: up build packages images clients test lint audit newest e2e soak soak-control soak-members soak-nodes \
-	soak-shop vm package vms test-vms test-node vms-image test-s3 test-upgrade properties mutants cargo-mutants \
-	fuzz bench clean
+.PHONY: up build packages images clients test lane-e2e lane-beside lint audit newest e2e soak soak-control soak-members \
+	soak-nodes soak-shop vm package vms test-vms test-node vms-image test-s3 test-upgrade properties mutants \
+	cargo-mutants fuzz bench clean
 
 ## A cluster of three nodes on this machine, until Ctrl-C
 up: packages build images
@@ -53,6 +53,11 @@ $(CLIENTS)/node/ready: tests/clients/node/package.json tests/clients/node/packag
 	@# npm that is interrupted says that all went well.
 	test -d $(@D)/node_modules && touch $@
 
+# The suites of the root package. e2e mostly waits for containers, so others run beside it: only such that count no
+# milliseconds.
+SUITES := $(shell sed -n 's|^path = "tests/\(.*\)/main.rs"|\1|p' Cargo.toml)
+BESIDE_E2E := conformance scenario soak
+
 ## Everything that has to hold: format, lints, unit, property, simulation and end-to-end tests
 # Clippy compiles what is tested: a check apart would go through all libraries once more.
 test: export RUSTC_WORKSPACE_WRAPPER = clippy-driver
@@ -63,7 +68,17 @@ test e2e: NEEDED += $(TEST_NEEDED)
 test: packages images clients
 	cargo fmt --all --check
 	cargo build --workspace --all-targets
-	cargo test --workspace
+	cargo test --workspace --exclude rkube
+	cargo test --doc
+	cargo test --lib --bins $(addprefix --test ,$(filter-out e2e $(BESIDE_E2E),$(SUITES)))
+	$(MAKE) --no-print-directory --jobs 2 lane-e2e lane-beside
+
+# grep keeps each line whole. Cargo is not to look for make's jobserver.
+lane-e2e lane-beside: SHELL = bash -o pipefail
+lane-e2e: LANE = e2e
+lane-beside: LANE = $(BESIDE_E2E)
+lane-e2e lane-beside:
+	MAKEFLAGS= cargo test $(addprefix --test ,$(LANE)) 2>&1 | grep --text --line-buffered ''
 
 ## The libraries' tests with CASES random cases for each property, others each time
 properties:

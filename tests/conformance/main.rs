@@ -133,7 +133,9 @@ fn main() -> ExitCode {
     if let Some(ended) = server::run_if_meant() {
         return ended;
     }
-    let arguments = Arguments::from_args();
+    let mut arguments = Arguments::from_args();
+    // They wait more than they compute, and all share one node.
+    arguments.test_threads.get_or_insert(4);
     assert_names();
     if arguments.list {
         return libtest_mimic::run(&arguments, trials(None)).exit_code();
