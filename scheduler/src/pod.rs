@@ -29,7 +29,8 @@ pub type Labels = BTreeMap<String, String>;
 /// The labels of each namespace.
 pub type Namespaces = HashMap<String, Labels>;
 
-/// A pod as the scheduler sees it.
+/// A pod as the scheduler sees it. One that has a node lacks what only matters for the choice of one: images, node
+/// selector and node affinity, tolerations, spread constraints.
 #[derive(Clone, Debug)]
 pub struct PodInfo {
     /// Namespace and name.
@@ -56,7 +57,7 @@ pub struct PodInfo {
     pub requests: Resources,
     /// Cpu and memory that count when nodes are scored: a container without requests has some too.
     pub non_zero_requests: (i64, i64),
-    /// Its images; none if it has a node, since they only matter for the choice of one.
+    /// Its images.
     pub images: Box<[images::Name]>,
     /// Its host ports.
     pub ports: Vec<HostPort>,
@@ -66,7 +67,7 @@ pub struct PodInfo {
     pub required_nodes: Option<Vec<NodeTerm>>,
     /// Preferred node affinity: terms with their weights.
     pub preferred_nodes: Vec<(i64, NodeTerm)>,
-    /// Taints that it tolerates; none if it has a node.
+    /// Taints that it tolerates.
     pub tolerations: Vec<Toleration>,
     /// A hash of the uid of its controller, such as a ReplicaSet; only a score rests on it.
     pub controller: Option<u64>,
@@ -147,10 +148,11 @@ impl PodInfo {
         let meta = &pod.metadata;
         let empty = LazyCell::new(Spec::default);
         let spec = pod.spec.as_ref().unwrap_or_else(|| &empty);
-        let labels = meta.labels.clone().unwrap_or_default();
+        let labels = meta.labels.as_ref().unwrap_or(const { &Labels::new() });
         let key = ObjectKey::of(meta);
         let affinity = spec.affinity.as_ref();
-        let waits = pod.node().is_none();
+        let waiting = pod.node().is_none().then_some(spec);
+        let node_affinity = waiting.and(affinity);
         let counted = resize::counted(pod);
         let controller =
             meta.owner_references.iter().flatten().find(|o| o.controller == Some(true));
@@ -169,23 +171,21 @@ impl PodInfo {
                 .map(Into::into),
             requests: Resources::of_pod(&counted),
             non_zero_requests: resources::non_zero_requests(&counted),
-            images: if waits { images::of_pod(spec) } else { Box::default() },
+            images: waiting.map(|spec| images::of_pod(spec)).unwrap_or_default(),
             ports: HostPort::of(spec),
-            node_selector: spec
-                .node_selector
-                .iter()
-                .flatten()
-                .map(|(k, v)| (k.clone(), v.clone()))
-                .collect(),
-            required_nodes: affinity::required_nodes(affinity),
-            preferred_nodes: preferred_nodes(affinity),
-            tolerations: spec.tolerations.iter().flatten().filter(|_| waits).cloned().collect(),
+            node_selector: Vec::from_iter(
+                waiting.and_then(|spec| spec.node_selector.clone()).unwrap_or_default(),
+            ),
+            required_nodes: affinity::required_nodes(node_affinity),
+            preferred_nodes: preferred_nodes(node_affinity),
+            tolerations: waiting.and_then(|spec| spec.tolerations.clone()).unwrap_or_default(),
             controller: controller
                 .map(|o| BuildHasherDefault::<DefaultHasher>::new().hash_one(&o.uid)),
-            affinity_terms: affinity_terms(affinity, &labels, &key.namespace),
-            spread_constraints: match spec.topology_spread_constraints.as_deref() {
-                None | Some([]) => default_constraints(profile, controller, &labels),
-                Some(own) => own.iter().map(|c| spread_constraint(c, &labels)).collect(),
+            affinity_terms: affinity_terms(affinity, labels, &key.namespace),
+            spread_constraints: match waiting.map(|s| s.topology_spread_constraints.as_deref()) {
+                None => Vec::new(),
+                Some(None | Some([])) => default_constraints(profile, controller, labels),
+                Some(Some(own)) => own.iter().map(|c| spread_constraint(c, labels)).collect(),
             },
             scheduling_gates: spec
                 .scheduling_gates
@@ -196,7 +196,7 @@ impl PodInfo {
             claims: claims_of(pod, &key.namespace),
             resource_claims: ClaimRef::all(pod, &key.namespace),
             refused: refused(pod),
-            labels: labels.into_iter().map(|(key, value)| (key.into(), value.into())).collect(),
+            labels: labels.iter().map(|(key, value)| (key[..].into(), value[..].into())).collect(),
             profile: profile.clone(),
             key,
         }

@@ -1,6 +1,6 @@
 //! Every kind's metadata, and how to walk from objects to owners and dependents.
 
-use super::plan::{Dependent, Owner, OwnerState, View, blocks, state_of};
+use super::plan::{Dependent, Owner, OwnerState, View, blocks, dependents_matter, state_of};
 use crate::{
     common::{namespace, uid},
     resources::Resource,
@@ -100,9 +100,9 @@ impl Graph {
         let meta = self.kind(kind)?.source.get(key)?;
         let references = meta.owner_references.clone().unwrap_or_default();
         self.note_strangers((kind, key), &references);
-        let owners = references.into_iter().map(|r| self.owner(&meta, r)).collect();
-        let dependents = self.dependents(uid(&meta)).into_iter();
-        let dependents = dependents
+        let owners: Vec<_> = references.into_iter().map(|r| self.owner(&meta, r)).collect();
+        let dependents = dependents_matter(&meta, &owners).then(|| self.dependents(uid(&meta)));
+        let dependents = (dependents.into_iter().flatten())
             .map(|(kind, dependent)| Dependent {
                 kind,
                 blocks: blocks(&dependent, &meta),

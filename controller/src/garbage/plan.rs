@@ -15,7 +15,7 @@ pub struct View {
     pub meta: ObjectMeta,
     /// One for each of its owner references.
     pub owners: Vec<Owner>,
-    /// The objects that name it as an owner.
+    /// The objects that name it as an owner, if [`dependents_matter`].
     pub dependents: Vec<Dependent>,
 }
 
@@ -114,6 +114,14 @@ impl Reconcile for Rule {
 
 fn has_finalizer(meta: &ObjectMeta, finalizer: &str) -> bool {
     meta.finalizers.iter().flatten().any(|f| f == finalizer)
+}
+
+/// Whether the rule may look at an object's dependents. Mostly it won't, and finding them takes a look at every kind.
+pub(super) fn dependents_matter(meta: &ObjectMeta, owners: &[Owner]) -> bool {
+    match meta.deletion_timestamp {
+        Some(_) => has_finalizer(meta, ORPHAN) || has_finalizer(meta, FOREGROUND),
+        None => owners.iter().any(|owner| owner.state != OwnerState::Solid),
+    }
 }
 
 /// An object that goes away waits for its dependents in the manner that its finalizers say.
@@ -227,6 +235,29 @@ mod tests {
 
     fn actions(view: &View) -> Vec<Action> {
         Rule.reconcile(view, at(9)).actions
+    }
+
+    #[test]
+    fn dependents_are_left_out_only_where_they_change_nothing() {
+        use OwnerState::{Absent, Solid, Waiting};
+        let metas =
+            ["other", ORPHAN, FOREGROUND].map(|f| [true, false].map(|d| meta("o", &[f], d)));
+        let mut left_out = 0;
+        for meta in metas.as_flattened() {
+            for state in [Solid, Waiting, Absent] {
+                let view = |dependents| View {
+                    meta: meta.clone(),
+                    owners: vec![owner("0", state)],
+                    dependents,
+                };
+                let (with, without) = (view(vec![dependent("d", true)]), view(Vec::new()));
+                if !dependents_matter(meta, &with.owners) {
+                    assert_eq!(actions(&with), actions(&without), "{with:?}");
+                    left_out += 1;
+                }
+            }
+        }
+        assert_eq!(left_out, 6);
     }
 
     #[test]
