@@ -72,10 +72,12 @@ impl Gate {
     pub async fn pass<F: Future + Unpin>(&self, mut work: F) -> F::Output {
         let Some(turns) = &self.0 else { return work.await };
         loop {
-            let turn = turns.acquire().await;
+            let turn = Arc::clone(turns).acquire_owned().await;
             // With the turn in hand: others' requests go first, and the flood's own line up behind it.
             tokio::task::yield_now().await;
             if let Poll::Ready(output) = futures::poll!(&mut work) {
+                // The caller goes on to encrypt and send it. A new task runs when this one has paused.
+                tokio::spawn(async move { drop(turn) });
                 return output;
             }
             drop(turn);
