@@ -1,8 +1,8 @@
 //! Who may compute. The runtime serves tasks in order, so a request would stand behind all of a flood's.
 //! Those wait at their user's [`Gate`] instead, and the runtime sees only a few of them at a time.
 //!
-//! A turn lasts one poll. None is held while a request waits for the disk, its client or a webhook, so
-//! writes still share their syncs, and turns can't deadlock. Who asks little, or alone, passes no gate.
+//! A turn lasts one poll of the request's task. None is held while it waits for the disk, its client or a webhook,
+//! so writes still share their syncs, and turns can't deadlock. Who asks little, or alone, passes no gate.
 
 use parking_lot::Mutex;
 use std::collections::HashMap;
