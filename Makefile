@@ -55,7 +55,7 @@ $(CLIENTS)/node/ready: tests/clients/node/package.json tests/clients/node/packag
 
 # The suites of the root package. e2e mostly waits for containers, so others run beside it: only such that count no
 # milliseconds.
-SUITES := $(shell sed -n 's|^path = "tests/\(.*\)/main.rs"|\1|p' Cargo.toml)
+SUITES := $(shell sed -n '/^\[\[test]]/,/^$$/s/^name = "\(.*\)"/\1/p' Cargo.toml)
 BESIDE_E2E := conformance scenario soak
 
 ## Everything that has to hold: format, lints, unit, property, simulation and end-to-end tests

@@ -15,7 +15,7 @@ pub use jobs::is_tracked;
 
 use crate::history::{Change, Event, Objects, fold, name_of};
 use crate::nodes::{MEBIBYTES, MILLI_CPU, PODS};
-use crate::rest::{condition, controller, is_terminal};
+use crate::rest::{condition, controller, is_going, is_terminal};
 use crate::user::HOLD;
 use crate::wire::Acknowledged;
 use serde_json::Value;
@@ -208,7 +208,6 @@ impl<'a> Walk<'a> {
         if observed(new) > of(new) {
             self.fault(event, "a generation was observed that never was");
         }
-        let going = |o: &Value| !o["metadata"]["deletionTimestamp"].is_null();
         // Of Deployments annotations count as spec does, but for the one that comes with the status.
         let notes = |o: &Value| {
             let mut notes = o["metadata"]["annotations"].as_object().cloned().unwrap_or_default();
@@ -217,8 +216,9 @@ impl<'a> Walk<'a> {
             });
             notes
         };
-        let same =
-            old["spec"] == new["spec"] && notes(old) == notes(new) && going(old) == going(new);
+        let same = old["spec"] == new["spec"]
+            && notes(old) == notes(new)
+            && is_going(old) == is_going(new);
         if WITH_GENERATION.contains(&event.kind) && same != (of(old) == of(new)) {
             self.fault(event, "generation and spec do not change together");
         }
