@@ -48,8 +48,7 @@ pub fn decode(
 /// # Errors
 /// 406 if the kind has none.
 pub fn message(schema: &Schema, kind: &Kind, value: &Value) -> Result<Bytes, ApiError> {
-    // It is kept with the object, so without spare capacity.
-    Ok(Bytes::copy_from_slice(&protobuf::encode_message(schema, type_of(schema, kind)?, value)?))
+    Ok(protobuf::encode_message(schema, type_of(schema, kind)?, value)?.into())
 }
 
 /// The protobuf message of an object's metadata alone.

@@ -12,6 +12,7 @@ use crate::diagnostics::Diagnostics;
 use crate::dial::Dialer;
 use crate::fairness::Fairness;
 use crate::health::CaughtUp;
+use crate::heartbeats::Heartbeats;
 use crate::keyring::Keyring;
 use crate::kubelets::Kubelets;
 use crate::metrics::Metrics;
@@ -63,6 +64,8 @@ pub struct Core {
     pub audit: Option<Audit>,
     /// Whose requests are due.
     pub fairness: Fairness,
+    /// Renewals of leases that wait for each other.
+    pub heartbeats: Heartbeats,
     /// Who else vouches for users.
     pub users: Users,
     /// What is counted.

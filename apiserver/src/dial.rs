@@ -72,7 +72,7 @@ pub enum Place {
 pub fn resolve(view: &View, namespace: &str, name: &str, port: u16) -> Result<Place, String> {
     let service: Value = view
         .get(&Key::new("services", namespace, name))
-        .and_then(|o| serde_json::from_slice(&o.json).ok())
+        .and_then(|o| serde_json::from_slice(&o.json()).ok())
         .ok_or_else(|| format!("service {name:?} not found"))?;
     let spec = &service["spec"];
     if spec["type"] == "ExternalName" {
@@ -170,7 +170,7 @@ pub fn endpoints(view: &View, namespace: &str, name: &str, port_name: &str) -> V
     for object in view.range(&Scope::namespace(SLICES, namespace), None) {
         let of_service =
             object.header.labels.iter().any(|(k, v)| &**k == SERVICE_NAME && &**v == name);
-        if of_service && let Ok(slice) = serde_json::from_slice(&object.json) {
+        if of_service && let Ok(slice) = serde_json::from_slice(&object.json()) {
             found.extend(addresses(&slice, port_name));
         }
     }

@@ -1,20 +1,21 @@
 //! What every request goes through: who asks, in whose name, what is counted and told of it.
 //!
-//! The order: authenticate, begin the audit record, impersonate, wait until it is due ([`fairness`]), then
-//! authorization and the handler ([`routes`]).
+//! The order: authenticate, begin the audit record, impersonate, wait until it is due ([`heartbeats`],
+//! [`fairness`]), then authorization and the handler ([`routes`]).
 
 use crate::audit::Record;
 use crate::authn::{Identity, Peer, unauthorized};
 use crate::body::{Body, RequestBody};
 use crate::core::Core;
-use crate::fairness;
 use crate::metrics::{Flight, FlightLabels, KindLabels, LatencyLabels, RequestLabels};
 use crate::negotiate::PLAIN;
 use crate::query::Query;
 use crate::request_info::{self, RequestInfo};
 use crate::{authenticate, ids, impersonate, join, member_requests, pretty, response, routes};
+use crate::{fairness, heartbeats};
 use futures::FutureExt;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use jiff::Timestamp;
 use rkube_api::ApiError;
 use rkube_process::door::Visit;
 use std::panic::AssertUnwindSafe;
@@ -62,6 +63,13 @@ pub async fn handle(
         malformed.map_or(recognized, Err)?;
         if !joins(&info) {
             act_as_wished(api, &mut identity, &mut request, record.as_deref_mut()).await?;
+        }
+        if is_remote
+            && identity.is_authenticated()
+            && heartbeats::is_heartbeat(&info)
+            && heartbeats::may_wait(&api.storage.view(), &info.name, Timestamp::now())
+        {
+            api.heartbeats.gather().await;
         }
         let answer = pin!(routes::route(api, &identity, info.clone(), query, request));
         // Strangers are the door's affair: as one user they could shut out probes and nodes that join.

@@ -29,8 +29,9 @@ impl Graph {
         let term = format!("node={node}");
         let mut near = self.0.indexed("pods", &term).filter(|pod| &*pod.key.namespace == namespace);
         near.any(|pod| {
-            contains(&pod.json, text.as_bytes())
-                && serde_json::from_slice::<Value>(&pod.json)
+            let json = pod.json();
+            contains(&json, text.as_bytes())
+                && serde_json::from_slice::<Value>(&json)
                     .is_ok_and(|object| is_wanted(&pod.key.name, &object))
         })
     }
@@ -44,7 +45,7 @@ impl Graph {
 
     fn get(&self, resource: &str, namespace: &str, name: &str) -> Option<Value> {
         let found = self.0.get(&Key::new(resource, namespace, name))?;
-        serde_json::from_slice(&found.json).ok()
+        serde_json::from_slice(&found.json()).ok()
     }
 
     /// Whether a pod of the node mounts the claim that has the volume.
@@ -59,9 +60,10 @@ impl Graph {
     /// Whether a storage driver needs the secret for a volume that a pod of the node mounts.
     fn opens_volume(&self, node: &str, namespace: &str, secret: &str) -> bool {
         let term = format!("node={node}");
-        let pods = self.0.indexed("pods", &term).filter(|pod| contains(&pod.json, b"\"volumes\""));
+        let pods =
+            self.0.indexed("pods", &term).filter(|pod| contains(&pod.json(), b"\"volumes\""));
         pods.into_iter().any(|pod| {
-            let object: Value = serde_json::from_slice(&pod.json).unwrap_or_default();
+            let object: Value = serde_json::from_slice(&pod.json()).unwrap_or_default();
             let mut volumes = self.volumes_of(&object).into_iter();
             volumes.any(|volume| is_for_node(&volume["spec"]["csi"], namespace, secret))
         })
@@ -80,7 +82,7 @@ impl Graph {
         let kinds = [Kind::GatewayClass, Kind::Gateway, Kind::ReferenceGrant];
         let scopes = kinds.map(|kind| Scope::all(&kind.definition()));
         let stored = scopes.iter().flat_map(|scope| self.0.range(scope, None));
-        let objects = stored.filter_map(|o| serde_json::from_slice::<Object>(&o.json).ok());
+        let objects = stored.filter_map(|o| serde_json::from_slice::<Object>(&o.json()).ok());
         let wanted = (namespace.to_owned(), secret.to_owned());
         gateways(&objects.collect()).iter().flat_map(Gateway::certificates).any(|c| *c == wanted)
     }
@@ -88,8 +90,8 @@ impl Graph {
     fn is_of_ingress(&self, namespace: &str, secret: &str) -> bool {
         let quoted = format!("\"{secret}\"");
         let all = Scope::namespace("ingresses.networking.k8s.io", namespace);
-        let near = self.0.range(&all, None).filter(|o| contains(&o.json, quoted.as_bytes()));
-        let mut near = near.filter_map(|o| serde_json::from_slice::<Value>(&o.json).ok());
+        let near = self.0.range(&all, None).filter(|o| contains(&o.json(), quoted.as_bytes()));
+        let mut near = near.filter_map(|o| serde_json::from_slice::<Value>(&o.json()).ok());
         near.any(|ingress| names_certificate(&ingress, secret) && self.serves_class(&ingress))
     }
 

@@ -73,7 +73,7 @@ fn secret_of<'a>(view: &View, token: &'a str) -> Option<(Value, &'a str)> {
     let token = token.split(':').next().unwrap_or("");
     let (id, secret) = token.split_once('.').filter(|_| looks_like_token(token))?;
     let object = view.get(&Key::new("secrets", NAMESPACE, &secret_name(id)))?;
-    let value: Value = serde_json::from_slice(&object.json).ok()?;
+    let value: Value = serde_json::from_slice(&object.json()).ok()?;
     let same_id = data(&value, "token-id").is_some_and(|known| known == id);
     (same_id && !object.header.terminating).then_some((value, secret))
 }

@@ -77,7 +77,7 @@ impl Kubelets {
             .view()
             .get(&Key::new("nodes", "", node))
             .ok_or_else(|| ApiError::not_found("", "nodes", node))?;
-        let value: Value = serde_json::from_slice(&object.json).map_err(ApiError::internal)?;
+        let value: Value = serde_json::from_slice(&object.json()).map_err(ApiError::internal)?;
         Kubelet::of_node(node, &value)
     }
 

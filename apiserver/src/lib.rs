@@ -39,6 +39,7 @@ pub mod fuzzing;
 mod graph;
 mod gzip;
 mod health;
+mod heartbeats;
 mod ids;
 mod impersonate;
 mod join;

@@ -6,6 +6,7 @@
 
 use crate::address_range::Range;
 use crate::config::ApiServerConfig;
+use crate::heartbeats::{LEASE_NAMESPACE, LEASES, renewed_at};
 use crate::pki::server_sans;
 use jiff::{SignedDuration, Timestamp};
 use rkube_api::{ApiError, FieldError, Reason};
@@ -13,9 +14,6 @@ use rkube_store::{Key, Member, Scope, View};
 use serde_json::Value;
 use std::net::IpAddr;
 use std::time::Duration;
-
-const LEASES: &str = "leases.coordination.k8s.io";
-const LEASE_NAMESPACE: &str = "kube-node-lease";
 
 /// The signs of life of all nodes.
 pub fn heartbeats() -> Scope {
@@ -119,7 +117,7 @@ fn host(authority: &str) -> Option<String> {
 pub fn check_addresses(claim: Claim<'_>, view: &View) -> Result<(), ApiError> {
     let name = claim.name;
     for object in view.range(&Scope::all("nodes"), None).filter(|o| &*o.key.name != name) {
-        let node: Value = serde_json::from_slice(&object.json).unwrap_or_default();
+        let node: Value = serde_json::from_slice(&object.json()).unwrap_or_default();
         let listed = node["status"]["addresses"].as_array().into_iter().flatten();
         let listed: Vec<IpAddr> =
             listed.filter_map(|a| a["address"].as_str()?.parse().ok()).collect();
@@ -148,9 +146,7 @@ pub fn check_nodes(
     check_addresses(claim, view)?;
     let name = claim.name;
     let lease = view.get(&Key::new(LEASES, LEASE_NAMESPACE, name));
-    let lease: Option<Value> = lease.and_then(|o| serde_json::from_slice(&o.json).ok());
-    let renewed =
-        lease.as_ref().and_then(|lease| lease["spec"]["renewTime"].as_str()?.parse().ok());
+    let renewed = lease.and_then(|lease| renewed_at(&lease));
     match renewed.and_then(|renewed| still_alive(renewed, grace, now)) {
         Some(left) => {
             let why = format!(

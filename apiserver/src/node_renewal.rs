@@ -60,7 +60,7 @@ async fn renew(api: &Core, request: Request<RequestBody>) -> Result<Value, ApiEr
     let view = api.storage.fresh_view().await?;
     api.settings.check_node(&name)?;
     let node = view.get(&Key::new("nodes", "", &name));
-    let node: Value = node.and_then(|o| serde_json::from_slice(&o.json).ok()).unwrap_or_default();
+    let node: Value = node.and_then(|o| serde_json::from_slice(&o.json()).ok()).unwrap_or_default();
     if node["metadata"]["annotations"][NODE_KEY] != key {
         let why = format!(
             "no node {name:?} is known by this key; it can join again with the token of `rkube token create --node {name}`"

@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use rkube_api::ApiError;
 use rkube_api::patch::managed;
 use rkube_api::registry::{Kind, index_terms};
+use rkube_api::schema::transcode;
 use rkube_store::{Header, Key, NewObject, Object};
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -45,7 +46,7 @@ fn read(
     object: &Object,
     parse: impl FnOnce(&[u8]) -> serde_json::Result<Value>,
 ) -> Result<Value, ApiError> {
-    let value = parse(&object.json)
+    let value = parse(&object.json())
         .map_err(|e| ApiError::internal(format!("decoding {:?}: {e}", object.key)))?;
     Ok(match &kind.stored_as {
         Some(conversion) => (conversion.from_stored)(value),
@@ -127,7 +128,7 @@ fn expires_at(kind: &Kind, value: &Value, now: Timestamp, event_ttl: Duration) -
 /// 500 if the store holds what is no JSON.
 pub fn json_of(kind: &Kind, object: &Object) -> Result<Bytes, ApiError> {
     match &kind.stored_as {
-        None => Ok(object.json.clone()),
+        None => Ok(object.json()),
         Some(_) => Ok(value_of(kind, object)?.to_string().into()),
     }
 }
@@ -137,10 +138,15 @@ pub fn json_of(kind: &Kind, object: &Object) -> Result<Bytes, ApiError> {
 /// # Errors
 /// 406 if the kind has no such form.
 pub fn message_of(kind: &Kind, object: &Object) -> Result<Bytes, ApiError> {
-    let make = || codec::message(kind.schema(), kind, &packed_of(kind, object)?);
+    let schema = kind.schema();
     if kind.stored_as.is_some() {
-        return make();
+        return codec::message(schema, kind, &packed_of(kind, object)?);
     }
+    let make = || {
+        let message = transcode(schema, codec::type_of(schema, kind)?, &object.json())?;
+        // Without spare capacity.
+        Ok(Bytes::copy_from_slice(&message))
+    };
     let mut fault = None;
     let message = object.encoding(PROTOBUF, || {
         make().unwrap_or_else(|error| {
@@ -166,7 +172,8 @@ pub fn partial_of(kind: &Kind, object: &Object, meta_version: &str) -> Result<By
     }
     // Metadata is the same in both forms of a kind that is stored as another.
     let made = object.encoding(METADATA, || {
-        let read = serde_json::from_slice::<OnlyMetadata<'_>>(&object.json);
+        let json = object.json();
+        let read = serde_json::from_slice::<OnlyMetadata<'_>>(&json);
         let metadata = read.map_or("null", |object| object.metadata.get());
         let head = r#"{"apiVersion":"meta.k8s.io/v1","kind":"PartialObjectMetadata","metadata":"#;
         [head, metadata, "}"].concat().into()

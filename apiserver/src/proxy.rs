@@ -107,7 +107,7 @@ fn pod(api: &Core, info: &crate::request_info::RequestInfo) -> Result<Value, Api
         .view()
         .get(&Key::new("pods", &info.namespace, &info.name))
         .ok_or_else(|| ApiError::not_found("", "pods", &info.name))?;
-    serde_json::from_slice(&object.json).map_err(ApiError::internal)
+    serde_json::from_slice(&object.json()).map_err(ApiError::internal)
 }
 
 /// The container that is meant: the one named, or the only one.

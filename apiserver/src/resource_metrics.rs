@@ -84,7 +84,7 @@ fn node_of(pod: &Object) -> Option<&str> {
 
 /// Whether the node has told of itself lately: nobody waits for the answer of another.
 fn is_heard_of(node: &Object) -> bool {
-    let node: Value = serde_json::from_slice(&node.json).unwrap_or_default();
+    let node: Value = serde_json::from_slice(&node.json()).unwrap_or_default();
     let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
     !conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "Unknown")
 }

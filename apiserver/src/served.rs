@@ -184,7 +184,7 @@ impl Snapshot {
 /// Most writes of a definition only tell how it is: its kinds are made anew only if it says anything
 /// else of them.
 fn read(object: &Object, old: Option<&Definition>) -> Definition {
-    let value: Value = serde_json::from_slice(&object.json).unwrap_or_default();
+    let value: Value = serde_json::from_slice(&object.json()).unwrap_or_default();
     let generation = value["metadata"]["generation"].as_i64().unwrap_or(0);
     let same = old.filter(|d| d.uid == object.header.uid && d.generation == generation);
     // After a start nobody knows how old the schema is: it may have changed just now.

@@ -14,6 +14,7 @@ use crate::diagnostics::Diagnostics;
 use crate::dial::Dialer;
 use crate::fairness::Fairness;
 use crate::health::CaughtUp;
+use crate::heartbeats::Heartbeats;
 use crate::ids::HexId;
 use crate::join::{self, NewToken};
 use crate::keyring::Keyring;
@@ -106,6 +107,7 @@ impl ApiServer {
             dialer,
             audit,
             fairness: Fairness::new(&config),
+            heartbeats: Heartbeats::default(),
             users,
             metrics: Metrics::new(),
             diagnostics: Diagnostics::default(),

@@ -76,7 +76,7 @@ fn data(view: &View, name: &str) -> BTreeMap<String, String> {
         data: BTreeMap<String, String>,
     }
     let object = view.get(&Key::new("configmaps", NAMESPACE, name));
-    let map = object.and_then(|object| serde_json::from_slice::<ConfigMap>(&object.json).ok());
+    let map = object.and_then(|object| serde_json::from_slice::<ConfigMap>(&object.json()).ok());
     map.map(|map| map.data).unwrap_or_default()
 }
 

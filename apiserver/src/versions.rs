@@ -25,8 +25,9 @@ pub async fn shown(
     let wanted = kind.api_version();
     let mut old = Vec::new();
     for (place, object) in objects.iter().enumerate() {
-        if !custom.is_current(&wanted, &object.json, object.revision) {
-            let value: Value = serde_json::from_slice(&object.json)
+        let json = object.json();
+        if !custom.is_current(&wanted, &json, object.revision) {
+            let value: Value = serde_json::from_slice(&json)
                 .map_err(|e| ApiError::internal(format!("decoding {:?}: {e}", object.key)))?;
             old.push((place, value));
         }

@@ -12,11 +12,13 @@ pub mod protobuf;
 mod scalar;
 pub mod structural;
 pub mod table;
+mod transcode;
 pub mod validate;
 mod wire;
 
 pub use decode::{Decoded, FieldValidation, Misfit, check, decode, decode_yaml, fit, read_any};
 pub use default::apply_defaults;
+pub use transcode::transcode;
 pub use validate::validate;
 
 use serde_json::Value;

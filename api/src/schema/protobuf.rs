@@ -49,16 +49,21 @@ pub fn encode(
 /// 406 if the type has no protobuf form.
 pub fn encode_message(schema: &Schema, id: TypeId, value: &Value) -> Result<Vec<u8>, ApiError> {
     let def = schema.get(id);
-    if !def.has_protobuf {
-        let why =
-            format!("object {} does not implement the protobuf marshalling interface", def.name);
-        return Err(ApiError::new(Reason::NotAcceptable, why));
-    }
+    check_form(def)?;
     let mut writer = Writer::default();
     if let Value::Object(map) = value {
-        write_layout(schema, def, 0, map, &mut writer);
+        write_structure(schema, def, map, &mut writer);
     }
     Ok(writer.finish())
+}
+
+/// 406 if the type has no protobuf form.
+pub(super) fn check_form(def: &TypeDef) -> Result<(), ApiError> {
+    if def.has_protobuf {
+        return Ok(());
+    }
+    let why = format!("object {} does not implement the protobuf marshalling interface", def.name);
+    Err(ApiError::new(Reason::NotAcceptable, why))
 }
 
 /// The envelope around a message.
@@ -155,35 +160,45 @@ fn bad(error: WireError) -> ApiError {
     ApiError::bad_request(format!("unable to decode the protobuf body: proto: {error}"))
 }
 
-fn write_layout(
-    schema: &Schema,
+/// Has `write` write each field of a layout, by its position and number, in the order of the numbers.
+pub(super) fn walk_layout(
     def: &TypeDef,
     layout: usize,
-    map: &Map<String, Value>,
     w: &mut Writer,
+    write: &mut impl FnMut(usize, u32, &mut Writer),
 ) {
     for &(number, slot) in &def.layouts[layout] {
         match slot {
-            Slot::Field(position) => {
-                let field = def.fields.at(position as usize);
-                let value = map.get(&*field.name).unwrap_or(&Value::Null);
-                if let Value::String(packed) = value
-                    && *field.name == *managed::FIELDS
-                {
-                    w.message(number, |w| w.string(1, packed));
-                } else if !value.is_null() || field.is_always_there() {
-                    write_field(schema, number, &field.ty, value, w);
-                }
-            }
+            Slot::Field(position) => write(position as usize, number, w),
             Slot::Inlined(inner) => {
-                w.message(number, |w| write_layout(schema, def, inner as usize, map, w));
+                w.message(number, |w| walk_layout(def, inner as usize, w, write))
             }
         }
     }
 }
 
+fn write_structure(schema: &Schema, def: &TypeDef, map: &Map<String, Value>, w: &mut Writer) {
+    walk_layout(def, 0, w, &mut |position, number, w| {
+        let field = def.fields.at(position);
+        let value = map.get(&*field.name).unwrap_or(&Value::Null);
+        if let Value::String(packed) = value
+            && *field.name == *managed::FIELDS
+        {
+            w.message(number, |w| w.string(1, packed));
+        } else if !value.is_null() || field.is_always_there() {
+            write_field(schema, number, &field.ty, value, w);
+        }
+    });
+}
+
 /// Null stands for Go's zero value.
-fn write_field(schema: &Schema, number: u32, ty: &FieldType, value: &Value, w: &mut Writer) {
+pub(super) fn write_field(
+    schema: &Schema,
+    number: u32,
+    ty: &FieldType,
+    value: &Value,
+    w: &mut Writer,
+) {
     match (ty, value) {
         (FieldType::List { item, .. }, Value::Array(items)) => {
             items.iter().for_each(|v| write_item(schema, number, item, v, w));
@@ -201,13 +216,19 @@ fn write_field(schema: &Schema, number: u32, ty: &FieldType, value: &Value, w: &
     }
 }
 
-fn write_item(schema: &Schema, number: u32, ty: &FieldType, value: &Value, w: &mut Writer) {
+pub(super) fn write_item(
+    schema: &Schema,
+    number: u32,
+    ty: &FieldType,
+    value: &Value,
+    w: &mut Writer,
+) {
     match (ty, value) {
         (FieldType::Scalar(scalar), value) => write_scalar(number, *scalar, value, w),
         (FieldType::Struct(id), value) => {
             let none = Map::new();
             let map = value.as_object().unwrap_or(&none);
-            w.message(number, |w| write_layout(schema, schema.get(*id), 0, map, w));
+            w.message(number, |w| write_structure(schema, schema.get(*id), map, w));
         }
         // A list that is an item or a map's value is a message with the list as its only field.
         (FieldType::List { .. }, value) => {

@@ -1,7 +1,7 @@
 //! Protobuf: there and back, hostile bytes, a body that a real kubectl sent.
 
 use super::*;
-use crate::schema::{builtin, check};
+use crate::schema::{builtin, check, transcode};
 use proptest::prelude::*;
 use serde_json::json;
 
@@ -339,6 +339,27 @@ fn every_type_goes_round() {
             assert_eq!(encode(schema, &gvk, id, &back).unwrap(), bytes, "{}", def.name);
         }
     }
+}
+
+/// Also of what no decoder has seen: the server writes some objects itself.
+#[test]
+fn json_becomes_the_same_message_without_a_tree() {
+    let schema = builtin();
+    let same = |id: TypeId, value: &Value| {
+        let direct = transcode(schema, id, value.to_string().as_bytes());
+        assert_eq!(direct, encode_message(schema, id, value), "{}: {value}", schema.get(id).name);
+    };
+    for (id, _) in schema.iter() {
+        (1..=8u64).for_each(|seed| same(id, &Random(seed << 20 | 12345).structure(id, 0)));
+    }
+    let long = "x".repeat(20_000);
+    for odd in [json!(null), json!(1), json!(long), json!([null, [1], {}]), json!({"a": null})] {
+        let metadata = json!({"name": odd, "labels": odd, "finalizers": odd, "unknown": odd,
+            "creationTimestamp": odd, "managedFields": [{"fieldsV1": null}]});
+        let spec = json!({"containers": odd, "volumes": [{"emptyDir": odd}], "priority": odd});
+        same(id("core.v1.Pod"), &json!({"metadata": metadata, "spec": spec, "status": odd}));
+    }
+    assert!(transcode(schema, id("core.v1.Pod"), b"[]").is_err());
 }
 
 proptest! {

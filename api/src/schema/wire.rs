@@ -16,6 +16,23 @@ impl Writer {
         self.out
     }
 
+    /// How many bytes are written.
+    pub fn len(&self) -> usize {
+        self.out.len()
+    }
+
+    /// Takes back what was written behind so many bytes.
+    pub fn split_off(&mut self, at: usize) -> Vec<u8> {
+        let rest = self.out[at..].to_vec();
+        self.out.truncate(at);
+        rest
+    }
+
+    /// Whole fields that are encoded already.
+    pub fn append(&mut self, fields: &[u8]) {
+        self.out.extend_from_slice(fields);
+    }
+
     pub fn varint(&mut self, mut value: u64) {
         while value >= 0x80 {
             self.out.push(value as u8 | 0x80);
@@ -66,19 +83,20 @@ impl Writer {
 
     /// A nested message, written by `fill`. Its length stands before it but is known after it:
     /// one byte is kept free for it, more are made room for.
-    pub fn message(&mut self, number: u32, fill: impl FnOnce(&mut Writer)) {
+    pub fn message<T>(&mut self, number: u32, fill: impl FnOnce(&mut Writer) -> T) -> T {
         self.tag(number, 2);
         let at = self.out.len();
         self.out.push(0);
-        fill(self);
+        let filled = fill(self);
         let length = self.out.len() - at - 1;
         if length < 0x80 {
             self.out[at] = length as u8;
-            return;
+        } else {
+            let mut prefix = Writer::default();
+            prefix.varint(length as u64);
+            self.out.splice(at..=at, prefix.out);
         }
-        let mut prefix = Writer::default();
-        prefix.varint(length as u64);
-        self.out.splice(at..=at, prefix.out);
+        filled
     }
 }
 

@@ -36,7 +36,7 @@ impl Plugin for DeviceAdminAccess {
         Box::pin(async move {
             let Some(path) = newly_set(&a.object, a.old) else { return Ok(()) };
             let stored = api.storage.fresh_view().await?.get(&namespace_key(&a.namespace));
-            let namespace = stored.and_then(|n| serde_json::from_slice::<Value>(&n.json).ok());
+            let namespace = stored.and_then(|n| serde_json::from_slice::<Value>(&n.json()).ok());
             if namespace.is_some_and(|n| n["metadata"]["labels"][LABEL] == "true") {
                 return Ok(());
             }

@@ -72,7 +72,7 @@ pub fn default_ingress_class(view: &View) -> Option<String> {
 fn default_class(view: &View, resource: &str, marks: &[&str]) -> Option<String> {
     let all = Scope::all(resource);
     let values =
-        view.range(&all, None).filter_map(|o| serde_json::from_slice::<Value>(&o.json).ok());
+        view.range(&all, None).filter_map(|o| serde_json::from_slice::<Value>(&o.json()).ok());
     let marked =
         values.filter(|class| marks.iter().any(|m| class["metadata"]["annotations"][*m] == "true"));
     let text = |class: &Value, key: &str| class["metadata"][key].as_str().unwrap_or("").to_owned();
@@ -98,7 +98,7 @@ impl Plugin for RuntimeClass {
             Some(name) => {
                 let key = Key::new("runtimeclasses.node.k8s.io", "", name);
                 let found = api.storage.view().get(&key);
-                let found = found.and_then(|o| serde_json::from_slice(&o.json).ok());
+                let found = found.and_then(|o| serde_json::from_slice(&o.json()).ok());
                 found.ok_or_else(|| {
                     a.forbidden(format!("pod rejected: RuntimeClass {name:?} not found"))
                 })?

@@ -56,7 +56,7 @@ impl Plugin for LimitRanger {
 
 fn ranges(view: &View, namespace: &str) -> Vec<Value> {
     let scope = Scope::namespace(RESOURCE, namespace);
-    view.range(&scope, None).filter_map(|o| serde_json::from_slice(&o.json).ok()).collect()
+    view.range(&scope, None).filter_map(|o| serde_json::from_slice(&o.json()).ok()).collect()
 }
 
 /// Gives containers what they don't say and a range has a default for, and notes that.

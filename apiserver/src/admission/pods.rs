@@ -105,7 +105,7 @@ pub fn use_service_account(view: &View, namespace: &str, pod: &mut Value) -> Res
             ),
         ));
     }
-    let account = found.map(|object| serde_json::from_slice(&object.json).unwrap_or_default());
+    let account = found.map(|object| serde_json::from_slice(&object.json()).unwrap_or_default());
     apply_account(&account.unwrap_or_default(), pod, &crate::ids::name_suffix());
     Ok(())
 }

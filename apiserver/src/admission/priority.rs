@@ -82,7 +82,7 @@ fn computed(view: &View, pod: &Value) -> Result<Computed, String> {
         "" => default_class(view),
         name => {
             let class = view.get(&Key::new(CLASSES, "", name));
-            let class = class.and_then(|o| serde_json::from_slice(&o.json).ok());
+            let class = class.and_then(|o| serde_json::from_slice(&o.json()).ok());
             Some(class.ok_or_else(|| format!("no PriorityClass with name {name} was found"))?)
         }
     };
@@ -99,8 +99,8 @@ fn default_class(view: &View) -> Option<Value> {
     let scope = Scope::all(CLASSES);
     // Each pod asks, and most classes don't have the field at all.
     view.range(&scope, None)
-        .filter(|o| memchr::memmem::find(&o.json, b"\"globalDefault\"").is_some())
-        .filter_map(|o| serde_json::from_slice(&o.json).ok())
+        .filter(|o| memchr::memmem::find(&o.json(), b"\"globalDefault\"").is_some())
+        .filter_map(|o| serde_json::from_slice(&o.json()).ok())
         .filter(|class: &Value| class["globalDefault"] == true)
         .min_by_key(|class| class["value"].as_i64())
 }

@@ -199,7 +199,7 @@ fn measure(view: &View, namespace: &str, spec: &Value) -> Usage {
     usage::measure(spec, |resource| {
         let scope = Scope::namespace(resource, namespace);
         let all = view.range(&scope, None);
-        all.map(|object| serde_json::from_slice(&object.json).unwrap_or_default())
+        all.map(|object| serde_json::from_slice(&object.json()).unwrap_or_default())
             .collect::<Vec<Value>>()
     })
 }

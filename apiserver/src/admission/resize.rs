@@ -28,7 +28,7 @@ impl Plugin for PersistentVolumeClaimResize {
         let class = |name: &str| -> Option<Value> {
             let found =
                 api.storage.view().get(&Key::new("storageclasses.storage.k8s.io", "", name));
-            serde_json::from_slice(&found?.json).ok()
+            serde_json::from_slice(&found?.json()).ok()
         };
         match refusal(&a.object, a.old, class) {
             Some(why) => Err(a.forbidden(why)),

@@ -36,7 +36,7 @@ impl FrontProxy {
         {
             return Some(own.pair());
         }
-        let ca = read(&serde_json::from_slice(&object.json).ok()?)?;
+        let ca = read(&serde_json::from_slice(&object.json()).ok()?)?;
         let own = pki::client_by(&ca, CLIENT).ok()?;
         *self.made.lock() = Some((object.header.uid.to_string(), Arc::clone(&own)));
         Some(own.pair())

@@ -29,7 +29,7 @@ pub struct Remote {
 impl Remote {
     /// From a stored APIService; None if it is Local.
     pub fn read(object: &Object) -> Option<Self> {
-        let value: Value = serde_json::from_slice(&object.json).ok()?;
+        let value: Value = serde_json::from_slice(&object.json()).ok()?;
         let (spec, service) = (&value["spec"], &value["spec"]["service"]);
         let text = |value: &Value| value.as_str().unwrap_or("").to_owned();
         service.is_object().then(|| Remote {

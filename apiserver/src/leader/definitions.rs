@@ -141,7 +141,8 @@ impl Round<'_> {
     async fn delete(&self, objects: &[Arc<Object>]) -> Result<(), ApiError> {
         let now = metadata::time(Timestamp::now());
         for object in objects {
-            let value: Value = serde_json::from_slice(&object.json).map_err(ApiError::internal)?;
+            let value: Value =
+                serde_json::from_slice(&object.json()).map_err(ApiError::internal)?;
             let write = if metadata::finalizers(&value).is_empty() {
                 Write::Delete(object.key.clone())
             } else if object.header.terminating {
@@ -174,7 +175,7 @@ pub(crate) fn marked(object: &Object, mut value: Value, now: &str) -> Result<New
 
 fn definitions(view: &View) -> Vec<Value> {
     let scope = Scope::all(DEFINITIONS);
-    view.range(&scope, None).filter_map(|o| serde_json::from_slice(&o.json).ok()).collect()
+    view.range(&scope, None).filter_map(|o| serde_json::from_slice(&o.json()).ok()).collect()
 }
 
 /// The names of a definition's group that others have.

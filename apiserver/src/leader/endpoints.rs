@@ -138,7 +138,7 @@ fn old_form(addresses: &[SocketAddr]) -> Value {
 async fn put(api: &Arc<Core>, term: u64, wanted: &Value) -> Result<(), ApiError> {
     let name = rkube_api::meta::metadata_str(wanted, "name").to_owned();
     let old = api.storage.fresh_view().await?.get(&Key::new(STORED, NAMESPACE, &name));
-    let old = old.and_then(|o| serde_json::from_slice::<Value>(&o.json).ok());
+    let old = old.and_then(|o| serde_json::from_slice::<Value>(&o.json()).ok());
     if let Some(old) = &old
         && old["addressType"] != wanted["addressType"]
     {

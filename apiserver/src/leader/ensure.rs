@@ -49,7 +49,7 @@ pub async fn amend(
         new
     };
     let stored = api.storage.view().get(&object::key_of(kind, namespace, name));
-    let stored = stored.and_then(|object| serde_json::from_slice::<Value>(&object.json).ok());
+    let stored = stored.and_then(|object| serde_json::from_slice::<Value>(&object.json()).ok());
     // What is right already asks no admission, so nothing of a user's can hold up a start.
     if stored.is_some_and(|old| changed(&old) == old) {
         return Ok(());

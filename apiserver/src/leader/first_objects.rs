@@ -44,7 +44,7 @@ pub async fn make(api: &Arc<Core>, term: u64) -> Result<(), ApiError> {
 /// The families of the Services' range that was made first.
 pub fn families(view: &View) -> Option<Dual<Family>> {
     let object = view.get(&Key::new("servicecidrs.networking.k8s.io", "", "kubernetes"))?;
-    let mut object: Value = serde_json::from_slice(&object.json).ok()?;
+    let mut object: Value = serde_json::from_slice(&object.json()).ok()?;
     let ranges: Vec<IpNet> = serde_json::from_value(object["spec"]["cidrs"].take()).ok()?;
     Dual::first_of(ranges).map(Dual::families)
 }

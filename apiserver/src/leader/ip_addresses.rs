@@ -136,7 +136,7 @@ fn parent(service: &Object) -> Value {
 
 /// What the object says it belongs to; the core group may be said or not.
 fn parent_of(object: &Object) -> Value {
-    let object: Value = serde_json::from_slice(&object.json).unwrap_or_default();
+    let object: Value = serde_json::from_slice(&object.json()).unwrap_or_default();
     let parent = &object["spec"]["parentRef"];
     json!({
         "resource": parent["resource"], "namespace": parent["namespace"], "name": parent["name"],

@@ -71,7 +71,7 @@ async fn establish_one(api: &Arc<Core>, term: u64, wanted: &Value) -> Result<(),
     let Some(object) = api.storage.view().get(&key) else {
         return ensure(api, term, resource, namespace, wanted.clone()).await;
     };
-    let had: Value = serde_json::from_slice(&object.json).map_err(ApiError::internal)?;
+    let had: Value = serde_json::from_slice(&object.json()).map_err(ApiError::internal)?;
     let mut cx = Cx::own(resource, namespace)?.in_term(Some(term));
     cx.info.verb = "update";
     cx.info.name = name.into();

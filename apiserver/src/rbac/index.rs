@@ -201,7 +201,7 @@ impl RoleRef {
 
 fn parse(object: &Object) -> Arc<Parsed> {
     // What the store holds was checked on its way in.
-    let value: Value = serde_json::from_slice(&object.json).unwrap_or_default();
+    let value: Value = serde_json::from_slice(&object.json()).unwrap_or_default();
     Arc::new(parse_value(&object.key, &value))
 }
 

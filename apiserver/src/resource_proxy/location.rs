@@ -82,7 +82,7 @@ pub fn locate(view: &View, info: &RequestInfo) -> Result<Location, ApiError> {
 fn read(view: &View, resource: &str, namespace: &str, name: &str) -> Result<Value, ApiError> {
     let object = view.get(&Key::new(resource, namespace, name));
     let object = object.ok_or_else(|| ApiError::not_found("", resource, name))?;
-    serde_json::from_slice(&object.json).map_err(ApiError::internal)
+    serde_json::from_slice(&object.json()).map_err(ApiError::internal)
 }
 
 /// None if the port is none.

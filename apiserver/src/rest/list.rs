@@ -236,8 +236,8 @@ async fn cut(
             all.filter(meant).take(one_more).collect()
         }
         Some(term) => view
-            .indexed(&scope.resource, &term)
-            .filter(|o| scope.contains(&o.key) && after.is_none_or(|a| o.key > *a))
+            .indexed_after(&scope.resource, &term, after)
+            .filter(|o| scope.contains(&o.key))
             .filter(meant)
             .take(one_more)
             .collect(),
@@ -293,15 +293,19 @@ fn respond_json(cx: &Cx, kind: &Arc<Kind>, page: Page, shape: Shape) -> Response
     );
     let meta_version = cx.accepted.meta_version;
     let kind = Arc::clone(kind);
-    let size = head.len() + page.objects.iter().map(|o| o.json.len() + 1).sum::<usize>();
-    let item = move |object: &Object| match shape {
-        Shape::MetadataList => partial_of(&kind, object, meta_version),
-        _ => json_of(&kind, object),
+    let size = head.len() + page.objects.iter().map(|o| o.json_len() + 1).sum::<usize>();
+    let write = move |object: &Object, piece: &mut Vec<u8>| {
+        match shape {
+            Shape::MetadataList => piece.extend(&*partial_of(&kind, object, meta_version)?),
+            _ if kind.stored_as.is_some() => piece.extend(&*json_of(&kind, object)?),
+            _ => object.write_json(piece),
+        }
+        Ok(())
     };
     let pieces = Pieces {
         head: Some(head),
         objects: page.objects.into_iter(),
-        item,
+        write,
         first: true,
         done: false,
     };
@@ -312,12 +316,12 @@ fn respond_json(cx: &Cx, kind: &Arc<Kind>, page: Page, shape: Shape) -> Response
 struct Pieces<F> {
     head: Option<String>,
     objects: std::vec::IntoIter<Arc<Object>>,
-    item: F,
+    write: F,
     first: bool,
     done: bool,
 }
 
-impl<F: Fn(&Object) -> Result<Bytes, ApiError>> Iterator for Pieces<F> {
+impl<F: Fn(&Object, &mut Vec<u8>) -> Result<(), ApiError>> Iterator for Pieces<F> {
     type Item = Result<Bytes, BoxError>;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -334,17 +338,13 @@ impl<F: Fn(&Object) -> Result<Bytes, ApiError>> Iterator for Pieces<F> {
                 self.done = true;
                 break;
             };
-            let bytes = match (self.item)(&object) {
-                Ok(bytes) => bytes,
-                Err(error) => {
-                    self.done = true;
-                    return Some(Err(error.into()));
-                }
-            };
             if !std::mem::take(&mut self.first) {
                 piece.push(b',');
             }
-            piece.extend_from_slice(&bytes);
+            if let Err(error) = (self.write)(&object, &mut piece) {
+                self.done = true;
+                return Some(Err(error.into()));
+            }
         }
         Some(Ok(piece.into()))
     }

@@ -296,7 +296,8 @@ async fn try_modify(
         return Ok(removed.map_or(Tried::Changed, |o| Tried::Done(Changed::Removed(o))));
     }
     let new = versions::for_store(api, kind, &prepared.value, cx.now).await?;
-    if is_unchanged(&current, &new) {
+    // The expiry of an event alone is no change.
+    if current.has_json_of(&new) {
         return Ok(Tried::Seen(Ok(Changed::Kept(current))));
     }
     let mut preconditions = vec![Precondition::RevisionIs(key.clone(), current.revision)];
@@ -322,13 +323,6 @@ async fn try_modify(
         // A client that insists on its revision is refused by the look at it in the next round.
         Settled::Refused { .. } => Ok(Tried::Changed),
     }
-}
-
-/// Whether a put would change nothing; the expiry of an event alone is no change.
-fn is_unchanged(current: &Object, new: &rkube_store::NewObject) -> bool {
-    let (before, after) = current.unspliced();
-    let (new_before, new_after) = new.json.split_at(new.splice_at as usize);
-    current.splice_at == new.splice_at && before == new_before && after == new_after
 }
 
 /// Holds uid and revision of the new value against the current object. A patch that names no

@@ -321,7 +321,7 @@ impl Stream {
 
     /// What the client sees of these events, in its version.
     async fn seen(&mut self, events: Vec<Arc<Event>>) -> Result<Bytes, ApiError> {
-        let bytes = events.iter().map(|event| event.object.json.len()).sum();
+        let bytes = events.iter().map(|event| event.object.json_len()).sum();
         let pause = gathering(self.watch.watchers(), bytes);
         self.gathers_until = pause.map(|pause| Instant::now() + pause);
         let events = versions::shown_events(&self.writer.api, &self.writer.kind, events).await?;
@@ -360,9 +360,16 @@ fn gathering(watchers: usize, bytes: usize) -> Option<Duration> {
 
 /// Appends one line of a JSON stream.
 fn json_line(piece: &mut Vec<u8>, word: &str, object: &[u8]) {
-    let parts = [b"{\"type\":\"", word.as_bytes(), b"\",\"object\":", object, b"}\n"];
-    piece.reserve(parts.iter().map(|part| part.len()).sum());
-    parts.iter().for_each(|part| piece.extend_from_slice(part));
+    json_line_with(piece, word, object.len(), |piece| piece.extend_from_slice(object));
+}
+
+/// The same with an object that `write` appends, of so many bytes.
+fn json_line_with(piece: &mut Vec<u8>, word: &str, len: usize, write: impl FnOnce(&mut Vec<u8>)) {
+    let (head, tail) = ([b"{\"type\":\"", word.as_bytes(), b"\",\"object\":"], b"}\n");
+    piece.reserve(head.iter().map(|part| part.len()).sum::<usize>() + len + tail.len());
+    head.iter().for_each(|part| piece.extend_from_slice(part));
+    write(piece);
+    piece.extend_from_slice(tail);
 }
 
 /// Waits until kinds have changed; forever where that is of no concern.
@@ -400,7 +407,8 @@ impl Writer {
     ) -> Result<(), ApiError> {
         self.events.inc();
         if self.is_plain() {
-            json_line(piece, watch_type.as_str(), &object.json);
+            let write = |piece: &mut Vec<u8>| object.write_json(piece);
+            json_line_with(piece, watch_type.as_str(), object.json_len(), write);
             return Ok(());
         }
         let kind = Arc::clone(&self.kind);

@@ -54,7 +54,7 @@ impl Record {
 
     fn read(view: &View, name: &str) -> Self {
         let object = view.get(&Key::new(RESOURCE, "", name));
-        object.and_then(|object| serde_json::from_slice(&object.json).ok()).unwrap_or_default()
+        object.and_then(|object| serde_json::from_slice(&object.json()).ok()).unwrap_or_default()
     }
 
     fn put(&self, name: &str) -> Result<Write, ApiError> {

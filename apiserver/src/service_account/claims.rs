@@ -207,7 +207,7 @@ fn is_in_secret(token: &str, claims: &Claims, view: &View) -> bool {
     let Some(secret) = view.get(&Key::new("secrets", &claims.namespace, name)) else {
         return false;
     };
-    let secret: Value = serde_json::from_slice(&secret.json).unwrap_or_default();
+    let secret: Value = serde_json::from_slice(&secret.json()).unwrap_or_default();
     let kept = STANDARD.decode(secret["data"]["token"].as_str().unwrap_or(""));
     kept.is_ok_and(|kept| kept == token.as_bytes())
 }
@@ -217,7 +217,7 @@ fn is_long_gone(object: &Object, now: i64) -> bool {
     if !object.header.terminating {
         return false;
     }
-    let value: Value = serde_json::from_slice(&object.json).unwrap_or_default();
+    let value: Value = serde_json::from_slice(&object.json()).unwrap_or_default();
     let end = value["metadata"]["deletionTimestamp"].as_str().and_then(|t| t.parse().ok());
     end.is_none_or(|end: Timestamp| end.as_second() + LEEWAY < now)
 }

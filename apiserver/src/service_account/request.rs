@@ -150,7 +150,7 @@ fn bind(view: &View, cx: &Cx, bound: &Value) -> Result<Claims, ApiError> {
         ("v1", "Pod") => {
             let pod = find("pods", namespace, target)?;
             claims.pod = Some(wanted(&pod)?);
-            let pod: Value = serde_json::from_slice(&pod.json).map_err(ApiError::internal)?;
+            let pod: Value = serde_json::from_slice(&pod.json()).map_err(ApiError::internal)?;
             if pod["spec"]["serviceAccountName"] != name {
                 return Err(ApiError::bad_request(format!(
                     "cannot bind token for serviceaccount {name:?} to pod running with different serviceaccount name."
@@ -210,7 +210,7 @@ fn check_node(
             pod.header.uid
         ));
     }
-    let pod: Value = serde_json::from_slice(&pod.json).map_err(|e| e.to_string())?;
+    let pod: Value = serde_json::from_slice(&pod.json()).map_err(|e| e.to_string())?;
     if pod["spec"]["nodeName"] != node {
         return Err("node requested token bound to a pod scheduled on a different node".into());
     }

@@ -34,7 +34,7 @@ async fn measure(dir: &Path) {
     memory(&store).await;
     store.shutdown().await.expect("shut down");
     let bytes: u64 =
-        store.view().range(&Scope::all("fill"), None).map(|o| o.json.len() as u64).sum();
+        store.view().range(&Scope::all("fill"), None).map(|o| o.json_len() as u64).sum();
     drop(store);
     let begun = Instant::now();
     let store = Store::open(config(dir)).expect("open again");
@@ -136,7 +136,7 @@ async fn fan_out(store: &Store) {
         tokio::spawn(async move {
             while let Ok(events) = watch.next_batch().await {
                 for event in events {
-                    if heard.send(event.object.json.len()).is_err() {
+                    if heard.send(event.object.json_len()).is_err() {
                         return;
                     }
                 }

@@ -161,7 +161,7 @@ impl Drop for Archive {
 }
 
 fn event_bytes(event: &Event) -> usize {
-    event.object.json.len() + EVENT_OVERHEAD
+    event.object.json_len() + EVENT_OVERHEAD
 }
 
 impl ArchiveReader {
@@ -366,7 +366,7 @@ impl Worker {
         if let Some(previous) = &event.previous {
             // The newest version is in memory; it is written once it is no longer the newest.
             let place = object_key(&key, previous.revision);
-            let mut sealed = Vec::with_capacity(previous.json.len() + 256);
+            let mut sealed = Vec::with_capacity(previous.json_len() + 256);
             let write = |out: &mut Vec<u8>| write_object(out, previous);
             self.cipher.seal(&mut sealed, write, |_, _| place.clone());
             batch.insert(place, sealed);

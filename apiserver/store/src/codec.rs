@@ -246,7 +246,8 @@ pub(crate) fn write_object(out: &mut Vec<u8>, object: &Object) {
     put_u64(out, object.created_revision);
     put_u64(out, u64::from(object.splice_at));
     put_header(out, &object.header);
-    put_bytes(out, &object.json);
+    put_count(out, object.json_len());
+    object.write_json(out);
 }
 
 /// Writes a remembered request, as [`Reader::remembered`] reads it.

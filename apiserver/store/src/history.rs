@@ -228,8 +228,8 @@ impl History {
 
 fn event_bytes(event: &Event) -> usize {
     // The previous object's bytes are kept alive by the event as well.
-    let previous = event.previous.as_ref().map_or(0, |object| object.json.len());
-    event.object.json.len() + previous + EVENT_OVERHEAD
+    let previous = event.previous.as_ref().map_or(0, |object| object.json_len());
+    event.object.json_len() + previous + EVENT_OVERHEAD
 }
 
 fn by_resource(events: Vec<Arc<Event>>) -> Vec<(Arc<str>, Vec<Arc<Event>>)> {

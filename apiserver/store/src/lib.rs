@@ -52,6 +52,7 @@ mod splitmix;
 mod state;
 mod status;
 mod store;
+mod text;
 mod transfer;
 mod upkeep;
 mod view;

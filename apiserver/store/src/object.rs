@@ -1,5 +1,6 @@
 //! An object in the store: the JSON that is served, and a small header.
 
+use crate::text::Text;
 use bytes::Bytes;
 use rkube_api::patch::managed::Entries;
 use serde::{Deserialize, Serialize};
@@ -24,6 +25,12 @@ impl Key {
     /// A key of these parts; an empty namespace for cluster scope.
     pub fn new(resource: &str, namespace: &str, name: &str) -> Self {
         Self { resource: resource.into(), namespace: namespace.into(), name: name.into() }
+    }
+
+    /// What replicas have in common: their names differ behind the last dash.
+    fn family(&self) -> (&str, &str, &str) {
+        let stem = self.name.rsplit_once('-').map_or("", |(stem, _)| stem);
+        (&self.resource, &self.namespace, stem)
     }
 }
 
@@ -175,9 +182,9 @@ pub struct Object {
     pub revision: u64,
     /// The revision of its creation.
     pub created_revision: u64,
-    /// Complete JSON, `metadata.resourceVersion` in it.
-    pub json: Bytes,
-    /// Offset into `json` of `"resourceVersion":"N",`.
+    /// See [`Object::json`].
+    json: Text,
+    /// Offset into the JSON of `"resourceVersion":"N",`.
     pub splice_at: u32,
     /// See [`Header`].
     pub header: Header,
@@ -193,10 +200,10 @@ impl Object {
     pub fn place(key: Key, new: &NewObject, created_revision: u64, revision: u64) -> Self {
         let (before, after) = new.json.split_at(new.splice_at as usize);
         Self {
+            json: Text::new(key.family(), splice(before, revision, after)),
             key,
             revision,
             created_revision,
-            json: splice(before, revision, after),
             splice_at: new.splice_at,
             header: new.header.clone(),
             encodings: OnceLock::new(),
@@ -210,7 +217,7 @@ impl Object {
             key: self.key.clone(),
             revision,
             created_revision: self.created_revision,
-            json: splice(before, revision, after),
+            json: Text::new(self.key.family(), splice(&before, revision, &after)),
             splice_at: self.splice_at,
             header: self.header.clone(),
             encodings: OnceLock::new(),
@@ -228,8 +235,23 @@ impl Object {
     ) -> Option<Self> {
         let behind = (splice_at as usize).checked_add(spliced_len(revision))?;
         json.get(splice_at as usize..behind)?.starts_with(SPLICE_OPEN).then_some(())?;
-        let encodings = OnceLock::new();
+        let (json, encodings) = (Text::new(key.family(), json), OnceLock::new());
         Some(Self { key, revision, created_revision, json, splice_at, header, encodings })
+    }
+
+    /// Its complete JSON, `metadata.resourceVersion` in it. May be put together for each call.
+    pub fn json(&self) -> Bytes {
+        self.json.whole()
+    }
+
+    /// Appends [`Object::json`].
+    pub fn write_json(&self, out: &mut Vec<u8>) {
+        self.json.append_to(out);
+    }
+
+    /// The length of [`Object::json`].
+    pub fn json_len(&self) -> usize {
+        self.json.len()
     }
 
     /// Another encoding of the object, made on first demand and kept with it. The store's user
@@ -241,18 +263,24 @@ impl Object {
 
     /// True if putting `new` here would change nothing.
     pub fn equals(&self, new: &NewObject) -> bool {
+        self.header == new.header && self.has_json_of(new)
+    }
+
+    /// True if putting `new` here would change nothing that a client sees.
+    pub fn has_json_of(&self, new: &NewObject) -> bool {
+        let len = new.json.len() + spliced_len(self.revision);
+        if (self.splice_at, self.json_len()) != (new.splice_at, len) {
+            return false;
+        }
         let (before, after) = self.unspliced();
-        let (new_before, new_after) = new.json.split_at(new.splice_at as usize);
-        self.splice_at == new.splice_at
-            && before == new_before
-            && after == new_after
-            && self.header == new.header
+        (&*before, &*after) == new.json.split_at(new.splice_at as usize)
     }
 
     /// The bytes before and behind `"resourceVersion":"N",`.
-    pub fn unspliced(&self) -> (&[u8], &[u8]) {
-        let (before, rest) = self.json.split_at(self.splice_at as usize);
-        (before, &rest[spliced_len(self.revision)..])
+    pub fn unspliced(&self) -> (Bytes, Bytes) {
+        let mut before = self.json();
+        let rest = before.split_off(self.splice_at as usize);
+        (before, rest.slice(spliced_len(self.revision)..))
     }
 }
 
@@ -289,12 +317,12 @@ mod tests {
         assert!(!String::from_utf8_lossy(&new.json).contains("resourceVersion"));
         for revision in [1, 9, 10, 99, 1_000_000, u64::MAX] {
             let object = Object::place(Key::new("pods", "d", "a"), &new, 1, revision);
-            let read: Value = serde_json::from_slice(&object.json).unwrap();
+            let read: Value = serde_json::from_slice(&object.json()).unwrap();
             assert_eq!(read["metadata"]["resourceVersion"], revision.to_string());
             assert_eq!(read["metadata"]["name"], "a");
             assert!(object.equals(&new));
             let deleted = object.at_revision(5);
-            let read: Value = serde_json::from_slice(&deleted.json).unwrap();
+            let read: Value = serde_json::from_slice(&deleted.json()).unwrap();
             assert_eq!(read["metadata"]["resourceVersion"], "5");
             assert!(deleted.equals(&new));
         }
@@ -318,7 +346,7 @@ mod tests {
         let value = json!({"a": {"metadata": {"x": 1}}, "metadata": {"name": "n"}, "z": 1});
         let new = NewObject::encode(&value, Header::default()).unwrap();
         let object = Object::place(Key::new("x", "", "n"), &new, 3, 3);
-        let read: Value = serde_json::from_slice(&object.json).unwrap();
+        let read: Value = serde_json::from_slice(&object.json()).unwrap();
         assert_eq!(read["metadata"]["resourceVersion"], "3");
         assert_eq!(read["a"]["metadata"], json!({"x": 1}));
     }

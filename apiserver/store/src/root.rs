@@ -36,15 +36,15 @@ impl Root {
         if !self.resources.contains_key(&resource) {
             self.resources.insert(resource.clone(), Resource::default());
         }
-        self.bytes += object.json.len() as u64;
+        self.bytes += object.json_len() as u64;
         let old = self.resources.get_mut(&resource)?.put(object)?;
-        self.bytes -= old.json.len() as u64;
+        self.bytes -= old.json_len() as u64;
         Some(old)
     }
 
     /// Removes and returns the object with this key.
     pub(crate) fn remove(&mut self, key: &Key) -> Option<Arc<Object>> {
-        self.bytes -= self.get(key)?.json.len() as u64;
+        self.bytes -= self.get(key)?.json_len() as u64;
         self.resources.get_mut(&key.resource)?.remove(&key.namespace, &key.name)
     }
 
@@ -60,7 +60,7 @@ impl Root {
     }
 
     pub(crate) fn first_indexed(&self, resource: &str, term: &str) -> Option<Arc<Object>> {
-        self.resources.get(resource)?.indexed(term).next()
+        self.resources.get(resource)?.indexed(term, None).next()
     }
 }
 
@@ -124,9 +124,14 @@ impl Resource {
             .map(|entry| entry.0.clone())
     }
 
-    /// The objects indexed under this term, in key order.
-    pub(crate) fn indexed<'a>(&'a self, term: &'a str) -> impl Iterator<Item = Arc<Object>> + 'a {
-        let from = Bound::Included(TermAt { term, at: None });
+    /// The objects indexed under this term, in key order, from behind `after` on.
+    pub(crate) fn indexed<'a>(
+        &'a self,
+        term: &'a str,
+        after: Option<&'a Key>,
+    ) -> impl Iterator<Item = Arc<Object>> + 'a {
+        let at = after.map(|key| At { namespace: &key.namespace, name: &key.name });
+        let from = Bound::Excluded(TermAt { term, at });
         self.terms
             .range::<_, TermAt>((from, Bound::Unbounded))
             .take_while(move |entry| entry.term() == term)

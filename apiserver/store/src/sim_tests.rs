@@ -197,7 +197,7 @@ fn outcomes(state: &State) -> Vec<(u128, StoredOutcome)> {
 
 fn objects(state: &State) -> Vec<(Key, u64, u64, bytes::Bytes, Header)> {
     let object = |o: Arc<crate::object::Object>| {
-        (o.key.clone(), o.revision, o.created_revision, o.json.clone(), o.header.clone())
+        (o.key.clone(), o.revision, o.created_revision, o.json(), o.header.clone())
     };
     state.root.iter().map(object).collect()
 }

@@ -181,7 +181,7 @@ impl State {
             crc.update(part.as_bytes());
             crc.update(&[0]);
         }
-        crc.update(&object.json);
+        crc.update(&object.json());
         self.add_to_hash((u64::from(crc.finalize()) << 32) ^ object.revision ^ (kind << 62));
     }
 
@@ -399,7 +399,13 @@ mod tests {
             let expected: Vec<_> =
                 model.objects.keys().filter(|key| &*key.resource == "r0").filter(indexed).collect();
             let resource = state.root.resources.get("r0");
-            let found: Vec<_> = resource.into_iter().flat_map(|r| r.indexed(term)).collect();
+            let found: Vec<_> = resource.into_iter().flat_map(|r| r.indexed(term, None)).collect();
+            for (place, after) in expected.iter().enumerate() {
+                let rest = resource.into_iter().flat_map(|r| r.indexed(term, Some(after)));
+                prop_assert!(
+                    rest.map(|o| o.key.clone()).eq(expected[place + 1..].iter().copied().cloned())
+                );
+            }
             let current =
                 |o: &Arc<Object>| state.root.get(&o.key).is_some_and(|c| Arc::ptr_eq(c, o));
             prop_assert!(found.iter().all(current), "the index points to current objects");

@@ -41,7 +41,17 @@ impl View {
         resource: &str,
         term: &'a str,
     ) -> impl Iterator<Item = Arc<Object>> + 'a {
-        self.0.resources.get(resource).into_iter().flat_map(move |r| r.indexed(term))
+        self.indexed_after(resource, term, None)
+    }
+
+    /// [`View::indexed`] from behind `after` on.
+    pub fn indexed_after<'a>(
+        &'a self,
+        resource: &str,
+        term: &'a str,
+        after: Option<&'a Key>,
+    ) -> impl Iterator<Item = Arc<Object>> + 'a {
+        self.0.resources.get(resource).into_iter().flat_map(move |r| r.indexed(term, after))
     }
 
     /// How many objects the scope has; for a whole resource without a walk.

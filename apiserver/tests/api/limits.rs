@@ -4,8 +4,10 @@ use crate::common::hooks::HookServer;
 use crate::common::{Harness, MAPS, config_map, soon};
 use crate::webhooks::{VALIDATING, validating};
 use http_body_util::Empty;
+use jiff::{SignedDuration, Timestamp};
 use rkube_apiserver::Identity;
 use serde_json::json;
+use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use tower::ServiceExt;
 
@@ -54,4 +56,36 @@ async fn a_body_may_be_as_large_as_the_server_was_told() {
     harness.admin().post(MAPS, &config_map("a")).await.expect(201);
     let refused = harness.admin().post(MAPS, &config_map("ab")).await;
     assert!(refused.refused(413, "RequestEntityTooLarge").ends_with(&format!("limit is {limit}")));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heartbeats_wait_for_each_other_only_in_a_crowd_and_never_when_late() {
+    const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
+    let harness = Harness::start().await;
+    let (admin, own) = (harness.admin(), harness.node("n0"));
+    admin.post(LEASES, &json!({"metadata": {"name": "n0"}})).await.expect(201);
+    // Whether all of some renewals waited, of a lease of this age: a slow machine only adds time.
+    let waits = async |age: i64| {
+        for _ in 0..10 {
+            let time = format!("{:.6}", Timestamp::now() - SignedDuration::from_secs(age));
+            let (renewal, began) = (json!({"spec": {"renewTime": time}}), Instant::now());
+            let path = format!("{LEASES}/n0");
+            let lease = own.patch(&path, "application/merge-patch+json", &renewal).await;
+            assert_eq!(lease.expect(200)["spec"]["renewTime"], time);
+            if began.elapsed() < Duration::from_millis(200) {
+                return false;
+            }
+        }
+        true
+    };
+    for index in 0..99 {
+        admin
+            .post("/api/v1/nodes", &json!({"metadata": {"name": format!("n{index}")}}))
+            .await
+            .expect(201);
+    }
+    assert!(!waits(0).await);
+    admin.post("/api/v1/nodes", &json!({"metadata": {"name": "n99"}})).await.expect(201);
+    assert!(waits(0).await);
+    assert!(!waits(15).await);
 }

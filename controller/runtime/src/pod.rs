@@ -9,9 +9,9 @@ use k8s_openapi::{
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::{
-    hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash},
+    hash::{BuildHasher, RandomState},
     ops::{Deref, DerefMut},
-    sync::{Arc, Weak},
+    sync::{Arc, LazyLock, Weak},
 };
 
 /// A pod. One from a cache lacks what `cache/pods.rs` trims.
@@ -45,22 +45,33 @@ pub struct Spec {
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Rest(Box<PodSpec>);
 
-/// Families that fall on one slot displace each other, which only costs memory.
+/// Texts that fall on one slot displace each other, which only costs time and memory.
 const SLOTS: usize = 1 << 16;
-/// The spec that was last seen of each family.
-static SEEN: Mutex<[Option<Weak<Rest>>; SLOTS]> = Mutex::new([const { None }; SLOTS]);
+/// The specs that were last decoded, each with a digest of its text.
+static SEEN: Mutex<[Option<(u64, Weak<Rest>)>; SLOTS]> = Mutex::new([const { None }; SLOTS]);
+/// Keyed, so that nobody can make two texts with one digest.
+static DIGESTS: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
 impl Spec {
-    /// Shares its memory with the family's last spec, if they are equal.
-    pub(crate) fn share(&mut self, family: impl Hash) {
-        let slot = BuildHasherDefault::<DefaultHasher>::new().hash_one(family) as usize % SLOTS;
-        let seen = SEEN.lock()[slot].as_ref().and_then(Weak::upgrade);
-        self.rest = seen.filter(|seen| *seen == self.rest).unwrap_or_else(|| {
-            // A clone has no spare capacity: a decoded list of one container has room for four.
-            let first = Arc::new(Rest::clone(&self.rest));
-            SEEN.lock()[slot] = Some(Arc::downgrade(&first));
-            first
+    /// What `decode` makes of a text that names no node: once for all that have the same text.
+    pub(crate) fn shared<E>(
+        node_name: Option<String>,
+        text: &[u8],
+        decode: impl FnOnce(&[u8]) -> Result<PodSpec, E>,
+    ) -> Result<Self, E> {
+        let [slot, digest] = [0, 1].map(|salt: u8| DIGESTS.hash_one((salt, text)));
+        let slot = slot as usize % SLOTS;
+        let seen = SEEN.lock()[slot].as_ref().and_then(|(seen, rest)| match *seen == digest {
+            true => rest.upgrade(),
+            false => None,
         });
+        if let Some(rest) = seen {
+            return Ok(Spec { node_name, rest });
+        }
+        // A clone has no spare capacity: a decoded list of one container has room for four.
+        let rest = Arc::new(Rest(Box::new(decode(text)?.clone())));
+        SEEN.lock()[slot] = Some((digest, Arc::downgrade(&rest)));
+        Ok(Spec { node_name, rest })
     }
 }
 
@@ -128,16 +139,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equal_specs_of_a_family_are_one_until_either_is_changed() {
+    fn specs_of_one_text_are_one_until_either_is_changed() {
         let whole = |node: &str, priority| PodSpec {
             node_name: Some(node.into()),
             priority: Some(priority),
             ..PodSpec::default()
         };
         let [a, mut b, c] = [("a", 1), ("b", 1), ("c", 2)].map(|(node, priority)| {
-            let mut spec = Spec::from(whole(node, priority));
-            spec.share("of this test");
-            spec
+            let text = format!(r#"{{"priority":{priority}}}"#);
+            Spec::shared(Some(node.into()), text.as_bytes(), |text| serde_json::from_slice(text))
+                .unwrap()
         });
         assert!(Arc::ptr_eq(&a.rest, &b.rest));
         b.priority = Some(3);

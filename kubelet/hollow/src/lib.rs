@@ -29,7 +29,7 @@ pub struct HollowConfig {
     pub nodes: usize,
     /// Node `n` (from 0) is called `<prefix><n>`.
     pub prefix: String,
-    /// How many requests are in flight at most, for each of: registrations, leases, pods.
+    /// How many requests are in flight at most, for registrations and for pods.
     pub parallel_requests: usize,
 }
 

@@ -17,6 +17,8 @@ const NODES: &str = "/api/v1/nodes";
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
 /// How often each lease is renewed.
 const RENEW_EVERY: Duration = Duration::from_secs(10);
+/// Real nodes don't wait for each other, and a server lets renewals gather.
+const RENEWALS_AT_ONCE: usize = 128;
 
 #[derive(Deserialize)]
 struct Identified {
@@ -77,7 +79,7 @@ pub async fn renew_leases(fleet: &Fleet) {
     let failing = AtomicBool::new(false);
     IntervalStream::new(ticks)
         .enumerate()
-        .for_each_concurrent(fleet.config.parallel_requests, |(count, _)| {
+        .for_each_concurrent(RENEWALS_AT_ONCE, |(count, _)| {
             keep_alive(fleet, count % nodes, &failing)
         })
         .await;

@@ -186,7 +186,7 @@ fn key_value(object: &Object) -> KeyValue {
         key: Bytes::copy_from_slice(object.key.name.as_bytes()),
         create_revision: object.created_revision as i64,
         mod_revision: object.revision as i64,
-        value: object.json.slice(object.json.len() - value.len()..),
+        value,
     }
 }
 

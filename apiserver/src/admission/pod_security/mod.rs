@@ -216,7 +216,7 @@ fn existing_pods(view: &View, namespace: &str, policy: &Policy) -> Vec<String> {
     let pods: Vec<_> = view.range(&Scope::namespace("pods", namespace), None).collect();
     let mut alike: BTreeMap<String, (String, usize)> = BTreeMap::new();
     for object in pods.iter().take(MOST_PODS) {
-        let Ok(pod) = serde_json::from_slice::<Value>(&object.json) else { continue };
+        let Ok(pod) = serde_json::from_slice::<Value>(&object.json()) else { continue };
         let found = violations(policy.level, policy.minor, &pod);
         if !found.is_empty() {
             let reasons: Vec<&str> = found.iter().map(|(what, _)| *what).collect();

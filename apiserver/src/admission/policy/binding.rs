@@ -105,7 +105,7 @@ pub struct Binding {
 }
 
 fn json(object: &Object) -> Value {
-    serde_json::from_slice(&object.json).unwrap_or_default()
+    serde_json::from_slice(&object.json()).unwrap_or_default()
 }
 
 impl Policy {

@@ -92,7 +92,7 @@ fn covers_resource(pattern: &str, plural: &str, subresource: &str) -> bool {
 impl Hook {
     /// The webhooks of a stored configuration; none if it can't be read.
     pub fn all(object: &Object) -> Vec<Hook> {
-        let config: Value = serde_json::from_slice(&object.json).unwrap_or_default();
+        let config: Value = serde_json::from_slice(&object.json()).unwrap_or_default();
         let list = config["webhooks"].as_array().cloned().unwrap_or_default();
         let read = |(i, hook): (usize, &Value)| Hook::parse(&object.key.name, i, hook);
         list.iter().enumerate().map(read).collect()

@@ -253,7 +253,7 @@ pub(super) async fn namespace_object(
         None => api.storage.fresh_view().await?.get(&key),
     };
     let object = found.ok_or_else(|| ApiError::not_found("", "namespaces", &a.namespace))?;
-    serde_json::from_slice(&object.json).map_err(ApiError::internal)
+    serde_json::from_slice(&object.json()).map_err(ApiError::internal)
 }
 
 /// Asks a webhook; None if the call failed and that is to be ignored.

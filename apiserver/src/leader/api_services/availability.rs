@@ -121,7 +121,7 @@ async fn ask(api: &Arc<Core>, remote: &Remote) -> Condition {
     let Remote { namespace, service, port, group, version, .. } = remote;
     let view = api.storage.view();
     let object = view.get(&Key::new("services", namespace, service));
-    let value: Option<Value> = object.and_then(|o| serde_json::from_slice(&o.json).ok());
+    let value: Option<Value> = object.and_then(|o| serde_json::from_slice(&o.json()).ok());
     let Some(value) = value else {
         let why = format!("service/{service} in {namespace:?} is not present");
         return Condition::bad("ServiceNotFound", why);

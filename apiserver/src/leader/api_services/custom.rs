@@ -62,7 +62,7 @@ fn steps(served: &BTreeSet<(String, String)>, there: Vec<Arc<Object>>) -> Vec<St
     let mut missing = served.clone();
     let mut steps = Vec::new();
     for object in there {
-        let value: Value = serde_json::from_slice(&object.json).unwrap_or_default();
+        let value: Value = serde_json::from_slice(&object.json()).unwrap_or_default();
         let (version, group) = object.key.name.split_once('.').unwrap_or(("", ""));
         let name = (group.to_owned(), version.to_owned());
         let wanted = missing.remove(&name);
@@ -108,7 +108,8 @@ async fn carry_out(api: &Arc<Core>, term: u64, step: Step) -> Result<(), ApiErro
             (Precondition::Absent(key), put)
         }
         Step::Remove(object) => {
-            let value: Value = serde_json::from_slice(&object.json).map_err(ApiError::internal)?;
+            let value: Value =
+                serde_json::from_slice(&object.json()).map_err(ApiError::internal)?;
             let condition = Precondition::RevisionIs(object.key.clone(), object.revision);
             if metadata::finalizers(&value).is_empty() {
                 (condition, Write::Delete(object.key.clone()))

@@ -21,7 +21,8 @@ pub(super) fn json(number: u64, filler: u64) -> String {
 
 /// The number in an object.
 pub(super) fn number(object: &Object) -> u64 {
-    let text = std::str::from_utf8(&object.json).unwrap_or_default();
+    let json = object.json();
+    let text = std::str::from_utf8(&json).unwrap_or_default();
     let digits = text.split_once("\"n\":").map_or("", |(_, rest)| rest);
     digits.split(',').next().and_then(|n| n.parse().ok()).unwrap_or(u64::MAX)
 }

@@ -186,7 +186,7 @@ async fn a_watch_delivers_all_events_in_order_and_whole_revisions() {
     assert_eq!((deleted.kind, deleted.object.revision), (EventKind::Delete, 3));
     assert_eq!(value_of(&deleted.object), "2");
     assert_eq!(deleted.previous.as_ref().unwrap().revision, 2);
-    let read: serde_json::Value = serde_json::from_slice(&deleted.object.json).unwrap();
+    let read: serde_json::Value = serde_json::from_slice(&deleted.object.json()).unwrap();
     assert_eq!(read["metadata"]["resourceVersion"], "3");
 
     assert_eq!(one.next_batch().await.unwrap().len(), 1);

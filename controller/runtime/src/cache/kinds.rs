@@ -1,6 +1,6 @@
 //! The kinds that components read as typed structs.
 
-use super::{Caches, Index, Omit, Store, Stored, Trimmed, pods};
+use super::{Caches, Index, Store, Stored, Trimmed, pods};
 use crate::{ObjectKey, Pod};
 use k8s_openapi::{
     api::{
@@ -27,7 +27,7 @@ use k8s_openapi::{
 };
 use kube::{Api, Resource};
 use rkube_api::csi::unique_name;
-use serde::{Serialize, de::DeserializeOwned};
+use serde::{Deserializer, Serialize, de::DeserializeOwned};
 use std::{fmt::Debug, sync::Arc};
 
 /// A kind that has a typed store and can be written through [`Client`](crate::Client).
@@ -47,8 +47,8 @@ pub trait Cached:
 }
 
 macro_rules! cached {
-    ($kind:ty, namespaced $(, |$o:ident| $terms:expr)? $(, trim: $trim:path, unread: $unread:path)?) => {
-        cached!(@stored $kind $(, |$o| $terms)? $(, trim: $trim, unread: $unread)?);
+    ($kind:ty, namespaced $(, |$o:ident| $terms:expr)? $(, trim: $trim:path, read: $read:path)?) => {
+        cached!(@stored $kind $(, |$o| $terms)? $(, trim: $trim, read: $read)?);
         impl Cached for $kind {
             fn api(client: kube::Client, namespace: &str) -> Api<Self> {
                 Api::namespaced(client, namespace)
@@ -76,7 +76,7 @@ macro_rules! cached {
             serde_json::from_str(json).map(|Trimmed(object)| object)
         }
     };
-    (@stored $kind:ty $(, |$o:ident| $terms:expr)? $(, trim: $trim:path, unread: $unread:path)?) => {
+    (@stored $kind:ty $(, |$o:ident| $terms:expr)? $(, trim: $trim:path, read: $read:path)?) => {
         impl Stored for $kind {
             fn object_meta(&self) -> &ObjectMeta {
                 &self.metadata
@@ -92,7 +92,9 @@ macro_rules! cached {
                 }
             )?
             $(
-                const UNREAD: Omit = $unread;
+                fn read<'de, D: Deserializer<'de>>(source: D) -> Result<Self, D::Error> {
+                    $read(source)
+                }
 
                 fn trim(&mut self) {
                     $trim(self);
@@ -107,7 +109,7 @@ cached!(
     namespaced,
     |pod| pods::terms(pod),
     trim: pods::trim,
-    unread: pods::UNREAD
+    read: pods::read
 );
 cached!(EndpointSlice, namespaced, |slice| slice
     .metadata

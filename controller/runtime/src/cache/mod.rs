@@ -11,7 +11,6 @@ mod watch;
 
 pub use kinds::Cached;
 pub use meta::{Meta, MetaSource};
-pub use prune::Omit;
 pub use store::{Change, Store};
 pub use subscription::{Delta, Subscription};
 pub(crate) use trimmed::Trimmed;
@@ -20,8 +19,9 @@ use crate::list_watch::ListWatch;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::{Api, api::ApiResource};
 use parking_lot::Mutex;
+use prune::Omit;
 use rkube_process::Tasks;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, Deserializer};
 use std::{
     any::{Any, TypeId},
     collections::HashMap,
@@ -54,9 +54,6 @@ pub enum Index {
 
 /// An object that a store can hold.
 pub trait Stored: Clone + Send + Sync + 'static {
-    /// What is not even decoded, since it would be trimmed.
-    const UNREAD: Omit = Omit::Within(&[Omit::MANAGERS]);
-
     /// Its metadata.
     fn object_meta(&self) -> &ObjectMeta;
 
@@ -70,6 +67,17 @@ pub trait Stored: Clone + Send + Sync + 'static {
 
     /// Drops what no component reads, before the object is kept.
     fn trim(&mut self) {}
+
+    /// Reads one as it is kept, without decoding the bulk of what would be trimmed.
+    fn read<'de, D: Deserializer<'de>>(source: D) -> Result<Self, D::Error>
+    where
+        Self: DeserializeOwned,
+    {
+        const UNREAD: Omit = Omit::Within(&[("metadata", Omit::MANAGERS)]);
+        let mut object: Self = UNREAD.decode(source)?;
+        object.trim();
+        Ok(object)
+    }
 }
 
 /// The shared caches; clones are the same. Watches end when the last clone is dropped.

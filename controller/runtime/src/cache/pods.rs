@@ -1,10 +1,16 @@
 //! What a cache keeps of a pod, and finds it by. Pods are most of a leader's memory, so what no
 //! component reads is dropped. Whoever writes a pod from here must patch it, never replace it.
 
-use super::{Index, Omit};
+use super::Index;
+use super::prune::{self, Omit};
+use crate::pod::Spec;
 use crate::{ObjectKey, Pod};
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, PodSpec, PodStatus};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use memchr::memmem;
 use rkube_api::claims::claim_name;
+use serde::de::{Deserializer, Error, MapAccess, Visitor};
+use std::fmt;
 
 pub(super) fn terms(pod: &Pod) -> Vec<(Index, String)> {
     let Some(spec) = &pod.spec else { return Vec::new() };
@@ -16,24 +22,93 @@ pub(super) fn terms(pod: &Pod) -> Vec<(Index, String)> {
     node.into_iter().chain(claims).collect()
 }
 
-/// The bulk of what [`trim`] drops.
-pub(super) const UNREAD: Omit = {
+/// The bulk of what [`trim_spec`] drops.
+const UNREAD: Omit = {
     use Omit::{All, Within};
     const CONTAINER: Omit = Within(&[("env", All), ("volumeMounts", All)]);
     const VOLUME: Omit = Within(&[("projected", All)]);
-    const SPEC: Omit =
-        Within(&[("containers", CONTAINER), ("initContainers", CONTAINER), ("volumes", VOLUME)]);
-    Within(&[Omit::MANAGERS, ("spec", SPEC)])
+    Within(&[("containers", CONTAINER), ("initContainers", CONTAINER), ("volumes", VOLUME)])
 };
 
+/// The sources of the volumes that [`trim_spec`] keeps.
+const KEPT_VOLUMES: [&str; 3] = ["persistentVolumeClaim", "ephemeral", "image"];
+
+/// Reads a pod as [`trim`] would leave it. What is left of their specs is the same text for all replicas
+/// and all through their lives, so it is decoded once.
+pub(super) fn read<'de, D: Deserializer<'de>>(source: D) -> Result<Pod, D::Error> {
+    #[derive(serde::Deserialize)]
+    struct Parts {
+        #[serde(default, deserialize_with = "metadata")]
+        metadata: ObjectMeta,
+        #[serde(default, deserialize_with = "spec")]
+        spec: Option<Spec>,
+        status: Option<PodStatus>,
+    }
+    fn metadata<'de, D: Deserializer<'de>>(source: D) -> Result<ObjectMeta, D::Error> {
+        Omit::MANAGERS.decode(source)
+    }
+    fn spec<'de, D: Deserializer<'de>>(source: D) -> Result<Option<Spec>, D::Error> {
+        source.deserialize_any(SharedSpec)
+    }
+    let Parts { metadata, spec, status } = serde::Deserialize::deserialize(source)?;
+    let mut pod = Pod { metadata, spec, status };
+    trim_status(&mut pod);
+    Ok(pod)
+}
+
+struct SharedSpec;
+
+impl<'de> Visitor<'de> for SharedSpec {
+    type Value = Option<Spec>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a pod's spec")
+    }
+
+    fn visit_unit<E: Error>(self) -> Result<Self::Value, E> {
+        Ok(None)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Self::Value, A::Error> {
+        let (mut node_name, mut text) = (None, Vec::with_capacity(1024));
+        text.push(b'{');
+        while let Some(name) = fields.next_key::<String>()? {
+            if name == "nodeName" {
+                node_name = fields.next_value()?;
+                continue;
+            }
+            let start = text.len();
+            serde_json::to_writer(&mut text, &name).map_err(A::Error::custom)?;
+            text.push(b':');
+            fields.next_value_seed(UNREAD.of(&name).copy_to(&mut text))?;
+            text.push(b',');
+            // The volume of its token has another name in each pod.
+            let has = |source: &&str| memmem::find(&text[start..], source.as_bytes()).is_some();
+            if name == "volumes" && !KEPT_VOLUMES.iter().any(has) {
+                text.truncate(start);
+            }
+        }
+        text.pop_if(|last| *last == b',');
+        text.push(b'}');
+        let decode = |text: &[u8]| {
+            let mut spec = prune::decode(text).map_err(A::Error::custom)?;
+            trim_spec(&mut spec);
+            Ok(spec)
+        };
+        Spec::shared(node_name, &text, decode).map(Some)
+    }
+}
+
 pub(super) fn trim(pod: &mut Pod) {
-    let Pod { metadata, spec: Some(spec), status } = pod else { return };
-    trim_spec(spec);
-    spec.share((&metadata.namespace, &metadata.generate_name));
-    let runs = |status: &&mut PodStatus| status.phase.as_deref() == Some("Running");
-    if let Some(status) = status.as_mut().filter(runs)
-        && metadata.deletion_timestamp.is_none()
-    {
+    if let Some(spec) = &mut pod.spec {
+        trim_spec(spec);
+    }
+    trim_status(pod);
+}
+
+fn trim_status(pod: &mut Pod) {
+    let Pod { metadata, spec: Some(spec), status: Some(status) } = pod else { return };
+    if status.phase.as_deref() == Some("Running") && metadata.deletion_timestamp.is_none() {
         trim_running(status, spec);
     }
 }
@@ -41,8 +116,11 @@ pub(super) fn trim(pod: &mut Pod) {
 /// Drops what only nodes read: a volume's struct alone takes 3 KiB, and every pod has one for its token.
 fn trim_spec(spec: &mut PodSpec) {
     if let Some(volumes) = &mut spec.volumes {
-        volumes.retain(|v| v.persistent_volume_claim.is_some() || v.ephemeral.is_some());
+        volumes.retain(|v| {
+            v.persistent_volume_claim.is_some() || v.ephemeral.is_some() || v.image.is_some()
+        });
     }
+    spec.volumes.take_if(|volumes| volumes.is_empty());
     spec.ephemeral_containers = None;
     let init = spec.init_containers.iter_mut().flatten();
     for container in init.chain(&mut spec.containers) {
@@ -111,6 +189,35 @@ mod tests {
         let mut trimmed = pod(true);
         trim(&mut trimmed);
         assert_eq!(trimmed, pod(false));
+        assert_eq!(read(serde_json::to_value(pod(true)).unwrap()).unwrap(), pod(false));
+    }
+
+    #[test]
+    fn replicas_are_read_as_they_would_be_trimmed_and_share_their_spec() {
+        let replica = |name: &str, more: serde_json::Value| {
+            let token = json!({"name": format!("token-{name}"), "projected": {"sources": []}});
+            let mut pod = json!({
+                "metadata": {"name": name},
+                "spec": {"nodeName": name, "volumes": [token], "nodeSelector": {"a\"": "b"},
+                    "containers": [{"name": "c", "env": [{"name": name}], "args": ["x"]}]},
+                "status": {"phase": "Running", "conditions": [{"type": "Initialized", "status": "True"}]},
+            });
+            merge::apply(&mut pod, &more);
+            let (read, mut trimmed) = (read(&pod).unwrap(), from_value(pod).unwrap());
+            trim(&mut trimmed);
+            assert_eq!(read, trimmed);
+            read
+        };
+        let share =
+            |a: &Pod, b: &Pod| std::ptr::eq(a.spec.as_deref().unwrap(), b.spec.as_deref().unwrap());
+        let first = replica("a", json!({}));
+        assert!(share(&first, &replica("b", json!({"spec": {"nodeName": null}}))));
+        assert!(!share(&first, &replica("c", json!({"spec": {"priority": 1}}))));
+        for source in KEPT_VOLUMES {
+            let pod = replica("d", json!({"spec": {"volumes": [{"name": "v", source: {}}]}}));
+            assert!(pod.spec.unwrap().volumes.is_some(), "{source}");
+        }
+        replica("e", json!({"spec": null, "status": null, "metadata": null}));
     }
 
     #[test]

@@ -2,12 +2,15 @@
 //! most of the time.
 
 use serde::Serialize;
-use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::de::{
+    DeserializeOwned, DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess,
+    Visitor,
+};
 use std::fmt;
 
 /// What is left out of a value; of a list, out of each item.
 #[derive(Clone, Copy, Debug)]
-pub enum Omit {
+pub(super) enum Omit {
     /// The value itself.
     All,
     /// Something of these fields.
@@ -16,21 +19,34 @@ pub enum Omit {
 
 impl Omit {
     const NOTHING: Omit = Omit::Within(&[]);
-    /// What no cache keeps of any kind.
-    pub(super) const MANAGERS: (&str, Omit) =
-        ("metadata", Omit::Within(&[("managedFields", Omit::All)]));
+    /// What no cache keeps of any metadata.
+    pub(super) const MANAGERS: Omit = Omit::Within(&[("managedFields", Omit::All)]);
 
-    fn of(self, field: &str) -> Omit {
+    /// What is left out of a field.
+    pub(super) fn of(self, field: &str) -> Omit {
         let Omit::Within(fields) = self else { return Omit::All };
         fields.iter().find(|(name, _)| *name == field).map_or(Omit::NOTHING, |(_, omit)| *omit)
     }
 
-    /// The JSON of the rest.
-    pub(super) fn prune<'de, D: Deserializer<'de>>(self, source: D) -> Result<String, D::Error> {
+    /// Decodes the rest.
+    pub(super) fn decode<'de, T: DeserializeOwned, D: Deserializer<'de>>(
+        self,
+        source: D,
+    ) -> Result<T, D::Error> {
         let mut json = Vec::with_capacity(4096);
-        Copier { omit: self, json: &mut json }.deserialize(source)?;
-        String::from_utf8(json).map_err(D::Error::custom)
+        self.copy_to(&mut json).deserialize(source)?;
+        decode(&json).map_err(D::Error::custom)
     }
+
+    /// Appends the JSON of the rest.
+    pub(super) fn copy_to<'de>(self, json: &mut Vec<u8>) -> impl DeserializeSeed<'de, Value = ()> {
+        Copier { omit: self, json }
+    }
+}
+
+/// By way of `str`, as answers are read: a type's decoder is compiled for each kind of source.
+pub(super) fn decode<T: DeserializeOwned>(json: &[u8]) -> serde_json::Result<T> {
+    serde_json::from_str(str::from_utf8(json).map_err(serde_json::Error::custom)?)
 }
 
 struct Copier<'a> {
@@ -144,6 +160,6 @@ mod tests {
         let rest = json!({"x": [1, -2, 0.5, null, true, "\"ä\n,", [], {}], "\"": ","});
         let whole = json!({"a": [{"x": 1}, {"w": rest, "x": {}, "y": 2}], "x": rest});
         let pruned = json!({"a": [{}, {"w": rest, "y": 2}], "x": rest});
-        assert_eq!(OMIT.prune(&whole).unwrap(), pruned.to_string());
+        assert_eq!(OMIT.decode::<serde_json::Value, _>(&whole).unwrap(), pruned);
     }
 }

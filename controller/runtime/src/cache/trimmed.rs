@@ -3,7 +3,7 @@
 use super::Stored;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Resource;
-use serde::de::{Deserialize, DeserializeOwned, Deserializer, Error};
+use serde::de::{Deserialize, DeserializeOwned, Deserializer};
 use std::{borrow::Cow, sync::Arc};
 
 /// An object without what no component reads.
@@ -14,15 +14,14 @@ impl<K: Stored> From<K> for Trimmed<K> {
     fn from(mut object: K) -> Self {
         object.object_meta_mut().managed_fields = None;
         object.trim();
-        // A clone has no spare capacity, as decoded lists have.
-        Trimmed(Arc::new(object.clone()))
+        Trimmed(Arc::new(object))
     }
 }
 
 impl<'de, K: Stored + DeserializeOwned> Deserialize<'de> for Trimmed<K> {
     fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Self, D::Error> {
-        let json = K::UNREAD.prune(source)?;
-        serde_json::from_str::<K>(&json).map(Self::from).map_err(D::Error::custom)
+        // A clone has no spare capacity, as decoded lists have.
+        Ok(Trimmed(Arc::new(K::read(source)?.clone())))
     }
 }
 

@@ -48,7 +48,7 @@ pub async fn apply(store: &Store, command: Command) -> u64 {
 
 /// What the object's bytes say.
 pub fn value_of(object: &rkube_store::Object) -> String {
-    let read: serde_json::Value = serde_json::from_slice(&object.json).unwrap();
+    let read: serde_json::Value = serde_json::from_slice(&object.json()).unwrap();
     assert_eq!(read["metadata"]["resourceVersion"], object.revision.to_string());
     read["value"].as_str().unwrap().to_owned()
 }

@@ -1,0 +1,133 @@
+//! An object's JSON in memory. Most objects of a large cluster are replicas that differ in a twentieth of
+//! their bytes, so a text is kept as its difference from a relative's: an LZ4 block with that text as the
+//! dictionary. Reading one back costs about as much as copying it twice.
+//!
+//! Log, snapshots and the state's hash have the whole text, so members need not agree on what is shared.
+
+use bytes::Bytes;
+use lz4_flex::block;
+use parking_lot::Mutex;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
+use std::ops::RangeInclusive;
+use std::sync::{Arc, Weak};
+
+/// Shorter texts have little to save; in longer ones LZ4 would not reach back into the dictionary.
+const SHARED_LENGTHS: RangeInclusive<usize> = 256..=32 << 10;
+/// A text that does not shrink by this factor stays whole, and is its family's base from then on.
+const SHRINKS_BY: usize = 4;
+
+/// Families that fall on one slot displace each other, which only costs memory.
+const SLOTS: usize = 1 << 14;
+/// The newest base of each family. It lives as long as a text needs it.
+static BASES: Mutex<[Option<Weak<Bytes>>; SLOTS]> = Mutex::new([const { None }; SLOTS]);
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct Text {
+    base: Arc<Bytes>,
+    /// None if the text is the base itself.
+    difference: Option<Box<[u8]>>,
+    len: usize,
+}
+
+impl Text {
+    /// Keeps a text. Those of one `family` are likely to be alike.
+    pub(crate) fn new(family: impl Hash, whole: Bytes) -> Self {
+        let len = whole.len();
+        if !SHARED_LENGTHS.contains(&len) {
+            return Text { base: Arc::new(whole), difference: None, len };
+        }
+        let slot = BuildHasherDefault::<DefaultHasher>::new().hash_one(family) as usize % SLOTS;
+        let newest = BASES.lock()[slot].as_ref().and_then(Weak::upgrade);
+        // A short text is not to keep a long one alive.
+        if let Some(base) = newest.filter(|base| base.len() <= SHRINKS_BY * len) {
+            let difference = block::compress_with_dict(&whole, &base);
+            if difference.len() * SHRINKS_BY <= len {
+                return Text { base, difference: Some(difference.into()), len };
+            }
+        }
+        let base = Arc::new(whole);
+        BASES.lock()[slot] = Some(Arc::downgrade(&base));
+        Text { base, difference: None, len }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.len
+    }
+
+    /// The text as it came.
+    pub(crate) fn whole(&self) -> Bytes {
+        if self.difference.is_none() {
+            return Bytes::clone(&self.base);
+        }
+        let mut whole = Vec::with_capacity(self.len);
+        self.append_to(&mut whole);
+        whole.into()
+    }
+
+    pub(crate) fn append_to(&self, out: &mut Vec<u8>) {
+        let Some(difference) = &self.difference else { return out.extend_from_slice(&self.base) };
+        let start = out.len();
+        out.resize(start + self.len, 0);
+        block::decompress_into_with_dict(difference, &mut out[start..], &self.base)
+            .expect("the block was made from a text of this length with this dictionary");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::splitmix;
+    use proptest::prelude::*;
+
+    /// Bytes that don't shrink by themselves.
+    fn noise(mut seed: u64, len: usize) -> Vec<u8> {
+        (0..len).map(|_| splitmix::next(&mut seed) as u8).collect()
+    }
+
+    /// Until no other test's family has come between the two.
+    fn share_a_base(first: &[u8], second: &[u8]) -> bool {
+        (0..8).any(|family| {
+            let [a, b] = [first, second].map(|t| Text::new(("test", family), t.to_vec().into()));
+            Arc::ptr_eq(&a.base, &b.base)
+        })
+    }
+
+    #[test]
+    fn only_texts_that_are_alike_share_a_base() {
+        let first = noise(1, 4000);
+        assert!(share_a_base(&first, &[&first[..100], b"another name", &first[110..]].concat()));
+        assert!(!share_a_base(&first, &[&first[..2000], &noise(2, 2000)].concat()));
+        assert!(!share_a_base(&first, &first[..800]), "it would keep five times its length");
+    }
+
+    #[test]
+    fn a_base_goes_with_the_last_text_that_needs_it() {
+        let texts = [(); 2].map(|()| Text::new("going", noise(3, 1000).into()));
+        let bases = texts.each_ref().map(|text| Arc::downgrade(&text.base));
+        drop(texts);
+        assert!(bases.iter().all(|base| base.upgrade().is_none()));
+    }
+
+    proptest! {
+        #[test]
+        fn every_text_comes_back_as_it_was(
+            len in prop_oneof![0..3000usize, 32_000..34_000usize],
+            edits in prop::collection::vec((any::<usize>(), 0..300usize, 0..300usize), 1..8),
+        ) {
+            let mut whole = noise(4, len);
+            let mut kept = Vec::new();
+            for (at, removed, added) in edits {
+                let at = at % (whole.len() + 1);
+                whole.splice(at..whole.len().min(at + removed), noise(at as u64, added));
+                kept.push((Text::new("edited", whole.clone().into()), whole.clone()));
+            }
+            for (text, whole) in kept {
+                let mut appended = vec![7];
+                text.append_to(&mut appended);
+                prop_assert_eq!(&appended[1..], &whole[..]);
+                prop_assert_eq!((text.len(), text.whole()), (whole.len(), whole.into()));
+            }
+        }
+    }
+}
