@@ -47,8 +47,10 @@ struct Rest(Box<PodSpec>);
 
 /// Texts that fall on one slot displace each other, which only costs time and memory.
 const SLOTS: usize = 1 << 16;
-/// The specs that were last decoded, each with a digest of its text.
-static SEEN: Mutex<[Option<(u64, Weak<Rest>)>; SLOTS]> = Mutex::new([const { None }; SLOTS]);
+/// A spec with a digest of its text.
+type Seen = (u64, Weak<Rest>);
+/// The specs that were last decoded.
+static SEEN: Mutex<[Option<Seen>; SLOTS]> = Mutex::new([const { None }; SLOTS]);
 /// Keyed, so that nobody can make two texts with one digest.
 static DIGESTS: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
