@@ -4,9 +4,9 @@
 
 use crate::request_info::RequestInfo;
 use jiff::{SignedDuration, Timestamp};
-use memchr::memmem;
 use parking_lot::Mutex;
 use rkube_store::{Key, Object, Scope, View};
+use serde::Deserialize;
 use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -72,17 +72,38 @@ pub fn may_wait(view: &View, node: &str, now: Timestamp) -> bool {
         && renewed().is_some_and(|at| now.duration_since(at) < LATE)
 }
 
-/// A lease's `spec.renewTime`: the last text under that name, since the spec comes last.
+/// A lease's `spec.renewTime`.
 pub fn renewed_at(lease: &Object) -> Option<Timestamp> {
-    const NAME: &[u8] = br#""renewTime":""#;
-    let json = lease.json();
-    let time = json[memmem::rfind(&json, NAME)? + NAME.len()..].split(|b| *b == b'"').next()?;
-    str::from_utf8(time).ok()?.parse().ok()
+    #[derive(Deserialize)]
+    struct Lease {
+        spec: Spec,
+    }
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Spec {
+        renew_time: Timestamp,
+    }
+    serde_json::from_slice::<Lease>(&lease.json()).ok().map(|lease| lease.spec.renew_time)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rkube_store::{Header, NewObject};
+    use serde_json::{Value, json};
+
+    #[test]
+    fn only_the_spec_tells_when_a_lease_was_renewed() {
+        let renewed = |spec: Value| {
+            let annotations = json!({"renewTime": "2026-01-01T00:00:00Z"});
+            let lease = json!({"metadata": {"annotations": annotations}, "spec": spec});
+            let new = NewObject::encode(&lease, Header::default()).unwrap();
+            renewed_at(&Object::place(Key::new(LEASES, LEASE_NAMESPACE, "n"), &new, 1, 1))
+        };
+        assert_eq!(renewed(json!({})), None);
+        let time = "2026-02-02T00:00:00.500000Z";
+        assert_eq!(renewed(json!({"renewTime": time})), Some(time.parse().unwrap()));
+    }
 
     #[test]
     fn a_batch_goes_on_when_it_is_full_or_its_first_has_waited_long_enough() {

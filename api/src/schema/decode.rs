@@ -655,8 +655,8 @@ impl Seen {
 }
 
 /// A key of a structure: a field's position, or the unknown name.
-struct Key<'s> {
-    fields: &'s super::Fields,
+pub(super) struct Key<'s> {
+    pub fields: &'s super::Fields,
 }
 
 impl<'de> DeserializeSeed<'de> for Key<'_> {

@@ -1,6 +1,7 @@
 //! From an object's JSON straight to its protobuf message: the same bytes as by way of a tree of values,
 //! which would take most of the time.
 
+use super::decode::Key;
 use super::protobuf::{check_form, walk_layout, write_field, write_item};
 use super::wire::Writer;
 use super::{FieldType, Scalar, Schema, TypeDef, TypeId};
@@ -48,8 +49,8 @@ impl<'de> Visitor<'de> for Structure<'_> {
         let Structure { schema, def, w } = self;
         let start = w.len();
         let mut spans = vec![0..0; def.fields.len()];
-        while let Some(position) = map.next_key_seed(Name(def))? {
-            let Some(position) = position else {
+        while let Some(position) = map.next_key_seed(Key { fields: &def.fields })? {
+            let Ok(position) = position else {
                 map.next_value::<IgnoredAny>()?;
                 continue;
             };
@@ -63,39 +64,15 @@ impl<'de> Visitor<'de> for Structure<'_> {
             spans[position] = from..w.len() - start;
         }
         let written = w.split_off(start);
-        walk_layout(def, 0, w, &mut |position, number, w| match (
-            &written[spans[position].clone()],
-            def.fields.at(position),
-        ) {
-            ([], field) if field.is_always_there() => {
+        walk_layout(def, 0, w, &mut |position, number, w| {
+            let (field, bytes) = (def.fields.at(position), &written[spans[position].clone()]);
+            if bytes.is_empty() && field.is_always_there() {
                 write_field(schema, number, &field.ty, &Value::Null, w);
+            } else {
+                w.append(bytes);
             }
-            (bytes, _) => w.append(bytes),
         });
         Ok(())
-    }
-}
-
-/// Reads a name as the position of its field, if there is one.
-struct Name<'a>(&'a TypeDef);
-
-impl<'de> DeserializeSeed<'de> for Name<'_> {
-    type Value = Option<usize>;
-
-    fn deserialize<D: Deserializer<'de>>(self, source: D) -> Result<Self::Value, D::Error> {
-        source.deserialize_str(self)
-    }
-}
-
-impl Visitor<'_> for Name<'_> {
-    type Value = Option<usize>;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a field's name")
-    }
-
-    fn visit_str<E: Error>(self, name: &str) -> Result<Self::Value, E> {
-        Ok(self.0.fields.position(name))
     }
 }
 

@@ -34,7 +34,7 @@ const UNREAD: Omit = {
 const KEPT_VOLUMES: [&str; 3] = ["persistentVolumeClaim", "ephemeral", "image"];
 
 /// Reads a pod as [`trim`] would leave it. What is left of their specs is the same text for all replicas
-/// and all through their lives, so it is decoded once.
+/// and all through their lives, so it is decoded once; once a pod where a volume is kept beside its token's.
 pub(super) fn read<'de, D: Deserializer<'de>>(source: D) -> Result<Pod, D::Error> {
     #[derive(serde::Deserialize)]
     struct Parts {

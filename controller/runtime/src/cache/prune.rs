@@ -160,6 +160,9 @@ mod tests {
         let rest = json!({"x": [1, -2, 0.5, null, true, "\"ä\n,", [], {}], "\"": ","});
         let whole = json!({"a": [{"x": 1}, {"w": rest, "x": {}, "y": 2}], "x": rest});
         let pruned = json!({"a": [{}, {"w": rest, "y": 2}], "x": rest});
+        let mut json = Vec::new();
+        OMIT.copy_to(&mut json).deserialize(&whole).unwrap();
+        assert_eq!(String::from_utf8(json).unwrap(), pruned.to_string());
         assert_eq!(OMIT.decode::<serde_json::Value, _>(&whole).unwrap(), pruned);
     }
 }
