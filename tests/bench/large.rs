@@ -1,6 +1,6 @@
 //! A large cluster, filled as fast as it goes and held against upstream's objectives.
 //!
-//! For each simulated node there is a Deployment of 30, a hundred to a namespace, and a connection
+//! For each simulated node there is a Deployment, a hundred to a namespace, and a connection
 //! that watches the node's pods as a kubelet does. A pod has started when that watch shows it running.
 
 use crate::connection::{Connection, Credentials, Lines};
@@ -15,22 +15,21 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 
-const REPLICAS: u32 = 30;
 const IN_A_NAMESPACE: usize = 100;
-/// Deployments whose pods are starting at one time.
-const AT_ONCE: usize = 16;
+/// Deployments whose pods are starting at one time: at most so many, with at most so many pods.
+const AT_ONCE: (usize, usize) = (16, 500);
 const PATIENCE: Duration = Duration::from_secs(120);
 const REST: Duration = Duration::from_secs(20);
 
 /// For each Deployment, a permit for each of its pods that runs.
 type Running = Arc<[Semaphore]>;
 
-/// So many nodes with 30 pods each.
-pub fn cluster(nodes: usize) -> Vec<Figure> {
+/// So many nodes with so many pods each.
+pub fn cluster(nodes: usize, replicas: u32) -> Vec<Figure> {
     descriptors::raise().expect("a descriptor for each node");
     let (server, _) = Server::start();
     let hollow = HollowNodes::start(&server, nodes);
-    let mut figures = block_on(measure(&server, nodes));
+    let mut figures = block_on(measure(&server, nodes, replicas));
     hollow.stop();
     let (server, took) = Server::start_in(server.stop());
     let bound = took.as_secs_f64() + load(&server.kubeconfig(), &["binds", "1"])[0].recip();
@@ -50,14 +49,14 @@ fn at_most(name: &'static str, value: f64, unit: &'static str, limit: f64) -> Fi
     Figure { name, value, unit, target: Target::Below(limit), note: String::new() }
 }
 
-async fn measure(server: &Server, nodes: usize) -> Vec<Figure> {
+async fn measure(server: &Server, nodes: usize, replicas: u32) -> Vec<Figure> {
     let credentials = Credentials::read(&server.kubeconfig()).expect("a kubeconfig");
     let running = watch_as_nodes(&credentials, nodes).await;
-    let pods = nodes * REPLICAS as usize;
+    let pods = nodes * replicas as usize;
     let (began, before) = (Instant::now(), cpu_all_us(server.pid()));
     let mut calls = Vec::new();
     let starts = tokio::select! {
-        starts = fill(&credentials, running) => starts,
+        starts = fill(&credentials, running, replicas) => starts,
         () = probe(&credentials, &mut calls) => unreachable!("it has no end"),
     };
     let rate = pods as f64 / began.elapsed().as_secs_f64();
@@ -71,11 +70,12 @@ async fn measure(server: &Server, nodes: usize) -> Vec<Figure> {
     let before = cpu_all_us(server.pid());
     tokio::time::sleep(REST).await;
     let rest = (cpu_all_us(server.pid()) - before) / REST.as_micros() as f64 * 100.0;
-    let peak = peak_mib(server);
+    // The objective is for 300,000 pods; more may take more in proportion.
+    let (peak, memory_limit) = (peak_mib(server), 4096.0 * (pods as f64 / 3e5).max(1.0));
     vec![
         Figure {
             note: format!("{pods} pods at {rate:.0}/s; server CPU a pod {cpu:.0} µs"),
-            ..at_most("a Deployment until its 30 pods run, p99", percentile(starts, 99), "s", 5.0)
+            ..at_most("a Deployment until its pods run, p99", percentile(starts, 99), "s", 5.0)
         },
         at_most("a call for one object meanwhile, p99", percentile(calls, 99), "ms", 1000.0),
         at_most("events of nodes taken for dead", lost as f64, "", 0.0),
@@ -83,7 +83,7 @@ async fn measure(server: &Server, nodes: usize) -> Vec<Figure> {
         at_most("server CPU afterwards", rest, "% core", 100.0),
         Figure {
             note: format!("{:.1} KiB a pod; {events} events", peak * 1024.0 / pods as f64),
-            ..at_most("the server's memory at its peak", peak, "MiB", 4096.0)
+            ..at_most("the server's memory at its peak", peak, "MiB", memory_limit)
         },
     ]
 }
@@ -119,7 +119,7 @@ async fn watch_as_nodes(credentials: &Credentials, nodes: usize) -> Running {
 }
 
 /// Makes all Deployments; the seconds that each took.
-async fn fill(credentials: &Credentials, running: Running) -> Vec<f64> {
+async fn fill(credentials: &Credentials, running: Running, replicas: u32) -> Vec<f64> {
     let (mut connection, total) = (credentials.connect().await, running.len());
     for team in 0..total.div_ceil(IN_A_NAMESPACE) {
         let namespace = json!({"metadata": {"name": format!("team-{team}")}});
@@ -129,20 +129,21 @@ async fn fill(credentials: &Credentials, running: Running) -> Vec<f64> {
     let one = async move |connection: &mut Connection, index: usize| {
         let path = format!("/apis/apps/v1/namespaces/team-{}/deployments", index / IN_A_NAMESPACE);
         let began = Instant::now();
-        connection.create(&path, deployment(index).to_string().into()).await;
-        let all = tokio::time::timeout(PATIENCE, running[index].acquire_many(REPLICAS)).await;
+        connection.create(&path, deployment(index, replicas).to_string().into()).await;
+        let all = tokio::time::timeout(PATIENCE, running[index].acquire_many(replicas)).await;
         assert!(all.is_ok(), "the pods of web-{index} don't start");
         times.send(began.elapsed().as_secs_f64()).expect("a reader");
     };
-    over(std::slice::from_ref(credentials), AT_ONCE, total, one).await;
+    let at_once = AT_ONCE.0.min(AT_ONCE.1 / replicas as usize);
+    over(std::slice::from_ref(credentials), at_once, total, one).await;
     taken.try_iter().collect()
 }
 
-fn deployment(index: usize) -> Value {
+fn deployment(index: usize, replicas: u32) -> Value {
     let name = format!("web-{index}");
     let resources = json!({"requests": {"cpu": "10m", "memory": "16Mi"}});
     json!({"metadata": {"name": name}, "spec": {
-        "replicas": REPLICAS,
+        "replicas": replicas,
         "selector": {"matchLabels": {"app": name}},
         "template": {"metadata": {"labels": {"app": name}}, "spec": {"containers": [
             {"name": "c", "image": "registry.rkube.local/web:1", "resources": resources},
