@@ -34,6 +34,7 @@ pub mod profile;
 pub mod queue;
 pub mod reason;
 pub mod refusal;
+mod replicas;
 mod resize;
 pub mod resources;
 pub mod scoring;

@@ -16,6 +16,8 @@ use std::sync::Arc;
 pub struct NodeState {
     /// Its name.
     pub name: Arc<str>,
+    /// Stays while it is in the snapshot, unlike its index; no two nodes share one.
+    pub(crate) id: u64,
     /// Its labels.
     pub labels: Arc<Labels>,
     /// The same for those who ask in which domain it lies.
@@ -36,8 +38,6 @@ pub struct NodeState {
     pub non_zero_requested: (i64, i64),
     /// Ports that its pods take.
     pub ports: Vec<HostPort>,
-    /// The controller of each of its pods that has one. So few are quicker counted than looked up.
-    pub controllers: Vec<u64>,
     /// Its pods by uid.
     pub pods: HashMap<Arc<str>, Arc<PodInfo>>,
     /// Names of its images, sorted.
@@ -52,9 +52,10 @@ pub struct NodeState {
 
 impl NodeState {
     /// A node of which nothing is known but that pods name it.
-    pub(crate) fn unknown(name: Arc<str>) -> Self {
+    pub(crate) fn unknown(name: Arc<str>, id: u64) -> Self {
         NodeState {
             name,
+            id,
             labels: Arc::default(),
             topology: Topology::default(),
             taints: Arc::default(),
@@ -65,7 +66,6 @@ impl NodeState {
             requested: Resources::default(),
             non_zero_requested: (0, 0),
             ports: Vec::new(),
-            controllers: Vec::new(),
             pods: HashMap::new(),
             nominated: Vec::new(),
             images: Box::default(),
@@ -79,7 +79,6 @@ impl NodeState {
         self.non_zero_requested.0 += pod.non_zero_requests.0;
         self.non_zero_requested.1 += pod.non_zero_requests.1;
         self.ports.extend(pod.ports.iter().cloned());
-        self.controllers.extend(pod.controller);
         self.pods.insert(pod.uid.clone(), pod.clone());
     }
 
@@ -92,9 +91,6 @@ impl NodeState {
             if let Some(i) = self.ports.iter().position(|p| p == port) {
                 self.ports.swap_remove(i);
             }
-        }
-        if let Some(at) = self.controllers.iter().position(|id| Some(*id) == pod.controller) {
-            self.controllers.swap_remove(at);
         }
     }
 

@@ -14,6 +14,7 @@ use crate::devices::Devices;
 use crate::images::Images;
 use crate::node::NodeState;
 use crate::pod::{Labels, Namespaces, PodInfo};
+use crate::replicas::Replicas;
 use crate::resources::Resources;
 use crate::topology::Topology;
 use crate::volumes::{Choice, Volumes};
@@ -40,9 +41,12 @@ pub struct Snapshot {
     nominations: HashMap<Arc<str>, Arc<str>>,
     pub(crate) censuses: Censuses,
     carried: Carried,
+    replicas: Replicas,
     /// How often disruption budgets have changed.
     pub(crate) budget_changes: u64,
     known: usize,
+    /// The id of the node that came last.
+    last_id: u64,
     /// The version of the node that changed last.
     version: u64,
     /// Where the next search begins, so that all nodes get their turn.
@@ -324,6 +328,11 @@ impl Snapshot {
         &self.carried
     }
 
+    /// Where the pods of each controller are.
+    pub(crate) fn replicas(&self) -> &Replicas {
+        &self.replicas
+    }
+
     fn put(&mut self, pod: Arc<PodInfo>, node: &str, assumed: bool) {
         self.remove_pod(&pod.uid);
         *self.priorities.entry(pod.priority).or_default() += 1;
@@ -349,6 +358,7 @@ impl Snapshot {
         let node = &self.nodes[i];
         self.censuses.pod(pod, node, by, &self.namespaces);
         self.carried.pod(pod, node, by);
+        self.replicas.pod(pod, node, by);
     }
 
     /// The same for a node with all its pods.
@@ -365,7 +375,8 @@ impl Snapshot {
             None => {
                 let name: Arc<str> = name.into();
                 self.by_name.insert(name.clone(), self.nodes.len());
-                self.nodes.push(NodeState::unknown(name));
+                self.last_id += 1;
+                self.nodes.push(NodeState::unknown(name, self.last_id));
                 self.nodes.len() - 1
             }
         }

@@ -3,20 +3,26 @@
 use super::interface::Plugin;
 use crate::node::NodeState;
 use crate::pod::PodInfo;
+use crate::replicas::PerNode;
+use crate::snapshot::Snapshot;
 use std::convert::Infallible;
+use std::sync::Arc;
 
 /// Prefers nodes with few pods of the same controller, such as a ReplicaSet. It does what default
 /// topology spread constraints do in Kubernetes, so a profile may replace it by some of its own.
 #[derive(Clone, Debug, Default)]
-pub struct ControllerSpread;
+pub struct ControllerSpread(Option<Arc<PerNode>>);
 
 impl Plugin for ControllerSpread {
     type Reason = Infallible;
     const WEIGHT: i64 = 2;
 
-    fn score(&self, pod: &PodInfo, node: &NodeState) -> i64 {
-        let controller = pod.controller.filter(|_| pod.profile.spreads_by_controller);
-        controller
-            .map_or(0, |own| -(node.controllers.iter().filter(|id| **id == own).count() as i64))
+    fn prepare(pod: &PodInfo, snapshot: &Snapshot) -> Self {
+        let replicas = snapshot.replicas().of(pod);
+        ControllerSpread(replicas.filter(|_| pod.profile.spreads_by_controller))
+    }
+
+    fn score(&self, _pod: &PodInfo, node: &NodeState) -> i64 {
+        self.0.as_ref().map_or(0, |replicas| -replicas.on(node))
     }
 }
