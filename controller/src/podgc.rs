@@ -13,8 +13,8 @@ use k8s_openapi::api::core::v1::Node;
 use kube::api::{DeleteParams, Patch};
 use parking_lot::Mutex;
 use rkube_runtime::{
-    ActError, Change, ClientError, Controller, ObjectKey, Plan, Pod, Reconcile, Store, WorkQueue,
-    disrupted,
+    ActError, Change, ClientError, Controller, Index, ObjectKey, Plan, Pod, Reconcile, Store,
+    WorkQueue, disrupted,
 };
 use serde_json::{Value, json};
 use std::{
@@ -26,15 +26,35 @@ use std::{
 /// Pods are looked through at this pace.
 const PERIOD: Duration = Duration::from_secs(20);
 
-/// All pods and nodes.
+/// The pods and nodes that may need something done.
 #[derive(Clone, Debug, Default)]
 pub struct View {
-    /// Every pod.
+    /// The pods that have ended or are being deleted, and those of nodes that are gone.
     pub pods: Vec<Arc<Pod>>,
     /// The nodes that are gone though pods name them, with when that was first seen.
     pub gone: HashMap<String, Timestamp>,
     /// The nodes that are given up.
     pub given_up: HashSet<String>,
+}
+
+impl View {
+    /// By the indices, so that pods which just run cost nothing. `gone` is kept from one look to the next.
+    fn of(
+        pods: &Store<Pod>,
+        nodes: &Store<Node>,
+        gone: &mut HashMap<String, Timestamp>,
+        now: Timestamp,
+    ) -> Self {
+        let is_missing = |node: &String| !node.is_empty() && nodes.named("", node).is_none();
+        let missing = pods.terms(Index::Node).into_iter().filter(is_missing);
+        *gone = missing.map(|n| (n.clone(), gone.get(&n).copied().unwrap_or(now))).collect();
+        let mut ending = pods.by_index(Index::Ending, "");
+        ending.retain(|pod| pod.node().is_none_or(|node| !gone.contains_key(node)));
+        let orphans = gone.keys().flat_map(|node| pods.by_index(Index::Node, node));
+        let given_up = nodes.list().into_iter().filter(|node| is_given_up(node));
+        let given_up = given_up.filter_map(|node| node.metadata.name.clone()).collect();
+        View { pods: orphans.chain(ending).collect(), gone: gone.clone(), given_up }
+    }
 }
 
 /// What can be done.
@@ -164,16 +184,7 @@ impl Controller for PodGc {
     }
 
     fn view(&self, _key: &()) -> Option<View> {
-        let (pods, now) = (self.pods.list(), self.ctx.clock.now());
-        let named: HashSet<&str> = pods.iter().filter_map(|pod| pod.node()).collect();
-        let missing = named.into_iter().filter(|node| self.nodes.named("", node).is_none());
-        let mut gone = self.gone.lock();
-        let since = missing.map(|n| (n.to_owned(), gone.get(n).copied().unwrap_or(now))).collect();
-        *gone = since;
-        let nodes = self.nodes.list();
-        let given_up = nodes.iter().filter(|node| is_given_up(node));
-        let given_up = given_up.filter_map(|node| node.metadata.name.clone()).collect();
-        Some(View { gone: gone.clone(), given_up, pods: pods.clone() })
+        Some(View::of(&self.pods, &self.nodes, &mut self.gone.lock(), self.ctx.clock.now()))
     }
 
     async fn act(&self, _key: &(), _view: &View, action: Action) -> Result<(), ActError> {
@@ -193,7 +204,7 @@ impl Controller for PodGc {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::at;
+    use crate::{common::name, testing::at};
 
     fn pod(name: &str, node: &str, phase: &str, deleted: bool) -> Arc<Pod> {
         let pod = json!({
@@ -202,6 +213,28 @@ mod tests {
             "status": {"phase": phase},
         });
         Arc::new(serde_json::from_value(pod).unwrap())
+    }
+
+    #[test]
+    fn pods_that_just_run_are_not_looked_at() {
+        let (pods, nodes, mut gone) = (Store::default(), Store::default(), HashMap::new());
+        nodes.apply(serde_json::from_value(json!({"metadata": {"name": "n1"}})).unwrap());
+        for pod in [
+            pod("fine", "n1", "Running", false),
+            pod("waiting", "", "Pending", false),
+            pod("ended", "n1", "Failed", false),
+            pod("orphan", "n2", "Running", false),
+            pod("stuck", "n2", "Running", true),
+            pod("unassigned", "", "Pending", true),
+        ] {
+            pods.apply(Arc::unwrap_or_clone(pod));
+        }
+        View::of(&pods, &nodes, &mut gone, at(1));
+        let view = View::of(&pods, &nodes, &mut gone, at(2));
+        let mut names: Vec<_> = view.pods.iter().map(|pod| name(&pod.metadata)).collect();
+        names.sort_unstable();
+        assert_eq!(names, ["ended", "orphan", "stuck", "unassigned"]);
+        assert_eq!(view.gone, [("n2".into(), at(1))].into());
     }
 
     #[test]

@@ -50,6 +50,8 @@ pub enum Index {
     Volume,
     /// An endpoint slice's service (its label `kubernetes.io/service-name`).
     Service,
+    /// The empty term for a pod that has ended or is being deleted.
+    Ending,
 }
 
 /// An object that a store can hold.

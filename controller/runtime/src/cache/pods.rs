@@ -7,7 +7,6 @@ use crate::pod::Spec;
 use crate::{ObjectKey, Pod};
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, PodSpec, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use memchr::memmem;
 use rkube_api::claims::claim_name;
 use serde::de::{Deserializer, Error, MapAccess, Visitor};
 use std::fmt;
@@ -19,22 +18,24 @@ pub(super) fn terms(pod: &Pod) -> Vec<(Index, String)> {
         spec.volumes.iter().flatten().filter_map(|volume| claim_name(&pod.metadata, volume));
     let claims = claims.map(|claim| (Index::Claim, ObjectKey::new(namespace, claim).to_string()));
     let node = spec.node_name.clone().map(|node| (Index::Node, node));
-    node.into_iter().chain(claims).collect()
+    let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
+    let ends =
+        pod.metadata.deletion_timestamp.is_some() || matches!(phase, Some("Succeeded" | "Failed"));
+    let ending = ends.then(|| (Index::Ending, String::new()));
+    node.into_iter().chain(claims).chain(ending).collect()
 }
 
 /// The bulk of what [`trim_spec`] drops.
 const UNREAD: Omit = {
-    use Omit::{All, Within};
+    use Omit::{All, Item, Within};
     const CONTAINER: Omit = Within(&[("env", All), ("volumeMounts", All)]);
-    const VOLUME: Omit = Within(&[("projected", All)]);
+    // Also its name: that of the token's volume is another in each pod.
+    const VOLUME: Omit = Within(&[("projected", Item)]);
     Within(&[("containers", CONTAINER), ("initContainers", CONTAINER), ("volumes", VOLUME)])
 };
 
-/// The sources of the volumes that [`trim_spec`] keeps.
-const KEPT_VOLUMES: [&str; 3] = ["persistentVolumeClaim", "ephemeral", "image"];
-
 /// Reads a pod as [`trim`] would leave it. What is left of their specs is the same text for all replicas
-/// and all through their lives, so it is decoded once; once a pod where a volume is kept beside its token's.
+/// and all through their lives, so it is decoded once.
 pub(super) fn read<'de, D: Deserializer<'de>>(source: D) -> Result<Pod, D::Error> {
     #[derive(serde::Deserialize)]
     struct Parts {
@@ -77,16 +78,10 @@ impl<'de> Visitor<'de> for SharedSpec {
                 node_name = fields.next_value()?;
                 continue;
             }
-            let start = text.len();
             serde_json::to_writer(&mut text, &name).map_err(A::Error::custom)?;
             text.push(b':');
             fields.next_value_seed(UNREAD.of(&name).copy_to(&mut text))?;
             text.push(b',');
-            // The volume of its token has another name in each pod.
-            let has = |source: &&str| memmem::find(&text[start..], source.as_bytes()).is_some();
-            if name == "volumes" && !KEPT_VOLUMES.iter().any(has) {
-                text.truncate(start);
-            }
         }
         text.pop_if(|last| *last == b',');
         text.push(b'}');
@@ -213,11 +208,32 @@ mod tests {
         let first = replica("a", json!({}));
         assert!(share(&first, &replica("b", json!({"spec": {"nodeName": null}}))));
         assert!(!share(&first, &replica("c", json!({"spec": {"priority": 1}}))));
-        for source in KEPT_VOLUMES {
-            let pod = replica("d", json!({"spec": {"volumes": [{"name": "v", source: {}}]}}));
-            assert!(pod.spec.unwrap().volumes.is_some(), "{source}");
+        for source in ["persistentVolumeClaim", "ephemeral", "image"] {
+            let [a, b] = ["a", "b"].map(|name| {
+                let volumes = json!([{"name": "v", source: {}}, {"name": name, "projected": {}}]);
+                replica(name, json!({"spec": {"volumes": volumes}}))
+            });
+            assert!(share(&a, &b) && a.spec.unwrap().volumes.is_some(), "{source}");
         }
         replica("e", json!({"spec": null, "status": null, "metadata": null}));
+    }
+
+    #[test]
+    fn pods_are_found_by_their_node_and_once_they_end() {
+        let pods = crate::Store::<Pod>::default();
+        let apply = |name: &str, phase: &str, deleted: Option<&str>| {
+            let pod = json!({"metadata": {"name": name, "deletionTimestamp": deleted},
+                "spec": {"nodeName": "n", "containers": []}, "status": {"phase": phase}});
+            pods.apply(from_value(pod).unwrap());
+            pods.by_index(Index::Ending, "").len()
+        };
+        assert_eq!(apply("a", "Running", None), 0);
+        assert_eq!(apply("a", "Failed", None), 1);
+        assert_eq!(apply("b", "Succeeded", None), 2);
+        assert_eq!(apply("c", "Running", Some("2026-01-01T00:00:00Z")), 3);
+        assert_eq!(pods.terms(Index::Node), ["n"]);
+        pods.replace(Vec::new());
+        assert!(pods.terms(Index::Node).is_empty() && pods.terms(Index::Ending).is_empty());
     }
 
     #[test]

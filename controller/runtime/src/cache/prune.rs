@@ -13,6 +13,8 @@ use std::fmt;
 pub(super) enum Omit {
     /// The value itself.
     All,
+    /// The whole item of a list, if it has this field.
+    Item,
     /// Something of these fields.
     Within(&'static [(&'static str, Omit)]),
 }
@@ -100,25 +102,35 @@ impl<'de> Visitor<'de> for Copier<'_> {
 
     fn visit_seq<A: SeqAccess<'de>>(mut self, mut items: A) -> Result<(), A::Error> {
         self.json.push(b'[');
+        let mut start = self.json.len();
         while items.next_element_seed(self.below(self.omit))?.is_some() {
-            self.json.push(b',');
+            if self.json.len() > start {
+                self.json.push(b',');
+                start = self.json.len();
+            }
         }
         self.close(b']');
         Ok(())
     }
 
     fn visit_map<A: MapAccess<'de>>(mut self, mut fields: A) -> Result<(), A::Error> {
+        let (start, mut stays) = (self.json.len(), true);
         self.json.push(b'{');
         while let Some(omit) = fields.next_key_seed(Name(self.below(self.omit)))? {
-            if let Omit::All = omit {
-                fields.next_value::<IgnoredAny>()?;
-                continue;
+            match omit {
+                Omit::All => _ = fields.next_value::<IgnoredAny>()?,
+                Omit::Item => stays &= fields.next_value::<Option<IgnoredAny>>()?.is_none(),
+                Omit::Within(_) => {
+                    self.json.push(b':');
+                    fields.next_value_seed(self.below(omit))?;
+                    self.json.push(b',');
+                }
             }
-            self.json.push(b':');
-            fields.next_value_seed(self.below(omit))?;
-            self.json.push(b',');
         }
-        self.close(b'}');
+        match stays {
+            true => self.close(b'}'),
+            false => self.json.truncate(start),
+        }
         Ok(())
     }
 }
@@ -143,8 +155,8 @@ impl Visitor<'_> for Name<'_> {
 
     fn visit_str<E: Error>(mut self, name: &str) -> Result<Omit, E> {
         match self.0.omit.of(name) {
-            Omit::All => Ok(Omit::All),
-            omit => self.0.write(name).map(|()| omit),
+            omit @ Omit::Within(_) => self.0.write(name).map(|()| omit),
+            omit => Ok(omit),
         }
     }
 }
@@ -164,5 +176,15 @@ mod tests {
         OMIT.copy_to(&mut json).deserialize(&whole).unwrap();
         assert_eq!(String::from_utf8(json).unwrap(), pruned.to_string());
         assert_eq!(OMIT.decode::<serde_json::Value, _>(&whole).unwrap(), pruned);
+    }
+
+    #[test]
+    fn items_go_by_a_field_that_they_have() {
+        const OMIT: Omit = Omit::Within(&[("x", Omit::Item)]);
+        let rest = |list: serde_json::Value| OMIT.decode::<serde_json::Value, _>(list).unwrap();
+        let goes = json!({"w": 1, "x": {}, "y": 2});
+        assert_eq!(rest(json!([goes])), json!([]));
+        let list = json!([goes, {"w": 1}, goes, goes, {"x": null, "y": {"x": 1}}, goes]);
+        assert_eq!(rest(list), json!([{"w": 1}, {"y": {"x": 1}}]));
     }
 }

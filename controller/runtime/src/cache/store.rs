@@ -128,6 +128,12 @@ impl<K: Stored> Store<K> {
         places.map_or_else(Vec::new, |places| places.iter().map(object).collect())
     }
 
+    /// The terms of an index under which there are objects, in no order; not for [`Index::Namespace`].
+    pub fn terms(&self, index: Index) -> Vec<String> {
+        let state = self.shared.state.read();
+        state.index.get(&index).into_iter().flat_map(HashMap::keys).cloned().collect()
+    }
+
     /// The objects of a namespace, in no order.
     pub fn in_namespace(&self, namespace: &str) -> Vec<Arc<K>> {
         self.by_index(Index::Namespace, namespace)
