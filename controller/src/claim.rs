@@ -9,7 +9,7 @@ use kube::api::{Patch, Preconditions};
 use rkube_api::selector::LabelSelector;
 use rkube_runtime::{Cached, Client, ClientError, ObjectKey, Store, Stored};
 use serde_json::{Value, json};
-use std::sync::Arc;
+use std::{collections::HashSet, sync::Arc};
 
 /// A controller's share of the objects that it might own.
 #[derive(Debug)]
@@ -159,6 +159,13 @@ pub fn is_unknown(error: &ClientError) -> bool {
 pub fn overtaken<K: Cached>(key: &ObjectKey) -> ClientError {
     let status = kube::core::Status::failure("the cache lags behind", "Conflict");
     ClientError::of::<K>("act on", key)(kube::Error::Api(status.boxed()))
+}
+
+/// The names that a new object of this owner could collide with.
+pub fn taken_names<K: Cached>(objects: &Store<K>, owner: &ObjectKey) -> HashSet<String> {
+    // A long name is cut for a suffix and a job's index, but never shorter than this.
+    const KEPT: usize = 40;
+    objects.names(&owner.namespace, &owner.name[..owner.name.floor_char_boundary(KEPT)])
 }
 
 #[cfg(test)]

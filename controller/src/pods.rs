@@ -8,20 +8,13 @@ use futures::future::join_all;
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::api::DeleteParams;
 use rkube_runtime::{Client, ClientError, EventType, ObjectKey, Pod, Recorder, Store};
-use std::{collections::HashSet, sync::Arc};
+use std::sync::Arc;
 
 /// The first batch of creates; each that succeeds is followed by one twice its size, so that an owner
 /// whose pods are refused does not flood the API server.
 const FIRST_BATCH: usize = 32;
 /// How often a pod is asked for of which nobody knows whether it was created.
 const LOOKUPS: usize = 3;
-
-/// The names that a new pod of this owner could collide with.
-pub(crate) fn taken_names(pods: &Store<Pod>, owner: &ObjectKey) -> HashSet<String> {
-    // A long name is cut for a suffix and a job's index, but never shorter than this.
-    const KEPT: usize = 40;
-    pods.names(&owner.namespace, &owner.name[..owner.name.floor_char_boundary(KEPT)])
-}
 
 /// Every pod is tried once, batch by batch; the first failure after that counts.
 pub(crate) async fn in_batches<'a, F: Future<Output = Result<(), ClientError>>>(

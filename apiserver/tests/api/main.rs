@@ -14,6 +14,7 @@ mod common;
 mod conversion;
 mod daemon_sets;
 mod definitions;
+mod deployments;
 mod endpoints;
 mod families;
 mod gateways;

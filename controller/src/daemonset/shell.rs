@@ -6,11 +6,11 @@ use super::{
     plan::{Action, Rule, View},
 };
 use crate::{
-    claim::{self, owners_of, selector_of, unless_gone},
+    claim::{self, owners_of, selector_of, taken_names, unless_gone},
     common::{controlled_by, controller_of, name, namespace, phase, uid},
     context::Context,
     history::{self, DAEMON_SET},
-    pods::{PodControl, taken_names},
+    pods::PodControl,
 };
 use async_trait::async_trait;
 use k8s_openapi::{

@@ -24,7 +24,7 @@ pub struct View {
     pub sets: Vec<Arc<ReplicaSet>>,
     /// The pods of the sets that it owns.
     pub pods: Vec<Arc<Pod>>,
-    /// The names of the namespace's other sets.
+    /// The names of other sets that a new one could collide with.
     pub taken: HashSet<String>,
 }
 

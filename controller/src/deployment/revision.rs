@@ -148,13 +148,17 @@ fn diff(old: &BTreeMap<String, String>, new: &BTreeMap<String, String>) -> Value
     merge_diff(&json!(old), &json!(new))
 }
 
-/// Creates the set of the present template, as large as a rollout may begin. A set of another owner
-/// that has the name counts as a collision, which gives the next attempt another name.
+/// Creates the set of the present template, as large as a rollout may begin. If its name is
+/// taken, also by an own set that somebody has edited, that is a collision: the next attempt has another.
 pub(super) fn create(work: &mut Work, replicas: i32) {
     let collisions = work.status.collision_count.unwrap_or(0);
     let hash = hash_of(&work.spec.template, collisions);
     let set_name = generated_name(name(&work.deployment.metadata), &hash);
-    if work.view.taken.contains(&set_name) {
+    // One that differs from its birth was changed by admission, as every further one would be.
+    let is_edited = |set: &Arc<ReplicaSet>| {
+        name(&set.metadata) == set_name && set.metadata.generation > Some(1)
+    };
+    if work.view.taken.contains(&set_name) || work.old.iter().any(is_edited) {
         work.status.collision_count = Some(collisions + 1);
         return;
     }

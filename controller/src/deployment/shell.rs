@@ -5,7 +5,7 @@ use super::{
     status::creation_failed,
 };
 use crate::{
-    claim::{self, owners_of, selector_of, this_version, unless_gone},
+    claim::{self, owners_of, selector_of, taken_names, this_version, unless_gone},
     common::{controlled_by, controller_of, is_terminal, name, uid},
     context::Context,
 };
@@ -138,11 +138,12 @@ impl Controller for Deployments {
         let of_sets = sets.iter().map(|set| self.pods.by_index(Index::Owner, uid(&set.metadata)));
         let pods = of_sets.flatten().collect();
         sets.extend(self.sets.by_index(Index::Uncontrolled, &key.namespace));
-        let nearby = self.sets.in_namespace(&key.namespace);
-        let foreign = nearby.iter().filter(|set| {
-            controller_of(&set.metadata).is_none_or(|o| o.uid != uid(&deployment.metadata))
+        let mut taken = taken_names(&self.sets, key);
+        taken.retain(|name| {
+            self.sets.named(&key.namespace, name).is_some_and(|set| {
+                controller_of(&set.metadata).is_none_or(|o| o.uid != uid(&deployment.metadata))
+            })
         });
-        let taken = foreign.map(|set| name(&set.metadata).to_owned()).collect();
         Some(View { deployment, sets, pods, taken })
     }
 

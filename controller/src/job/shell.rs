@@ -7,10 +7,10 @@ use super::{
     pods::{TRACKING, is_tracked, untracked},
 };
 use crate::{
-    claim::{self, is_unknown, overtaken, owners_of, unless_gone},
+    claim::{self, is_unknown, overtaken, owners_of, taken_names, unless_gone},
     common::{controlled_by, controller_of, is_active, uid},
     context::Context,
-    pods::{PodControl, in_batches, taken_names},
+    pods::{PodControl, in_batches},
 };
 use async_trait::async_trait;
 use futures::future::join_all;

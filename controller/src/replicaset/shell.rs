@@ -5,10 +5,10 @@ use super::{
     plan::{Action, Rule, View, failure},
 };
 use crate::{
-    claim::{self, owners_of, selector_of, unless_gone},
+    claim::{self, owners_of, selector_of, taken_names, unless_gone},
     common::{controlled_by, controller_of, is_active, uid},
     context::Context,
-    pods::{PodControl, taken_names},
+    pods::PodControl,
 };
 use async_trait::async_trait;
 use k8s_openapi::api::{

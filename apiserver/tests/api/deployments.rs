@@ -1,0 +1,35 @@
+//! Deployments against the API: the controller runs, and the name that it wants for a set is taken.
+
+use crate::common::{Harness, deployment};
+use serde_json::{Value, json};
+
+const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
+const SETS: &str = "/apis/apps/v1/namespaces/default/replicasets";
+const MERGE: &str = "application/merge-patch+json";
+
+/// Changes the first set of a new Deployment, and expects a second one in its place.
+async fn is_replaced_after(change: Value) {
+    let harness = Harness::with_controllers(&["deployment"]).await;
+    let admin = harness.admin();
+    admin.post(DEPLOYMENTS, &deployment("web")).await.expect(201);
+    let first = admin.until(SETS, |sets| sets.len() == 1).await.remove(0);
+    let name = first["metadata"]["name"].as_str().unwrap();
+    admin.patch(&format!("{SETS}/{name}"), MERGE, &change).await.expect(200);
+
+    let sets = admin.until(SETS, |sets| sets.len() == 2).await;
+    let second = sets.iter().find(|set| set["metadata"]["name"] != name).unwrap();
+    assert_eq!(second["spec"]["template"]["spec"], first["spec"]["template"]["spec"]);
+    let status = &admin.get(&format!("{DEPLOYMENTS}/web")).await.expect(200)["status"];
+    assert_eq!(status["collisionCount"], 1);
+}
+
+#[tokio::test]
+async fn a_set_that_is_no_longer_its_own_is_replaced() {
+    is_replaced_after(json!({"metadata": {"labels": {"app": "other"}}})).await;
+}
+
+#[tokio::test]
+async fn a_set_whose_template_was_edited_is_replaced() {
+    let containers = json!([{"name": "c", "image": "a:2"}]);
+    is_replaced_after(json!({"spec": {"template": {"spec": {"containers": containers}}}})).await;
+}
