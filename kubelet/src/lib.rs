@@ -20,7 +20,7 @@ pub mod image_archives;
 mod images;
 pub mod leftovers;
 pub mod local;
-mod mounts;
+pub mod mounts;
 pub mod node;
 mod notices;
 mod objects;

@@ -103,6 +103,7 @@ impl Archive {
         let pending = Arc::new(Mutex::new(Pending::default()));
         let database = Database::default();
         let mut worker = Worker {
+            store_dir: config.dir.clone(),
             dir: Dirs::of(&config.dir).history.join(ENCRYPTED_DIR),
             cache_bytes: config.archive_cache_bytes,
             keep_revisions: config.archive_revisions,
@@ -276,6 +277,7 @@ fn revision_key(revision: u64, key: &[u8]) -> Vec<u8> {
 }
 
 struct Worker {
+    store_dir: PathBuf,
     dir: PathBuf,
     cache_bytes: u64,
     keep_revisions: u64,
@@ -393,6 +395,8 @@ impl Worker {
         if let Some(database) = &*self.database.read() {
             return Ok(database.clone());
         }
+        // sled would bring back the directory of a store that was removed.
+        std::fs::metadata(&self.store_dir)?;
         let database = self.open_database().or_else(|error| {
             tracing::warn!(%error, "open archive; it begins anew");
             let _ = std::fs::remove_dir_all(&self.dir);

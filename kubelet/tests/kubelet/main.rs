@@ -22,14 +22,14 @@ use serde_json::{Value, json};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use support::{Api, with_own_mounts};
+use support::{Api, NodeDir, with_own_mounts};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 struct Node {
     api: Api,
     runtime: Arc<FakeRuntime>,
-    dir: tempfile::TempDir,
+    dir: NodeDir,
     stop: CancellationToken,
     task: Option<JoinHandle<()>>,
     settings: fn(KubeletConfig) -> KubeletConfig,
@@ -43,7 +43,7 @@ impl Node {
     /// A node with other settings.
     async fn start_with(settings: fn(KubeletConfig) -> KubeletConfig) -> Self {
         let (api, runtime) = (Api::new(), Arc::new(FakeRuntime::default()));
-        let dir = tempfile::tempdir().unwrap();
+        let dir = NodeDir::new();
         with_own_mounts();
         let mut node =
             Self { api, runtime, dir, stop: CancellationToken::new(), task: None, settings };

@@ -13,6 +13,7 @@ use nix::sched::{CloneFlags, unshare};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -37,6 +38,25 @@ pub fn with_own_mounts() {
     unshare(CloneFlags::CLONE_NEWNS).expect("this needs root");
     let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
     mount(None::<&str>, "/", None::<&str>, private, None::<&str>).unwrap();
+}
+
+/// A temporary directory for a kubelet, which goes with whatever that has mounted in it.
+pub struct NodeDir(tempfile::TempDir);
+
+impl NodeDir {
+    pub fn new() -> Self {
+        NodeDir(tempfile::tempdir().unwrap())
+    }
+
+    pub fn path(&self) -> &Path {
+        self.0.path()
+    }
+}
+
+impl Drop for NodeDir {
+    fn drop(&mut self) {
+        let _ = rkube_kubelet::mounts::unmount_below(self.path());
+    }
 }
 
 /// A watch event: the collection's path, its type, the object.

@@ -1,6 +1,6 @@
 //! The kubelet's server: who may ask, and logs from the node's files.
 
-use crate::support::{Api, with_own_mounts};
+use crate::support::{Api, NodeDir, with_own_mounts};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     PKCS_ECDSA_P256_SHA256,
@@ -128,7 +128,7 @@ pub async fn served(dir: &Path, pki: &Pki) -> KubeletConfig {
 #[tokio::test]
 async fn only_masters_of_the_own_ca_may_ask() {
     let (pki, other) = (Pki::new(), Pki::new());
-    let dir = tempfile::tempdir().unwrap();
+    let dir = NodeDir::new();
     let config = served(dir.path(), &pki).await;
     let port = config.kubelet_port;
     let (api, runtime) = (Api::new(), Arc::new(FakeRuntime::default()));

@@ -1,6 +1,6 @@
 //! Folders for claims, asked for as a provisioner does.
 
-use crate::support::Api;
+use crate::support::{Api, NodeDir};
 use crate::tls::{Pki, ask, served};
 use nix::mount::{MsFlags, mount, umount};
 use rkube_api::claims::LOCAL_FREE;
@@ -18,7 +18,7 @@ fn promised(node: Option<&Value>) -> Option<u64> {
 
 #[tokio::test]
 async fn a_provisioner_has_volumes_made_and_removed() {
-    let (pki, dir, api) = (Pki::new(), tempfile::tempdir().unwrap(), Api::new());
+    let (pki, dir, api) = (Pki::new(), NodeDir::new(), Api::new());
     let config = KubeletConfig { eviction_disk_enough_mib: 0, ..served(dir.path(), &pki).await };
     let (port, pod_dir) = (config.kubelet_port, config.pod_dir("u1"));
     let runtime = Arc::new(FakeRuntime::default());

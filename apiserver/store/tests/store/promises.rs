@@ -306,6 +306,16 @@ async fn the_archive_reaches_behind_the_history() {
     check_current(&store).await;
 }
 
+#[tokio::test]
+async fn the_archive_does_not_bring_a_removed_directory_back() {
+    let dir = tempfile::tempdir().unwrap();
+    let (path, store) = (dir.path().to_owned(), Store::open(config(dir.path())).unwrap());
+    apply(&store, put(&pod("x", "a"), "1")).await;
+    dir.close().unwrap();
+    store.shutdown().await.unwrap();
+    assert!(!path.exists());
+}
+
 async fn check_current(store: &Store) {
     assert_eq!(value_of(&store.view().get(&pod("x", "p1")).unwrap()), "91");
     assert_eq!(store.view_at(91, "pods").await.unwrap().revision(), 91);
