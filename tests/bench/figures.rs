@@ -124,6 +124,9 @@ const GROUPS: &[Group] = &[
     group("idle", true, || show(node::idle())),
 ];
 
+/// Groups that run only when they are asked for: they take 40 minutes and 8 GiB.
+const ON_REQUEST: [&str; 2] = ["large-nodes", "large-pods"];
+
 fn main() -> ExitCode {
     // `cargo bench` adds `--bench`.
     let args: Vec<String> = std::env::args().skip(1).filter(|a| a != "--bench").collect();
@@ -142,7 +145,10 @@ fn main() -> ExitCode {
     let means = |arg: &String, group: &Group| {
         group.name.strip_prefix(arg.as_str()).is_some_and(|r| r.is_empty() || r.starts_with('-'))
     };
-    let chosen = |group: &&Group| args.is_empty() || args.iter().any(|arg| means(arg, group));
+    let chosen = |group: &&Group| match args.is_empty() {
+        true => !ON_REQUEST.contains(&group.name),
+        false => args.iter().any(|arg| means(arg, group)),
+    };
     for group in GROUPS.iter().filter(chosen) {
         if group.isolated && !up::is_isolated() {
             up::isolate(group.name);
