@@ -1,6 +1,6 @@
 //! The figures, each beside its target and, where there is one, a floor or a peer of the same run.
 //!
-//! `make bench` runs all, `cargo bench --bench figures -- NAME…` those named. Needs
+//! `make bench` runs all but the largest, `cargo bench --bench figures -- NAME…` those named. Needs
 //! root and an otherwise quiet machine. How fast that is just then stands in each group's heading,
 //! since shared machines change by a factor of three from one minute to the next. The load comes
 //! from a process of its own (`load`), so that the server's CPU is the server's alone. A name stands
