@@ -7,6 +7,7 @@
 mod allocations;
 mod calls;
 mod cgroup;
+mod cni_results;
 pub mod config;
 pub mod context;
 mod credentials;

@@ -9,6 +9,7 @@ pub const TESTS: &[Test] = &[
     ("a_runtime_away_for_a_moment_disturbs_no_service", blinks),
     ("a_pod_that_was_marked_unready_is_put_right", marked),
     ("an_end_during_the_agents_start_is_not_missed", end_during_start),
+    ("a_pod_ends_though_its_networks_result_was_torn", torn_result),
 ];
 
 const READY: &str = "{.status.conditions[?(@.type=='Ready')].status}";
@@ -91,4 +92,19 @@ fn end_during_start(cluster: &Cluster) {
         let path = "{.status.containerStatuses[0].restartCount}";
         (cluster.get(&["-n", ns, "pod", "p"], path) == "1").then_some(())
     });
+}
+
+/// As a containerd leaves it that dies, or a machine that loses power, while the file is written.
+fn torn_result(cluster: &Cluster) {
+    let namespace = cluster.namespace("torn");
+    let ns = namespace.name.as_str();
+    start(cluster, ns, &[]);
+    let config = cluster.data_dir().join("nodes/node-2/agent/containerd/config.toml");
+    let pid = run("pgrep", &["-f", &format!("containerd --config {}", config.display())]).ok();
+    let results = format!("/proc/{}/root/var/lib/cni/results", pid.trim());
+    let uid = cluster.get(&["-n", ns, "pod", "p"], "{.metadata.uid}");
+    for file in run("grep", &["-rl", &uid, &results]).ok().lines() {
+        std::fs::write(file, "").expect("an empty file");
+    }
+    cluster.rkubectl(&["-n", ns, "delete", "pod", "p", "--grace-period=1", "--timeout=30s"]).ok();
 }

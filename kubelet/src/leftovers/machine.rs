@@ -3,6 +3,7 @@
 
 use super::{Found, Trace};
 use crate::cgroup::{self, Cgroups};
+use crate::cni_results;
 use crate::config::KubeletConfig;
 use crate::csi;
 use crate::mounts;
@@ -28,8 +29,6 @@ const BUNDLES: [&str; 7] = [
 ];
 /// Where it mounts the network namespaces that it makes.
 const NETWORKS: &str = "run/io.containerd.grpc.v1.cri/netns";
-/// Where the network's plugins note what they did, shared by all networks of the machine.
-const PLUGIN_RESULTS: &str = "/var/lib/cni/results";
 
 /// What was ended and taken away.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -135,7 +134,7 @@ impl Machine {
             crate::local::detach_below(dir)?;
         }
         for (_, sandbox) in self.addresses() {
-            forget_results(Path::new(PLUGIN_RESULTS), &sandbox)?;
+            cni_results::forget(Path::new(cni_results::DIR), &sandbox)?;
         }
         volumes::remove(&self.containerd.join("run"))?;
         for uid in &pods {
@@ -186,7 +185,7 @@ impl Machine {
             volumes::remove(&dir.join(format!(".{id}")))?;
         }
         self.release_addresses(id)?;
-        forget_results(Path::new(PLUGIN_RESULTS), id)
+        cni_results::forget(Path::new(cni_results::DIR), id)
     }
 
     /// The cgroups of a container: one, below its pod's.
@@ -296,13 +295,6 @@ fn remove_network(file: &Path) -> io::Result<()> {
     }
 }
 
-fn forget_results(dir: &Path, id: &str) -> io::Result<()> {
-    for name in names(dir).filter(|name| name.split('-').any(|part| part == id)) {
-        fs::remove_file(dir.join(name))?;
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -346,17 +338,5 @@ mod tests {
         assert_eq!(machine.name_of("u1"), None);
         machine.remove(&Trace::Container(id)).unwrap();
         assert!(!bundle.exists() && !hidden.exists());
-    }
-
-    #[test]
-    fn only_the_results_of_that_sandbox_are_forgotten() {
-        let dir = tempfile::tempdir().unwrap();
-        let (ours, other) = ("a".repeat(64), "b".repeat(64));
-        for name in [format!("rkube-n-{ours}-eth0"), format!("cni-loopback-{ours}-lo")] {
-            fs::write(dir.path().join(name), "").unwrap();
-        }
-        fs::write(dir.path().join(format!("rkube-n-{other}-eth0")), "").unwrap();
-        forget_results(dir.path(), &ours).unwrap();
-        assert_eq!(names(dir.path()).collect::<Vec<_>>(), [format!("rkube-n-{other}-eth0")]);
     }
 }

@@ -12,6 +12,7 @@ use super::start::{self, Parts, container_config, log_path};
 use super::state::after;
 use super::{demands, lifecycle, mounted, resize, views, volumes};
 use crate::cgroup::Cgroups;
+use crate::cni_results;
 use crate::context::Context;
 use crate::mounts::unmount_below;
 use crate::node::machine::most_tasks;
@@ -25,6 +26,7 @@ use rkube_runtime::EventType;
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::IpAddr;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
@@ -106,7 +108,7 @@ impl Job {
             Action::RemoveSandbox { id } => {
                 let result = self.context.runtime.remove_sandbox(&id).await;
                 let result = result.map_err(|e| e.to_string());
-                pause_if_failed(&result).await;
+                mend_if_failed(&id, &result).await;
                 Outcome::SandboxRemoved { id, result }
             }
             Action::Report(status) => self.report(status).await,
@@ -294,10 +296,12 @@ impl Job {
         }
         let result = self.context.runtime.stop_sandbox(&id).await.map_err(|e| e.to_string());
         if let Err(error) = &result {
+            // Also here: the pod's object may be gone, and its events with its namespace.
+            tracing::warn!(%error, uid = self.uid(), "stop sandbox");
             let message = format!("Failed to stop pod sandbox: {error}");
             self.warn("FailedKillPod", message);
         }
-        pause_if_failed(&result).await;
+        mend_if_failed(&id, &result).await;
         Outcome::SandboxStopped { id, result }
     }
 
@@ -607,7 +611,7 @@ impl Job {
         Outcome::Removed(id)
     }
 
-    pub fn log_of(&self, container: &str, attempt: u32) -> std::path::PathBuf {
+    pub fn log_of(&self, container: &str, attempt: u32) -> PathBuf {
         let (namespace, name) = (self.pod.namespace().unwrap_or_default(), self.pod.name_any());
         let logs = self.context.config.log_dir(&namespace, &name, &self.uid());
         logs.join(log_path(container, attempt))
@@ -710,6 +714,16 @@ async fn pause_if_failed<E>(result: &Result<(), E>) {
     if result.is_err() {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
+}
+
+/// Takes away what would fail each further attempt to end a sandbox, and pauses.
+async fn mend_if_failed(sandbox: &str, result: &Result<(), String>) {
+    if result.is_err()
+        && let Err(error) = cni_results::forget_torn(Path::new(cni_results::DIR), sandbox)
+    {
+        tracing::warn!(%error, sandbox, "remove a network's torn result");
+    }
+    pause_if_failed(result).await;
 }
 
 fn left(deadline: Timestamp) -> Duration {

@@ -1,0 +1,53 @@
+//! The files in which the runtime notes what a network's plugins did for a sandbox. It reads them to undo that.
+
+use serde::de::IgnoredAny;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// Shared by all networks of the machine.
+pub const DIR: &str = "/var/lib/cni/results";
+
+/// Removes those of a sandbox.
+pub fn forget(dir: &Path, sandbox: &str) -> io::Result<()> {
+    of(dir, sandbox).try_for_each(fs::remove_file)
+}
+
+/// Removes those of a sandbox that are no whole JSON. They are not written atomically, and containerd never
+/// stops a sandbox with such a file (containerd#8197), while plugins do their part without any.
+pub fn forget_torn(dir: &Path, sandbox: &str) -> io::Result<()> {
+    for file in of(dir, sandbox) {
+        if serde_json::from_slice::<IgnoredAny>(&fs::read(&file)?).is_err() {
+            tracing::info!(file = %file.display(), "removing a network's torn result");
+            fs::remove_file(file)?;
+        }
+    }
+    Ok(())
+}
+
+/// Their names are `NETWORK-SANDBOX-INTERFACE`.
+fn of(dir: &Path, sandbox: &str) -> impl Iterator<Item = PathBuf> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries
+        .filter(move |entry| entry.file_name().to_string_lossy().split('-').any(|id| id == sandbox))
+        .map(|entry| entry.path())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_results_of_that_sandbox_are_forgotten() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = [("n-a-eth0", ""), ("n-a-eth1", "{\"k"), ("lo-a-lo", "{}"), ("n-ab-eth0", "")];
+        for (name, text) in files {
+            fs::write(dir.path().join(name), text).unwrap();
+        }
+        let left = || files.map(|(name, _)| dir.path().join(name).exists());
+        forget_torn(dir.path(), "a").unwrap();
+        assert_eq!(left(), [false, false, true, true]);
+        forget(dir.path(), "a").unwrap();
+        assert_eq!(left(), [false, false, false, true]);
+    }
+}
