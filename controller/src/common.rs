@@ -13,6 +13,8 @@ use rkube_runtime::Pod;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
+pub use rkube_runtime::is_terminal;
+
 /// The uid, empty if it has none yet.
 pub fn uid(meta: &ObjectMeta) -> &str {
     meta.uid.as_deref().unwrap_or("")
@@ -73,11 +75,6 @@ pub fn pod_condition<'a>(pod: &'a Pod, condition: &str) -> Option<&'a PodConditi
 /// A pod's phase, empty before the kubelet or the API server has set one.
 pub fn phase(pod: &Pod) -> &str {
     pod.status.as_ref().and_then(|s| s.phase.as_deref()).unwrap_or("")
-}
-
-/// Whether the pod has ended.
-pub fn is_terminal(pod: &Pod) -> bool {
-    matches!(phase(pod), "Succeeded" | "Failed")
 }
 
 /// Whether the pod counts as a replica: neither ended nor going away.

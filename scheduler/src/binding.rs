@@ -26,11 +26,10 @@
 //!   a network as long as that and the API server (a minute) allow a request.
 
 use crate::pod::PodInfo;
-use crate::resources::is_terminal;
 use kube::Api;
 use kube::api::PostParams;
 use rkube_runtime::backoff::RECONNECT;
-use rkube_runtime::{Client, ClientError, Pod};
+use rkube_runtime::{Client, ClientError, Pod, is_terminal};
 use serde::de::IgnoredAny;
 use serde_json::json;
 use std::sync::Arc;

@@ -3,7 +3,6 @@
 use k8s_openapi::api::core::v1::{Container, PodSpec, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
 use rkube_api::quantity::Quantity;
-use rkube_runtime::Pod;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -134,12 +133,6 @@ pub fn non_zero_requests(pod: &PodSpec) -> (i64, i64) {
         (or(asked.cpu_milli, CPU_MILLI), or(asked.memory, MEMORY))
     };
     pod.containers.iter().map(weigh).fold((0, 0), |a, b| (a.0 + b.0, a.1 + b.1))
-}
-
-/// Whether the pod still takes its node's resources.
-pub fn is_terminal(pod: &Pod) -> bool {
-    let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref());
-    matches!(phase, Some("Succeeded" | "Failed"))
 }
 
 fn requests(resources: Option<&ResourceRequirements>) -> Resources {

@@ -21,7 +21,6 @@ use crate::queue::{Backoff, Queue};
 use crate::reason::ClusterEvents;
 use crate::refusal::Refusal;
 use crate::resize;
-use crate::resources::is_terminal;
 use crate::snapshot::Snapshot;
 use crate::volumes::feed::{self, Feed};
 use claiming::{Claiming, Noted};
@@ -31,7 +30,7 @@ use k8s_openapi::api::core::v1::{Namespace, Node, ObjectReference};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::Patch;
 use rkube_runtime::{
-    Caches, Client, ClientError, Delta, EventType, Pod, Recorder, Subscription, evict,
+    Caches, Client, ClientError, Delta, EventType, Pod, Recorder, Subscription, evict, is_terminal,
 };
 use serde_json::json;
 use std::collections::HashMap;

@@ -37,7 +37,7 @@ pub use key::ObjectKey;
 pub use leader::{AlwaysLeader, HeldTerm, LeaderScope, LeaseScope, Term, TermScope};
 pub use list_watch::ListWatch;
 pub use metrics::Metrics;
-pub use pod::Pod;
+pub use pod::{Pod, is_terminal};
 pub use reconcile::{Plan, Reconcile};
 pub use rkube_process::Tasks;
 pub use runner::{ActError, Controller, run};

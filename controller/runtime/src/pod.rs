@@ -33,6 +33,12 @@ impl Pod {
     }
 }
 
+/// Whether the pod has ended.
+pub fn is_terminal(pod: &Pod) -> bool {
+    let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
+    matches!(phase, Some("Succeeded" | "Failed"))
+}
+
 /// A pod's node, and behind `Deref` the rest of its spec, which names none.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Spec {

@@ -4,7 +4,7 @@
 use super::Index;
 use super::prune::{self, Omit};
 use crate::pod::Spec;
-use crate::{ObjectKey, Pod};
+use crate::{ObjectKey, Pod, is_terminal};
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, PodSpec, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use rkube_api::claims::claim_name;
@@ -18,9 +18,7 @@ pub(super) fn terms(pod: &Pod) -> Vec<(Index, String)> {
         spec.volumes.iter().flatten().filter_map(|volume| claim_name(&pod.metadata, volume));
     let claims = claims.map(|claim| (Index::Claim, ObjectKey::new(namespace, claim).to_string()));
     let node = spec.node_name.clone().map(|node| (Index::Node, node));
-    let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
-    let ends =
-        pod.metadata.deletion_timestamp.is_some() || matches!(phase, Some("Succeeded" | "Failed"));
+    let ends = pod.metadata.deletion_timestamp.is_some() || is_terminal(pod);
     let ending = ends.then(|| (Index::Ending, String::new()));
     node.into_iter().chain(claims).chain(ending).collect()
 }
