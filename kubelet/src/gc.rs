@@ -1,6 +1,7 @@
 //! Housekeeping: images that nobody uses when the disk fills, log rotation.
 
 use crate::context::Context;
+use crate::log_files;
 use crate::node::machine::storage;
 use crate::pod::labels::{CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID};
 use crate::pod::volumes::image;
@@ -124,14 +125,17 @@ async fn rotate_logs(context: &Context) {
     let Ok(containers) = context.runtime.list_containers().await else { return };
     for container in containers.iter().filter(|c| c.state == ContainerState::Running) {
         let Some(log) = log_of(context, container) else { continue };
-        let is_large =
-            fs::metadata(&log).is_ok_and(|meta| meta.len() > context.config.container_log_max_size);
-        if !is_large {
-            continue;
-        }
-        if let Err(error) = rotate(&log, Timestamp::now(), context.config.container_log_max_files) {
-            tracing::warn!(%error, log = %log.display(), "rotate log");
-            continue;
+        match fs::metadata(&log) {
+            Ok(meta) if meta.len() > context.config.container_log_max_size => {
+                let keep = context.config.container_log_max_files;
+                if let Err(error) = log_files::rotate(&log, Timestamp::now(), keep) {
+                    tracing::warn!(%error, log = %log.display(), "rotate log");
+                    continue;
+                }
+            }
+            // A rotation was cut short: the runtime still writes to the renamed file.
+            Err(_) if !log_files::files(&log).is_empty() => {}
+            _ => continue,
         }
         if let Err(error) = context.runtime.reopen_log(&container.id).await {
             tracing::warn!(%error, "reopen log");
@@ -143,33 +147,6 @@ fn log_of(context: &Context, container: &Container) -> Option<PathBuf> {
     let label = |key: &str| container.labels.get(key);
     let dir = context.config.log_dir(label(POD_NAMESPACE)?, label(POD_NAME)?, label(POD_UID)?);
     Some(dir.join(label(CONTAINER_NAME)?).join(format!("{}.log", container.attempt)))
-}
-
-/// Renames a log and removes the oldest beyond `keep` files, the new one included.
-fn rotate(log: &Path, now: Timestamp, keep: usize) -> std::io::Result<()> {
-    let mut rotated = rotated_files(log);
-    while rotated.len() + 2 > keep.max(2) {
-        fs::remove_file(rotated.remove(0))?;
-    }
-    let stamp = now.strftime("%Y%m%d-%H%M%S%.3f").to_string();
-    let mut name = log.as_os_str().to_owned();
-    name.push(format!(".{stamp}"));
-    fs::rename(log, name)
-}
-
-/// Earlier files of a log, the oldest first.
-pub fn rotated_files(log: &Path) -> Vec<PathBuf> {
-    let Some(name) = log.file_name().map(|name| format!("{}.", name.to_string_lossy())) else {
-        return Vec::new();
-    };
-    let entries =
-        log.parent().and_then(|dir| fs::read_dir(dir).ok()).into_iter().flatten().flatten();
-    let mut files: Vec<PathBuf> = entries
-        .filter(|entry| entry.file_name().to_string_lossy().starts_with(&name))
-        .map(|entry| entry.path())
-        .collect();
-    files.sort();
-    files
 }
 
 #[cfg(test)]
@@ -195,18 +172,5 @@ mod tests {
         assert!(surplus(&images, &used, 0, now).is_empty());
         assert_eq!(to_free(1000, 200, 85, 80), 0);
         assert_eq!(to_free(1000, 100, 85, 80), 100);
-    }
-
-    #[test]
-    fn rotation_keeps_so_many_files() {
-        let dir = tempfile::tempdir().unwrap();
-        let log = dir.path().join("0.log");
-        for second in 0..6 {
-            fs::write(&log, format!("{second}")).unwrap();
-            rotate(&log, Timestamp::from_second(second).unwrap(), 3).unwrap();
-        }
-        let files = rotated_files(&log);
-        assert_eq!(files.len(), 2);
-        assert_eq!(fs::read_to_string(&files[1]).unwrap(), "5");
     }
 }

@@ -21,6 +21,7 @@ pub mod image_archives;
 mod images;
 pub mod leftovers;
 pub mod local;
+mod log_files;
 pub mod mounts;
 pub mod node;
 mod notices;

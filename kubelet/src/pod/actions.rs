@@ -600,7 +600,7 @@ impl Job {
         let log = self.log_of(container, attempt);
         let message =
             start::message_file(&self.context.config.pod_dir(&self.uid()), container, attempt);
-        for file in crate::gc::rotated_files(&log).into_iter().chain([log, message]) {
+        for file in crate::log_files::files(&log).into_iter().chain([message]) {
             match fs::remove_file(&file) {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                     tracing::warn!(%error, file = %file.display(), "remove file");

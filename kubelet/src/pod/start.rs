@@ -4,6 +4,7 @@ use super::env::{Env, expand};
 use super::resources::linux_resources;
 use super::sandbox::pod_labels;
 use super::security::{Seccomp, of_container};
+use crate::log_files;
 use crate::pod::labels::{CONTAINER_NAME, GRACE, HASH, MOUNTS, RESOURCES};
 use k8s_openapi::api::core::v1::{Container, Pod, VolumeMountStatus};
 use rkube_cri::Map;
@@ -20,6 +21,7 @@ pub const TERMINATION_LOG: &str = "/dev/termination-log";
 const MAX_MESSAGE_BYTES: usize = 4096;
 /// So much of the log becomes the message under `FallbackToLogsOnError`.
 const MAX_LOG_MESSAGE_BYTES: usize = 2048;
+const MAX_LOG_MESSAGE_LINES: usize = 80;
 
 /// What a container is made from, beside its spec.
 #[derive(Debug, Clone)]
@@ -140,12 +142,8 @@ pub fn last_word(
     if !text.is_empty() || exit_code == 0 || policy != Some("FallbackToLogsOnError") {
         return text;
     }
-    let log = fs::read(log).unwrap_or_default();
-    let lines: Vec<String> = String::from_utf8_lossy(&log)
-        .lines()
-        .filter_map(|line| line.splitn(4, ' ').nth(3).map(str::to_owned))
-        .collect();
-    let end = lines[lines.len().saturating_sub(80)..].join("\n");
+    let end = log_files::last_lines(log, MAX_LOG_MESSAGE_LINES).unwrap_or_default();
+    let end = String::from_utf8_lossy(end.strip_suffix(b"\n").unwrap_or(&end));
     let from = end.len().saturating_sub(MAX_LOG_MESSAGE_BYTES);
     let from = (from..=end.len()).find(|at| end.is_char_boundary(*at)).unwrap_or(0);
     end[from..].to_owned()
@@ -183,6 +181,9 @@ mod tests {
         let log = dir.path().join("0.log");
         fs::write(&log, "t stderr F it broke\nt stdout F badly\n").unwrap();
         assert_eq!(last_word(&container, dir.path(), 0, 1, &log), "it broke\nbadly");
+        log_files::rotate(&log, jiff::Timestamp::UNIX_EPOCH, 5).unwrap();
+        fs::write(&log, "t stdout P in pie\nt stdout F ces\n").unwrap();
+        assert_eq!(last_word(&container, dir.path(), 0, 1, &log), "it broke\nbadly\nin pieces");
         assert_eq!(last_word(&container, dir.path(), 0, 0, &log), "");
     }
 }

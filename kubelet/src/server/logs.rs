@@ -1,11 +1,10 @@
-//! Container logs: found, parsed, filtered and followed.
+//! Container logs: found, filtered and followed.
 //!
-//! The runtime writes lines `<time> <stream> <P|F> <text>`, where `P` is a piece of a line that
-//! goes on. Files are rotated by renaming; a follower reads the old file to its end and goes on
-//! with the new one. It sleeps until the kernel tells of a change in the folder.
+//! A request gets the log as it was when it came. A follower goes on from there, reads a rotated file
+//! to its end and then the newer ones. It sleeps until the kernel tells of a change in the folder.
 
 use super::{Body, Query, Shared, streamed, text, with_type};
-use crate::gc::rotated_files;
+use crate::log_files::{self, Line, Segment};
 use crate::notices::Notices;
 use crate::pod::labels::{CONTAINER_NAME, POD_UID};
 use bytes::Bytes;
@@ -13,13 +12,13 @@ use futures::StreamExt;
 use http::{Response, StatusCode};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
-use nix::fcntl::OFlag;
 use rkube_cri::ContainerState;
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::collections::VecDeque;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
-use tokio::io::{AsyncBufReadExt, AsyncSeekExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncSeekExt, BufReader, Take};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -27,8 +26,6 @@ use tokio_stream::wrappers::ReceiverStream;
 const PIECES: usize = 16;
 /// Pieces are sent when they are this large or nothing more is there.
 const PIECE_BYTES: usize = 32 << 10;
-/// Read at once when a log is read from its end: more than any line has.
-const BACKWARD_BYTES: u64 = 64 << 10;
 /// How often a follower looks whether the container still runs: only the end of the stream waits.
 const STILL_RUNNING: Duration = Duration::from_millis(500);
 
@@ -129,40 +126,8 @@ fn choose(dir: &Path, previous: bool) -> Option<(u32, PathBuf)> {
     if !fs::symlink_metadata(dir).ok()?.is_dir() {
         return None;
     }
-    let entries = fs::read_dir(dir).ok()?.flatten();
-    let mut attempts: Vec<u32> = entries
-        .filter_map(|entry| entry.file_name().to_str()?.strip_suffix(".log")?.parse().ok())
-        .collect();
-    attempts.sort_unstable();
-    let attempt = *attempts.iter().rev().nth(usize::from(previous))?;
+    let attempt = log_files::attempts(dir).into_iter().nth_back(usize::from(previous))?;
     Some((attempt, dir.join(format!("{attempt}.log"))))
-}
-
-fn open(path: &Path) -> io::Result<tokio::fs::File> {
-    open_std(path).map(tokio::fs::File::from_std)
-}
-
-fn open_std(path: &Path) -> io::Result<fs::File> {
-    let mut options = fs::OpenOptions::new();
-    options.read(true).custom_flags(OFlag::O_NOFOLLOW.bits());
-    options.open(path)
-}
-
-/// One line of the file, or a piece of one.
-#[derive(Debug, PartialEq, Eq)]
-struct Line<'a> {
-    time: &'a str,
-    is_whole: bool,
-    text: &'a [u8],
-}
-
-fn parse(line: &[u8]) -> Option<Line<'_>> {
-    let line = line.strip_suffix(b"\n").unwrap_or(line);
-    let mut fields = line.splitn(4, |byte| *byte == b' ');
-    let time = std::str::from_utf8(fields.next()?).ok()?;
-    let _stream = fields.next()?;
-    let tag = fields.next()?;
-    Some(Line { time, is_whole: !tag.starts_with(b"P"), text: fields.next().unwrap_or_default() })
 }
 
 /// Turns lines of the file into bytes for the client.
@@ -185,7 +150,7 @@ impl Filter {
     }
 
     fn add(&mut self, raw: &[u8]) {
-        let Some(line) = parse(raw) else { return };
+        let Some(line) = Line::parse(raw) else { return };
         if !self.is_after_since(&line) {
             return;
         }
@@ -227,58 +192,52 @@ where
     // Before the first read, so that nothing falls between reading and waiting.
     let notices =
         if options.follow { Some(Notices::of(log.parent().unwrap_or(log))?) } else { None };
-    let mut files = rotated_files(log);
-    let mut from = 0;
-    if let Some(tail) = options.tail {
-        let log = log.to_owned();
-        let found = tokio::task::spawn_blocking(move || tail_of(files, &log, tail)).await;
-        (files, from) = found.map_err(io::Error::other)??;
-        // The newest is read below.
-        files.pop();
-    }
+    let mut segments = open(log, options.tail).await?;
     let mut filter = Filter::new(options);
-    for file in files {
-        let mut file = open(&file)?;
-        file.seek(io::SeekFrom::Start(std::mem::take(&mut from))).await?;
-        let mut reader = BufReader::new(file);
-        if !copy(&mut reader, &mut Vec::new(), &mut filter, &to).await? {
-            return Ok(());
-        }
-    }
-    let mut file = open(log)?;
-    file.seek(io::SeekFrom::Start(from)).await?;
-    let mut inode = file.metadata().await?.ino();
-    let mut reader = BufReader::new(file);
-    let (mut partial, mut ended) = (Vec::new(), false);
-    loop {
-        if !copy(&mut reader, &mut partial, &mut filter, &to).await? {
-            return Ok(());
-        }
-        if let Some(new) =
-            fs::symlink_metadata(log).ok().map(|m| m.ino()).filter(|new| *new != inode)
-        {
-            // What was written between our last read and the renaming.
+    let mut ended = false;
+    while let Some(segment) = segments.pop_front() {
+        let Segment { file, inode, from, to: end } = segment;
+        let mut file = tokio::fs::File::from_std(file);
+        file.seek(io::SeekFrom::Start(from)).await?;
+        let mut reader =
+            BufReader::new(file.take(if options.follow { u64::MAX } else { end - from }));
+        let mut partial = Vec::new();
+        loop {
             if !copy(&mut reader, &mut partial, &mut filter, &to).await? {
                 return Ok(());
             }
-            file = open(log)?;
-            (inode, reader) = (new, BufReader::new(file));
-            partial.clear();
-            continue;
-        }
-        let Some(notices) = notices.as_ref().filter(|_| !ended) else { return Ok(()) };
-        tokio::select! {
-            () = notices.wait() => {}
-            () = to.closed() => return Ok(()),
-            () = tokio::time::sleep(STILL_RUNNING) => ended = !still_runs().await,
+            let Some(notices) = notices.as_ref().filter(|_| segments.is_empty()) else { break };
+            if fs::symlink_metadata(log).is_ok_and(|newest| newest.ino() != inode) {
+                // A slow reader may be several rotations behind, and its own file removed.
+                segments = open(log, None).await?;
+                let read = segments.iter().position(|segment| segment.inode == inode);
+                segments.drain(..read.map_or(0, |at| at + 1));
+                // One more round reads what was written up to the renaming.
+                continue;
+            }
+            if ended {
+                return Ok(());
+            }
+            tokio::select! {
+                () = notices.wait() => {}
+                () = to.closed() => return Ok(()),
+                () = tokio::time::sleep(STILL_RUNNING) => ended = !still_runs().await,
+            }
         }
     }
+    Ok(())
+}
+
+async fn open(log: &Path, tail: Option<usize>) -> io::Result<VecDeque<Segment>> {
+    let log = log.to_owned();
+    let opened = tokio::task::spawn_blocking(move || log_files::open(&log, tail)).await;
+    Ok(opened.map_err(io::Error::other)??.into())
 }
 
 /// Reads whole lines to the end of the file; `partial` keeps the beginning of one that is still
 /// being written. False if the client has enough.
 async fn copy(
-    reader: &mut BufReader<tokio::fs::File>,
+    reader: &mut BufReader<Take<tokio::fs::File>>,
     partial: &mut Vec<u8>,
     filter: &mut Filter,
     to: &Sender,
@@ -295,65 +254,6 @@ async fn copy(
         }
     }
     Ok(flush(filter, to).await)
-}
-
-/// Where the last lines of a file begin.
-#[derive(Debug, PartialEq, Eq)]
-struct LastLines {
-    from: u64,
-    /// Whole lines from there to the end; fewer than wanted if the file has no more.
-    lines: usize,
-}
-
-/// Finds the last `wanted` whole lines of a file, from its end: a log may be large.
-fn last_lines(file: &fs::File, wanted: usize) -> io::Result<LastLines> {
-    let mut unread = file.metadata()?.len();
-    // What is read and not judged yet; the file's bytes from `unread` on.
-    let mut window: Vec<u8> = Vec::new();
-    let (mut lines, mut in_whole_line) = (0, false);
-    loop {
-        while let Some(end) = window.iter().rposition(|byte| *byte == b'\n') {
-            // After the last newline stands what is still being written.
-            let is_whole = in_whole_line && parse(&window[end + 1..]).is_some_and(|l| l.is_whole);
-            if is_whole && lines == wanted {
-                return Ok(LastLines { from: unread + window.len() as u64 + 1, lines });
-            }
-            lines += usize::from(is_whole);
-            in_whole_line = true;
-            window.truncate(end);
-        }
-        if unread == 0 {
-            break;
-        }
-        let step = unread.min(BACKWARD_BYTES);
-        unread -= step;
-        // At most BACKWARD_BYTES.
-        let mut block = vec![0; usize::try_from(step).unwrap_or(0)];
-        file.read_exact_at(&mut block, unread)?;
-        block.append(&mut window);
-        window = block;
-    }
-    let is_whole = in_whole_line && parse(&window).is_some_and(|line| line.is_whole);
-    match is_whole && lines == wanted {
-        true => Ok(LastLines { from: window.len() as u64 + 1, lines }),
-        false => Ok(LastLines { from: 0, lines: lines + usize::from(is_whole) }),
-    }
-}
-
-/// The files to read for the last `wanted` lines, the oldest first, and where to begin in the first.
-fn tail_of(earlier: Vec<PathBuf>, log: &Path, wanted: usize) -> io::Result<(Vec<PathBuf>, u64)> {
-    let mut missing = wanted;
-    let mut from_here: Vec<PathBuf> = Vec::new();
-    let newest_first = std::iter::once(log.to_owned()).chain(earlier.into_iter().rev());
-    for file in newest_first {
-        let found = last_lines(&open_std(&file)?, missing)?;
-        from_here.insert(0, file);
-        missing -= found.lines.min(missing);
-        if found.from > 0 || missing == 0 {
-            return Ok((from_here, found.from));
-        }
-    }
-    Ok((from_here, 0))
 }
 
 #[cfg(test)]
@@ -410,13 +310,73 @@ mod tests {
         let shown = |n: usize| format!("{n}{}\n", "x".repeat(n % 700));
         let first: String = (0..900).map(line).collect();
         let second: String = (900..1800).map(line).collect();
-        assert!(first.len() as u64 > 3 * BACKWARD_BYTES);
+        assert!(first.len() > 200 << 10, "several blocks");
         fs::write(dir.path().join("0.log.20260101-000000.000"), first).unwrap();
         fs::write(&log, second + "t stdout F begun").unwrap();
         for tail in [0, 1, 2, 100, 899, 900, 901, 1500, 1799, 1800, 5000] {
             let expected: String = (1800 - tail.min(1800)..1800).map(shown).collect();
             let read = read(&log, Options { tail: Some(tail), ..Options::default() }).await;
             assert!(read == expected, "{tail}: {} lines", read.lines().count());
+        }
+    }
+
+    /// A reader of more than the channel takes, so that the sender waits in the middle of the file.
+    struct SlowReader {
+        receiver: mpsc::Receiver<io::Result<Bytes>>,
+        read: Vec<u8>,
+    }
+
+    impl SlowReader {
+        const LINES: usize = 100_000;
+
+        async fn begin(log: &Path, options: Options) -> Self {
+            fs::write(log, "t stdout F tick\n".repeat(Self::LINES)).unwrap();
+            let (sender, mut receiver) = mpsc::channel(1);
+            let log = log.to_owned();
+            tokio::spawn(async move { send(&log, &options, sender, || async { false }).await });
+            Self { read: receiver.recv().await.unwrap().unwrap().into(), receiver }
+        }
+
+        /// What comes after the lines that were there at the beginning.
+        async fn rest(mut self) -> String {
+            while let Some(piece) = self.receiver.recv().await {
+                self.read.extend(piece.unwrap());
+            }
+            let read = String::from_utf8(self.read).unwrap();
+            read.strip_prefix(&"tick\n".repeat(Self::LINES)).expect("all earlier lines").to_owned()
+        }
+    }
+
+    /// Adds a line, and another after each of two rotations.
+    fn go_on(log: &Path, keep: usize) {
+        let mut file = fs::OpenOptions::new().append(true).open(log).unwrap();
+        io::Write::write_all(&mut file, b"t stdout F 0\n").unwrap();
+        for second in 1..=2 {
+            log_files::rotate(log, Timestamp::from_second(second).unwrap(), keep).unwrap();
+            fs::write(log, format!("t stdout F {second}\n")).unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn what_is_written_after_the_request_is_left_out() {
+        for tail in [None, Some(SlowReader::LINES)] {
+            let dir = tempfile::tempdir().unwrap();
+            let log = dir.path().join("0.log");
+            let reader = SlowReader::begin(&log, Options { tail, ..Options::default() }).await;
+            go_on(&log, 2);
+            assert_eq!(reader.rest().await, "", "{tail:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_slow_follower_skips_no_file() {
+        for keep in [5, 2] {
+            let dir = tempfile::tempdir().unwrap();
+            let log = dir.path().join("0.log");
+            let reader =
+                SlowReader::begin(&log, Options { follow: true, ..Options::default() }).await;
+            go_on(&log, keep);
+            assert_eq!(reader.rest().await, "0\n1\n2\n", "{keep} files");
         }
     }
 
@@ -433,6 +393,16 @@ mod tests {
         fs::rename(&log, dir.path().join("0.log.1")).unwrap();
         fs::write(&log, "t stdout F b\n").unwrap();
         assert_eq!(receiver.recv().await.unwrap().unwrap(), "b\n");
+    }
+
+    #[tokio::test]
+    async fn a_log_is_read_in_the_middle_of_its_rotation() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("0.log"), "t stdout F earlier\n").unwrap();
+        fs::write(dir.path().join("1.log"), LOG).unwrap();
+        log_files::rotate(&dir.path().join("1.log"), Timestamp::UNIX_EPOCH, 5).unwrap();
+        let (_, log) = choose(dir.path(), false).unwrap();
+        assert_eq!(read(&log, Options { tail: Some(1), ..Options::default() }).await, "three\n");
     }
 
     #[test]

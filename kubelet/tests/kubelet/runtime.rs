@@ -175,3 +175,17 @@ async fn a_sandbox_that_comes_back_after_its_pod_is_ended() {
     .await
     .expect("the sandbox goes");
 }
+
+#[tokio::test]
+async fn a_rotation_that_was_cut_short_is_finished() {
+    let (mut node, id) = running(json!({})).await;
+    node.stop().await;
+    let uid = node.api.get(APP).unwrap()["metadata"]["uid"].as_str().unwrap().to_owned();
+    let log = node.runtime.config_of(&id).unwrap().log_path;
+    let renamed = node.dir.path().join(format!("logs/default_web_{uid}/{log}.20260101-000000.000"));
+    std::fs::create_dir_all(renamed.parent().unwrap()).unwrap();
+    std::fs::write(renamed, "t stdout F hello\n").unwrap();
+    assert_eq!(node.runtime.asked("ReopenContainerLog"), 0);
+    node.run();
+    eventually("the log is opened anew", || node.runtime.asked("ReopenContainerLog") > 0).await;
+}
