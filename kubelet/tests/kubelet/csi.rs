@@ -149,6 +149,13 @@ impl Scene {
         in_time.unwrap_or_else(|_| panic!("not {what}: {:#?}", journal()));
     }
 
+    /// An event has these words.
+    async fn until_told(&self, words: &str) {
+        let has = |event: &Value| event["message"].as_str().is_some_and(|m| m.contains(words));
+        self.until(&format!("told {words:?}"), || self.api().writes("/events").iter().any(has))
+            .await;
+    }
+
     /// Nothing is mounted, staged or written down any more.
     async fn until_let_go(&self) {
         let notes = self.node.dir.path().join("csi/volumes");
@@ -312,6 +319,21 @@ async fn a_pod_stays_until_its_driver_lets_go_of_its_volume() {
 }
 
 #[tokio::test]
+async fn no_pod_begins_with_a_claim_that_is_being_deleted() {
+    let scene = Scene::start(Options::default()).await;
+    let rules = json!({"spec": {"attachRequired": false}});
+    scene.api().put(&format!("/apis/storage.k8s.io/v1/csidrivers/{NAME}"), rules);
+    scene.provision("Filesystem").await;
+    let mut claim = scene.api().get(CLAIM).unwrap();
+    claim["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+    scene.api().put(CLAIM, claim);
+    let pod = scene.pod(claimed());
+    scene.until_told("PVC \"data\" is being deleted").await;
+    assert_eq!(phase(scene.api().get(&pod).as_ref()), "Pending");
+    assert_eq!(scene.done(), ["CreateVolume"]);
+}
+
+#[tokio::test]
 async fn an_empty_folder_never_takes_a_volumes_place() {
     let mut scene = Scene::start(Options::default()).await;
     let rules = json!({"spec": {"attachRequired": false}});
@@ -327,12 +349,7 @@ async fn an_empty_folder_never_takes_a_volumes_place() {
         threads.spawn(alone).join().unwrap();
     });
     let pod = scene.pod(claimed());
-    let is_told = || {
-        let events = scene.api().writes("/events").into_iter();
-        let mut messages = events.filter_map(|event| Some(event["message"].as_str()?.to_owned()));
-        messages.any(|message| message.contains("mountPropagation Bidirectional"))
-    };
-    scene.until("said what is missing", is_told).await;
+    scene.until_told("mountPropagation Bidirectional").await;
     assert_eq!(phase(scene.api().get(&pod).as_ref()), "Pending");
 }
 

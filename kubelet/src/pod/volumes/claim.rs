@@ -34,6 +34,11 @@ pub async fn find(pod: &Pod, volume: &Volume, objects: &Objects) -> Result<Optio
         let pod_name = format!("{namespace}/{}", pod.name_any());
         claims::check_owner(&claim, &pod_name, &pod.uid().unwrap_or_default())?;
     }
+    // Its protection may have been lifted before this pod came. One that has run is what holds it.
+    let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
+    if claim.metadata.deletion_timestamp.is_some() && phase != Some("Running") {
+        return Err(format!("PVC {name:?} is being deleted"));
+    }
     let bound_to = bound_volume(&claim)?.to_owned();
     let volume = objects.volume(&bound_to).await.map_err(|error| error.to_string())?;
     let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
