@@ -4,24 +4,22 @@
 //! only a cache: sled's flush is no durable sync, so if there is a gap to the log's revisions the
 //! archive is deleted and started over. It is opened some seconds after the first change.
 //!
-//! `o` + key + revision holds the object put there (absent for a deletion); `r` + revision + key
-//! holds the revision of the version before. `m` holds C and L, `k` a check of the encryption key:
-//! objects are encrypted, each with its database key as associated data. Invariant: for every
-//! change with a revision in C+1..=L there is its `r`, and the version that it names.
+//! `c` + revision + resource holds the [record](crate::undo) that ends with that revision, encrypted, with
+//! its database key as associated data. So writes go to the end of the database and removals to its
+//! beginning. `m` holds C and L, `k` a check of the encryption key. Invariant: every change with a revision
+//! in C+1..=L is in a record.
 
 use crate::cipher::Cipher;
-use crate::codec::{Interner, Reader, write_object};
+use crate::codec::Reader;
 use crate::config::StoreConfig;
 use crate::error::{StoreError, caught};
 use crate::event::Event;
 use crate::files::Dirs;
 use crate::metrics::{Metrics, add};
-use crate::object::{Key, Object};
 use crate::root::Root;
+use crate::undo::{self, Undo};
 use crate::view::View;
-use crate::view_cache::set_object;
 use parking_lot::{Mutex, RwLock};
-use std::collections::HashSet;
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Once};
@@ -36,8 +34,7 @@ const PENDING_BYTES: usize = 8 << 20;
 const WRITE_BYTES: usize = 2 << 20;
 const WRITE_AFTER: Duration = Duration::from_secs(1);
 /// After a write the thread pauses for this many times as long, so that the archive does not take
-/// the CPU from current requests. (sled costs 24 us for a 1 KiB change, the rest of the store 16
-/// us.)
+/// the CPU from current requests.
 const PAUSE_FACTOR: u32 = 3;
 /// Opening is delayed so that it does not slow down the start.
 const OPEN_AFTER: Duration = Duration::from_secs(3);
@@ -45,9 +42,8 @@ const OPEN_AFTER: Duration = Duration::from_secs(3);
 const OVERLOAD_PAUSE: Duration = Duration::from_secs(5);
 /// How often `on_idle` is called when there are no events.
 const IDLE: Duration = Duration::from_secs(30);
-/// The archive's directory in `history/`. Other files there are unencrypted archives of older
-/// releases and are removed.
-const ENCRYPTED_DIR: &str = "sealed";
+/// The archive's directory in `history/`, named by its format. Whatever else is there is removed.
+const DIR: &str = "3";
 /// Bytes of an event beside its objects.
 const EVENT_OVERHEAD: usize = 512;
 
@@ -104,7 +100,7 @@ impl Archive {
         let database = Database::default();
         let mut worker = Worker {
             store_dir: config.dir.clone(),
-            dir: Dirs::of(&config.dir).history.join(ENCRYPTED_DIR),
+            dir: Dirs::of(&config.dir).history.join(DIR),
             cache_bytes: config.archive_cache_bytes,
             keep_revisions: config.archive_revisions,
             database: database.clone(),
@@ -116,7 +112,7 @@ impl Archive {
         let thread = std::thread::Builder::new()
             .name("store-archive".into())
             .spawn(move || {
-                worker.remove_unencrypted();
+                worker.remove_other_formats();
                 while let Err(error) = caught("store-archive", || {
                     worker.run(&received, &on_idle);
                     Ok(())
@@ -200,44 +196,17 @@ fn read_root(
     if revision < span.complete_since || view.revision() > span.last {
         return Ok(None);
     }
-    let mut root = (*view.0).clone();
-    let mut names = Interner::default();
-    let mut seen = HashSet::new();
-    let from = revision_key(revision + 1, &[]);
-    let until = revision_key(view.revision() + 1, &[]);
-    for change in database.range(from..until) {
-        let (change, before) = change?;
-        let Some(key) = read_key(&change[9..]).filter(|key| &*key.resource == resource) else {
-            continue;
-        };
-        // The first change of a key after the revision names the version at the revision.
-        if !seen.insert(key.clone()) {
-            continue;
-        }
-        match read_version((database, cipher), &key, &before, &mut names)? {
-            Some(object) => set_object(&mut root, &key, object),
-            None => return Ok(None),
+    let mut undo = Undo::new(&view.0, resource, revision);
+    for record in database.range(record_key(revision + 1, "")..record_key(span.last + 1, "")) {
+        let (place, sealed) = record?;
+        if place.get(RESOURCE_AT..) == Some(resource.as_bytes())
+            && cipher.open(&sealed, &place).and_then(|block| undo.add(&block)).is_none()
+        {
+            return Ok(None);
         }
     }
-    root.revision = revision;
-    Ok(Some(root))
-}
-
-/// The version with this revision, Some(None) for 0 (there was none), None if it is missing.
-fn read_version(
-    (database, cipher): (&sled::Db, &Cipher),
-    key: &Key,
-    revision: &[u8],
-    names: &mut Interner,
-) -> sled::Result<Option<Option<Arc<Object>>>> {
-    let revision = u64::from_be_bytes(revision.try_into().unwrap_or_default());
-    if revision == 0 {
-        return Ok(Some(None));
-    }
-    let place = object_key(&key_bytes(key), revision);
-    let Some(sealed) = database.get(&place)? else { return Ok(None) };
-    let Some(bytes) = cipher.open(&sealed, &place) else { return Ok(None) };
-    Ok(Reader::new(&bytes).object(names).ok().map(|object| Some(Arc::new(object))))
+    // The oldest records may have been removed meanwhile.
+    Ok((revision >= read_span(database)?.complete_since).then(|| undo.finish()))
 }
 
 /// What the archive covers: changes after `complete_since` up to `last`.
@@ -254,26 +223,11 @@ fn read_span(database: &sled::Db) -> sled::Result<Span> {
     Ok(Span { complete_since: next(), last: next() })
 }
 
-fn key_bytes(key: &Key) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(64);
-    for part in [&key.resource, &key.namespace, &key.name] {
-        bytes.extend_from_slice(part.as_bytes());
-        bytes.push(0);
-    }
-    bytes
-}
+/// Where the resource stands in a [`record_key`].
+const RESOURCE_AT: usize = 1 + size_of::<u64>();
 
-fn read_key(bytes: &[u8]) -> Option<Key> {
-    let mut parts = bytes.split(|byte| *byte == 0).map(|part| std::str::from_utf8(part).ok());
-    Some(Key::new(parts.next()??, parts.next()??, parts.next()??))
-}
-
-fn object_key(key: &[u8], revision: u64) -> Vec<u8> {
-    [b"o", key, &revision.to_be_bytes()].concat()
-}
-
-fn revision_key(revision: u64, key: &[u8]) -> Vec<u8> {
-    [b"r", &revision.to_be_bytes()[..], key].concat()
+fn record_key(last: u64, resource: &str) -> Vec<u8> {
+    [b"c", &last.to_be_bytes()[..], resource.as_bytes()].concat()
 }
 
 struct Worker {
@@ -350,9 +304,13 @@ impl Worker {
             self.span = Span { complete_since: first - 1, last: first - 1 };
         }
         let mut batch = sled::Batch::default();
-        let new = events.iter().filter(|event| event.revision > self.span.last);
-        new.for_each(|event| self.add(&mut batch, event));
-        self.span.last = events.last().map_or(self.span.last, |last| last.revision);
+        let new = &events[events.partition_point(|event| event.revision <= self.span.last)..];
+        for record in undo::records(new) {
+            let (place, mut sealed) = (record_key(record.last, &record.resource), Vec::new());
+            self.cipher.seal(&mut sealed, |out| out.extend(record.block), |_, _| place.clone());
+            batch.insert(place, sealed);
+        }
+        self.span.last = new.last().map_or(self.span.last, |last| last.revision);
         self.compact(&database, &mut batch)?;
         let mut span = Vec::with_capacity(16);
         span.extend_from_slice(&self.span.complete_since.to_le_bytes());
@@ -361,31 +319,14 @@ impl Worker {
         database.apply_batch(batch)
     }
 
-    fn add(&self, batch: &mut sled::Batch, event: &Event) {
-        let key = key_bytes(&event.object.key);
-        let before = event.previous.as_ref().map_or(0, |previous| previous.revision);
-        batch.insert(revision_key(event.revision, &key), &before.to_be_bytes());
-        if let Some(previous) = &event.previous {
-            // The newest version is in memory; it is written once it is no longer the newest.
-            let place = object_key(&key, previous.revision);
-            let mut sealed = Vec::with_capacity(previous.json_len() + 256);
-            let write = |out: &mut Vec<u8>| write_object(out, previous);
-            self.cipher.seal(&mut sealed, write, |_, _| place.clone());
-            batch.insert(place, sealed);
-        }
-    }
-
-    /// Removes the oldest changes beyond the limit, and the versions that they replaced.
+    /// Removes the oldest records beyond the limit.
     fn compact(&mut self, database: &sled::Db, batch: &mut sled::Batch) -> sled::Result<()> {
         let horizon = self.span.last.saturating_sub(self.keep_revisions);
         if horizon <= self.span.complete_since {
             return Ok(());
         }
-        for change in database.range(revision_key(0, &[])..revision_key(horizon + 1, &[])) {
-            let (change, before) = change?;
-            let before = u64::from_be_bytes(before.as_ref().try_into().unwrap_or_default());
-            batch.remove(object_key(&change[9..], before));
-            batch.remove(change);
+        for place in database.range(record_key(0, "")..record_key(horizon + 1, "")).keys() {
+            batch.remove(place?);
         }
         self.span.complete_since = horizon;
         Ok(())
@@ -418,7 +359,7 @@ impl Worker {
         Ok(database)
     }
 
-    fn remove_unencrypted(&self) {
+    fn remove_other_formats(&self) {
         let Some(Ok(found)) = self.dir.parent().map(std::fs::read_dir) else { return };
         for entry in found.flatten().filter(|entry| entry.path() != self.dir) {
             let path = entry.path();

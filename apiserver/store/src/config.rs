@@ -64,7 +64,7 @@ impl StoreConfig {
             remember_entries: 1 << 13,
             archive: true,
             archive_revisions: 100_000,
-            archive_cache_bytes: 8 << 20,
+            archive_cache_bytes: 1 << 20,
         }
     }
 

@@ -54,6 +54,7 @@ mod status;
 mod store;
 mod text;
 mod transfer;
+mod undo;
 mod upkeep;
 mod view;
 mod view_cache;

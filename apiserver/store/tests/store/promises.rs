@@ -2,8 +2,8 @@
 
 use crate::common::{apply, config, create, delete, object, pod, put, value_of};
 use rkube_store::{
-    Command, EventKind, Lagged, Outcome, Precondition, Scope, Store, StoreConfig, StoreError,
-    ViewError, WatchError, WatchType, Write,
+    Command, EventKind, Key, Lagged, Outcome, Precondition, Scope, Store, StoreConfig, StoreError,
+    View, ViewError, WatchError, WatchType, Write,
 };
 use std::time::{Duration, Instant};
 
@@ -304,6 +304,38 @@ async fn the_archive_reaches_behind_the_history() {
     apply(&store, put(&pod("x", "p1"), "91")).await;
     assert_eq!(store.status().revision, 91);
     check_current(&store).await;
+}
+
+#[tokio::test]
+async fn every_archived_revision_is_what_it_was() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::open(StoreConfig { history_bytes: 1, ..config(dir.path()) }).unwrap();
+    let resources = ["pods", "podtemplates"];
+    let mut views = vec![store.view()];
+    // Several changes a revision, and more bytes in some revisions than a record takes.
+    for round in 0..60_usize {
+        let write = |n: usize| {
+            let key = Key::new(resources[n % 5 / 4], ["", "x"][n % 2], &format!("p{}", n % 13));
+            match store.view().get(&key) {
+                Some(_) if n.is_multiple_of(3) => Write::Delete(key),
+                _ => Write::Put(key.clone(), object(&key, &format!("{n} ").repeat(n % 7 * 300))),
+            }
+        };
+        let writes = (round * 7..=round * 7 + round % 6).map(write).collect();
+        apply(&store, Command::unconditional(0, writes)).await;
+        views.push(store.view());
+    }
+    for (view, resource) in views.iter().flat_map(|view| resources.map(|name| (view, name))) {
+        let scope = Scope::all(resource);
+        let all = |view: &View| -> Vec<_> {
+            view.range(&scope, None)
+                .map(|o| (o.key.clone(), o.created_revision, o.json()))
+                .collect()
+        };
+        let read = store.view_at(view.revision(), resource).await.unwrap();
+        assert!(all(&read) == all(view), "{resource} at {}", view.revision());
+    }
+    store.shutdown().await.unwrap();
 }
 
 #[tokio::test]
