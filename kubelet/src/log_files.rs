@@ -1,7 +1,8 @@
 //! A container's log on disk: its lines, its files and their rotation.
 //!
 //! The runtime writes lines `<time> <stream> <P|F> <text>` to `<attempt>.log`, where `P` is a piece of
-//! a line that goes on. A rotation renames that file, and until the runtime has opened it anew there is none of that name.
+//! a line that goes on. A rotation renames that file, and until the runtime has opened it anew
+//! there is none of that name.
 
 use jiff::Timestamp;
 use nix::fcntl::OFlag;
