@@ -1,5 +1,6 @@
 //! The files in which the runtime notes what a network's plugins did for a sandbox. It reads them to undo that.
 
+use crate::files::names;
 use serde::de::IgnoredAny;
 use std::fs;
 use std::io;
@@ -27,10 +28,9 @@ pub fn forget_torn(dir: &Path, sandbox: &str) -> io::Result<()> {
 
 /// Their names are `NETWORK-SANDBOX-INTERFACE`.
 fn of(dir: &Path, sandbox: &str) -> impl Iterator<Item = PathBuf> {
-    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    entries
-        .filter(move |entry| entry.file_name().to_string_lossy().split('-').any(|id| id == sandbox))
-        .map(|entry| entry.path())
+    names(dir)
+        .filter(move |name| name.split('-').any(|id| id == sandbox))
+        .map(|name| dir.join(name))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Small files that outlive the machine's power.
+//! Folders, and small files that outlive the machine's power.
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -33,6 +33,12 @@ pub fn sync(dir: &Path) -> io::Result<()> {
 /// The disk's.
 pub fn remove_if_there(file: &Path) -> io::Result<()> {
     fs::remove_file(file).or_else(|error| if is_missing(&error) { Ok(()) } else { Err(error) })
+}
+
+/// The names in a folder; none if there is no folder.
+pub fn names(dir: &Path) -> impl Iterator<Item = String> + use<> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().into_string().ok())
 }
 
 fn is_missing(error: &io::Error) -> bool {

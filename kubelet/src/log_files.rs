@@ -4,6 +4,7 @@
 //! a line that goes on. A rotation renames that file, and until the runtime has opened it anew
 //! there is none of that name.
 
+use crate::files::names;
 use jiff::Timestamp;
 use nix::fcntl::OFlag;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
@@ -136,11 +137,6 @@ pub fn files(log: &Path) -> Vec<PathBuf> {
         names(dir).filter(|other| other.starts_with(&*name)).map(|name| dir.join(name)).collect();
     files.sort_by_cached_key(|file| (file == log, file.clone()));
     files
-}
-
-fn names(dir: &Path) -> impl Iterator<Item = String> {
-    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().into_string().ok())
 }
 
 /// Renames a log and removes the oldest beyond `keep` files, the new one included.

@@ -6,6 +6,7 @@ use crate::cgroup::{self, Cgroups};
 use crate::cni_results;
 use crate::config::KubeletConfig;
 use crate::csi;
+use crate::files::names;
 use crate::mounts;
 use crate::pod::volumes;
 use crate::processes::{self, Process};
@@ -259,12 +260,6 @@ fn sandbox_of(file: &Path) -> Option<String> {
     file.file_name()?.to_str()?.parse::<std::net::IpAddr>().ok()?;
     let text = fs::read_to_string(file).ok()?;
     Some(text.lines().next()?.trim().to_owned())
-}
-
-/// The names in a folder; none if there is no folder.
-fn names(dir: &Path) -> impl Iterator<Item = String> + use<> {
-    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().into_string().ok())
 }
 
 /// The id in a folder's name: containerd hides a folder before it removes it, and may die in between.

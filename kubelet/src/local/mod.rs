@@ -27,7 +27,7 @@ mod users;
 
 use crate::config::KubeletConfig;
 use crate::eviction::thresholds::disk_reserve;
-use crate::files::sync;
+use crate::files::{names, sync};
 use crate::node::machine::storage;
 use device::Device;
 use folder::Folder;
@@ -380,11 +380,6 @@ fn discard(home: &Path) -> io::Result<()> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
-}
-
-fn names(dir: &Path) -> impl Iterator<Item = String> + use<> {
-    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().into_string().ok())
 }
 
 /// A name comes from a request and becomes a folder's.

@@ -42,6 +42,15 @@ impl Scene {
         scene
     }
 
+    /// With a claim's volume, of a driver that needs no attachment.
+    async fn without_attaching(mode: &str) -> Self {
+        let scene = Self::start(Options::default()).await;
+        let rules = json!({"spec": {"attachRequired": false}});
+        scene.api().put(&format!("/apis/storage.k8s.io/v1/csidrivers/{NAME}"), rules);
+        scene.provision(mode).await;
+        scene
+    }
+
     fn folder(&self) -> PathBuf {
         self.node.dir.path().join("kubelet")
     }
@@ -267,10 +276,7 @@ async fn a_claims_volume_comes_to_a_pod_and_leaves_no_trace() {
 
 #[tokio::test]
 async fn an_agent_or_a_driver_that_dies_in_a_call_does_it_again() {
-    let mut scene = Scene::start(Options::default()).await;
-    let rules = json!({"spec": {"attachRequired": false}});
-    scene.api().put(&format!("/apis/storage.k8s.io/v1/csidrivers/{NAME}"), rules);
-    scene.provision("Filesystem").await;
+    let mut scene = Scene::without_attaching("Filesystem").await;
     let orders = scene.driver.pool.orders();
 
     orders.give("NodeStageVolume", &Order::HoldBefore).unwrap();
@@ -299,10 +305,7 @@ async fn an_agent_or_a_driver_that_dies_in_a_call_does_it_again() {
 
 #[tokio::test]
 async fn a_pod_stays_until_its_driver_lets_go_of_its_volume() {
-    let mut scene = Scene::start(Options::default()).await;
-    let rules = json!({"spec": {"attachRequired": false}});
-    scene.api().put(&format!("/apis/storage.k8s.io/v1/csidrivers/{NAME}"), rules);
-    scene.provision("Filesystem").await;
+    let mut scene = Scene::without_attaching("Filesystem").await;
     let pod = scene.pod(claimed());
     let running = scene.api().until(&pod, "running", |pod| phase(pod) == "Running").await;
     drop(scene.serving.take());
@@ -320,10 +323,7 @@ async fn a_pod_stays_until_its_driver_lets_go_of_its_volume() {
 
 #[tokio::test]
 async fn no_pod_begins_with_a_claim_that_is_being_deleted() {
-    let scene = Scene::start(Options::default()).await;
-    let rules = json!({"spec": {"attachRequired": false}});
-    scene.api().put(&format!("/apis/storage.k8s.io/v1/csidrivers/{NAME}"), rules);
-    scene.provision("Filesystem").await;
+    let scene = Scene::without_attaching("Filesystem").await;
     let mut claim = scene.api().get(CLAIM).unwrap();
     claim["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
     scene.api().put(CLAIM, claim);
@@ -335,10 +335,7 @@ async fn no_pod_begins_with_a_claim_that_is_being_deleted() {
 
 #[tokio::test]
 async fn an_empty_folder_never_takes_a_volumes_place() {
-    let mut scene = Scene::start(Options::default()).await;
-    let rules = json!({"spec": {"attachRequired": false}});
-    scene.api().put(&format!("/apis/storage.k8s.io/v1/csidrivers/{NAME}"), rules);
-    scene.provision("Filesystem").await;
+    let mut scene = Scene::without_attaching("Filesystem").await;
     // A driver whose mounts nobody else sees, as without `mountPropagation: Bidirectional`.
     drop(scene.serving.take());
     std::thread::scope(|threads| {
@@ -355,10 +352,7 @@ async fn an_empty_folder_never_takes_a_volumes_place() {
 
 #[tokio::test]
 async fn a_container_gets_a_drivers_block_device() {
-    let scene = Scene::start(Options::default()).await;
-    let rules = json!({"spec": {"attachRequired": false}});
-    scene.api().put(&format!("/apis/storage.k8s.io/v1/csidrivers/{NAME}"), rules);
-    scene.provision("Block").await;
+    let scene = Scene::without_attaching("Block").await;
     let devices = json!([{"name": "v", "devicePath": "/dev/data"}]);
     let container = json!({"name": "app", "image": "web:1", "volumeDevices": devices});
     let mut volume = claimed();
@@ -402,10 +396,7 @@ async fn an_inline_volume_lives_with_its_pod() {
 
 #[tokio::test]
 async fn a_volume_grows_under_its_pod() {
-    let scene = Scene::start(Options::default()).await;
-    let rules = json!({"spec": {"attachRequired": false}});
-    scene.api().put(&format!("/apis/storage.k8s.io/v1/csidrivers/{NAME}"), rules);
-    scene.provision("Filesystem").await;
+    let scene = Scene::without_attaching("Filesystem").await;
     let pod = scene.pod(claimed());
     scene.api().until(&pod, "ready", |pod| condition(pod, "Ready") == "True").await;
 

@@ -12,6 +12,7 @@
 
 use super::mounter::run;
 use super::source::{files_path, is_shown};
+use crate::files::names;
 use crate::mounts::unmount_below;
 use k8s_openapi::api::core::v1::ImageVolumeSource;
 use rkube_cri::{Runtime, View};
@@ -103,7 +104,7 @@ pub async fn let_go(runtime: &dyn Runtime, pod_dir: &Path, uid: &str) -> Result<
 
 /// Ids of all images that pods have mounted.
 pub fn in_use(pods: &Path) -> BTreeSet<String> {
-    let pods = names(pods).into_iter().map(|uid| pods.join(uid));
+    let pods = names(pods).map(|uid| pods.join(uid));
     let notes = pods.flat_map(|pod| {
         volumes(&pod).into_iter().filter_map(move |volume| read(&home(&pod, &volume)))
     });
@@ -115,12 +116,7 @@ fn home(pod_dir: &Path, volume: &str) -> PathBuf {
 }
 
 fn volumes(pod_dir: &Path) -> Vec<String> {
-    names(&pod_dir.join("images"))
-}
-
-fn names(dir: &Path) -> Vec<String> {
-    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
+    names(&pod_dir.join("images")).collect()
 }
 
 fn read(home: &Path) -> Option<Note> {
