@@ -17,6 +17,8 @@ const HARD: &str = "memory.available<100Mi,nodefs.available<10%,nodefs.inodesFre
 const PID_MAX_LIMIT: i64 = 1 << 22;
 /// Critical pods end last; both stages fit into the time that systemd gives a service.
 const SHUTDOWN_GRACE: &str = "0=45,2000000000=15";
+/// Half of the timeout of a call that creates a sandbox or a container.
+const START_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Settings of one node's kubelet. Keys of the configuration file are the flags in camelCase.
 #[derive(Debug, Clone, clap::Args, Serialize, Deserialize)]
@@ -79,6 +81,9 @@ pub struct KubeletConfig {
     /// The cluster's id: pods that another cluster left behind are never judged by this one's list.
     #[arg(skip)]
     pub cluster_id: String,
+    /// Time without a completed start after which the node reports `PodStartStalled`.
+    #[arg(skip = START_STALL_TIMEOUT)]
+    pub start_stall_timeout: Duration,
     /// CPUs that this node offers, as a quantity; all of the machine's if not set.
     #[arg(long, env = "RKUBE_NODE_CPU")]
     pub node_cpu: Option<String>,
@@ -164,6 +169,7 @@ impl Default for KubeletConfig {
             cluster_dns: vec![IpAddr::from([10, 43, 0, 10])],
             cluster_domain: "cluster.local".into(),
             cluster_id: String::new(),
+            start_stall_timeout: START_STALL_TIMEOUT,
             node_cpu: None,
             node_memory: None,
             image_gc_high_percent: 85,

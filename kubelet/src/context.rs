@@ -15,6 +15,7 @@ use crate::owners::Owners;
 use crate::pod::env::Place;
 use crate::pod::prober::Prober;
 use crate::recorder::Recorder;
+use crate::starts::Starts;
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Client;
@@ -25,7 +26,7 @@ use rkube_process::Tasks;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
 /// What the node's network does for its pods.
 #[async_trait]
@@ -73,9 +74,6 @@ pub enum Leaving {
     Told,
 }
 
-/// Pods that may be in the midst of starting at once: more make each start later and none earlier.
-const STARTS: usize = 4;
-
 /// Shared by workers, server and housekeeping.
 pub struct Context {
     /// Settings.
@@ -112,8 +110,8 @@ pub struct Context {
     pub place: Place,
     /// What the pods have taken of the node.
     pub allocations: Allocations,
-    /// Pods in the midst of starting.
-    pub starts: Arc<Semaphore>,
+    /// Sandboxes and containers that are starting or queued.
+    pub starts: Starts,
     /// The owner of what runs for long.
     pub tasks: Tasks,
     /// Which pod a container or sandbox belongs to, by id.
@@ -146,7 +144,7 @@ impl Context {
             dra: Dra::new(&config, client.clone(), &boot_id()),
             pressures: watch::Sender::default(),
             leaving: watch::Sender::default(),
-            starts: Arc::new(Semaphore::new(STARTS)),
+            starts: Starts::new(config.start_stall_timeout),
             allocations: Allocations::default(),
             owners: Mutex::default(),
             config,
@@ -159,11 +157,6 @@ impl Context {
             place,
             tasks,
         }
-    }
-
-    /// Whether the runtime may be making something for a pod.
-    pub fn is_starting_pods(&self) -> bool {
-        self.starts.available_permits() < STARTS
     }
 
     /// Notes which pod a container or sandbox belongs to, so that its end reaches the right worker;

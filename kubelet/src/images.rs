@@ -8,13 +8,12 @@ use crate::node::images::reported;
 use crate::objects::Objects;
 use crate::pod::mounted;
 use crate::recorder::Recorder;
+use crate::turns::Turns;
 use k8s_openapi::api::core::v1::{Container, ContainerImage, Pod};
 use kube::ResourceExt;
-use parking_lot::Mutex;
 use rkube_cri::config::AuthConfig;
 use rkube_cri::{CriError, Image, Runtime};
 use rkube_runtime::EventType;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
@@ -36,7 +35,7 @@ pub struct Images {
     runtime: Arc<dyn Runtime>,
     objects: Arc<Objects>,
     recorder: Recorder,
-    turns: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
+    turns: Turns,
     /// What the node's status tells of them; None until they were listed.
     reported: watch::Sender<Option<Vec<ContainerImage>>>,
     /// One has come or gone since they were listed.
@@ -47,7 +46,7 @@ impl Images {
     /// Images of one runtime.
     pub fn new(runtime: Arc<dyn Runtime>, objects: Arc<Objects>, recorder: Recorder) -> Self {
         let (reported, changed) = (watch::Sender::new(None), AtomicBool::new(true));
-        Self { runtime, objects, recorder, turns: Mutex::default(), reported, changed }
+        Self { runtime, objects, recorder, turns: Turns::default(), reported, changed }
     }
 
     /// All images on the node; its status tells of them from now on.
@@ -137,8 +136,7 @@ impl Images {
     ) -> Result<String, ImageError> {
         let name = Some(container.name.as_str());
         let waited = Instant::now();
-        let turn = self.turns.lock().entry(image.to_owned()).or_default().clone();
-        let _turn = turn.lock().await;
+        let _turn = self.turns.take(image).await;
         if policy != "Always"
             && let Some(found) = self.look(image).await?
         {

@@ -34,6 +34,7 @@ pub mod processes;
 mod recorder;
 pub mod server;
 pub mod shutdown;
+mod starts;
 mod turns;
 mod usage;
 

@@ -90,6 +90,15 @@ pub fn servers(cluster: &Cluster) -> Vec<i32> {
     })
 }
 
+/// The registry of `rkube up`.
+pub fn registries(cluster: &Cluster) -> Vec<i32> {
+    let data_dir = cluster.data_dir().display().to_string();
+    pids(|process| {
+        let is_ours = process.arguments.iter().any(|argument| argument.starts_with(&data_dir));
+        is_ours && process.program() == "docker-registry"
+    })
+}
+
 fn everything(cluster: &Cluster) -> BTreeSet<String> {
     let all = processes::all();
     let mut found = BTreeSet::new();

@@ -1,6 +1,7 @@
 //! Nodes under random deaths: agents, containerd, shims, containers and the API server are killed,
 //! alone and in pairs, while pods come and go. Containers that nobody killed notice nothing, a Service
-//! stays full, and nothing of the dead is left on the nodes.
+//! stays full, and nothing of the dead is left on the nodes. A new pod always starts, also after slow pulls
+//! and after many containers have exited together.
 //!
 //! `make soak-nodes` does so for as long as one likes (ROUNDS or MINUTES, and the SEED that an earlier
 //! run has printed).
@@ -14,6 +15,7 @@ mod rounds;
 #[path = "../common/run.rs"]
 #[allow(dead_code, reason = "the end-to-end tests use more of it")]
 mod run;
+mod starts;
 
 use cluster::Cluster;
 use libtest_mimic::{Arguments, Trial};

@@ -4,15 +4,20 @@ use crate::cluster::Cluster;
 use crate::deaths::{Deaths, Victim};
 use crate::inventory::Inventory;
 use crate::run::eventually;
+use crate::starts;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::time::{Duration, Instant};
 
-const NS: &str = "soak";
+pub const NS: &str = "soak";
 /// Containers that nobody kills, behind a Service.
 const STEADY: usize = 4;
 /// Pods that a round brings; each goes two rounds later.
 const PASSING: usize = 3;
+const SECOND_CONTAINER: &str =
+    r#",{"name":"idle","image":"registry.rkube.local/web:1","command":["sleep","9999"]}"#;
+/// Rounds between two checks that every node starts a new pod.
+const START_CHECK_INTERVAL: u32 = 5;
 /// After so many rounds nothing dies or starts for a while, and everything of the passing pods has to
 /// go: an agent that dies again and again, or always has pods to start, cleans up late.
 const STRETCH: u32 = 25;
@@ -51,7 +56,11 @@ pub fn run(cluster: &Cluster) {
     } {
         soak.round += 1;
         soak.play();
+        if soak.round.is_multiple_of(START_CHECK_INTERVAL) {
+            starts::assert_new_pods_start(cluster, &format!("round-{}", soak.round));
+        }
         if soak.round.is_multiple_of(STRETCH) {
+            starts::burst(cluster, soak.round / STRETCH);
             soak.rest();
         }
     }
@@ -105,13 +114,14 @@ impl Soak<'_> {
         self.check();
     }
 
-    /// Brings a few pods, a name each that says in which round.
+    /// Creates a few pods that are named after the round. The first one has two containers.
     fn bring_pods(&self) {
         let pod = |index| {
+            let second = if index == 0 { SECOND_CONTAINER } else { "" };
             format!(
                 r#"{{"apiVersion":"v1","kind":"Pod","metadata":{{"name":"passing-{0}-{index}",
 "labels":{{"app":"passing","round":"{0}"}}}},"spec":{{"terminationGracePeriodSeconds":1,
-"containers":[{{"name":"web","image":"registry.rkube.local/web:1"}}]}}}}"#,
+"containers":[{{"name":"web","image":"registry.rkube.local/web:1"}}{second}]}}}}"#,
                 self.round
             )
         };

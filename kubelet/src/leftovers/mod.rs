@@ -127,7 +127,7 @@ async fn look(
 ) -> bool {
     // In this order: what was there and has an owner is known by then.
     let Some(found) = blocking(machine, Machine::look).await else { return false };
-    let is_idle = !context.is_starting_pods();
+    let is_idle = !context.starts.any_pending();
     let Some(owners) = owners(context, known).await else { return false };
     let strays = strays(found, &owners);
     for trace in suspects.see(strays, Instant::now(), is_idle) {

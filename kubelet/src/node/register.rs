@@ -10,7 +10,7 @@
 
 use super::lease;
 use super::machine::{Free, Machine};
-use super::status::{View, node_status, not_ready, says_the_same};
+use super::status::{POD_START_STALLED, View, node_status, not_ready, says_the_same};
 use crate::config::KubeletConfig;
 use crate::context::{Context, Leaving};
 use jiff::Timestamp;
@@ -142,6 +142,13 @@ async fn look(context: &Context, view: &mut View) {
     }
     let answer = runtime.status().await.map_err(|error| error.to_string());
     view.on_runtime(answer, Instant::now());
+    let stall = context.starts.stall(Instant::now());
+    if let Some(why) = stall.as_ref().filter(|_| stall != view.start_stall) {
+        tracing::error!(why, "failed to start pods");
+        let node = &context.config.node_name;
+        context.recorder.node(node, EventType::Warning, POD_START_STALLED, why);
+    }
+    view.start_stall = stall;
     view.free = Free::look(&context.config.data_dir);
     let volumes = context.volumes.clone();
     if let Ok(bytes) = tokio::task::spawn_blocking(move || volumes.free_bytes()).await {

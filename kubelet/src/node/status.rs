@@ -20,6 +20,8 @@ pub const VERSION: &str = rkube_api::version::FULL;
 /// A runtime that has answered within this time is as it said then: containers run on without it,
 /// and one that died is soon started again.
 const RUNTIME_GRACE: Duration = Duration::from_secs(30);
+/// The condition, and the reason of the event, of a node whose starts make no progress.
+pub const POD_START_STALLED: &str = "PodStartStalled";
 
 /// What a status is made from.
 #[derive(Debug, Clone, Default)]
@@ -40,6 +42,8 @@ pub struct View {
     pub answered: Option<Instant>,
     /// The last question to the runtime was left without an answer.
     pub is_unanswered: bool,
+    /// Describes the stall while starts make no progress.
+    pub start_stall: Option<String>,
     /// The machine shuts down.
     pub is_leaving: bool,
     /// The range of addresses for the node's pods.
@@ -173,11 +177,22 @@ fn conditions(view: &View, before: Option<&NodeStatus>, now: Timestamp) -> Vec<N
         ),
         Some(why) => ("Ready", "False", "KubeletNotReady".to_owned(), why),
     };
-    let all =
-        [pressure(Pressure::Memory), pressure(Pressure::Disk), pressure(Pressure::Pids), ready];
+    let known = || before.and_then(|s| s.conditions.as_ref()).into_iter().flatten();
+    // Only a node that has stalled has this condition. Ready stays last, where scripts expect it.
+    let stalled = match &view.start_stall {
+        Some(why) => Some(("True", "RuntimeNotResponding", why.as_str())),
+        None if known().any(|c| c.type_ == POD_START_STALLED) => {
+            Some(("False", "PodStartsProgressing", "no sandbox or container start is stalled"))
+        }
+        None => None,
+    };
+    let stalled = stalled.map(|(status, reason, message)| {
+        (POD_START_STALLED, status, reason.to_owned(), message.to_owned())
+    });
+    let pressures = [Pressure::Memory, Pressure::Disk, Pressure::Pids].map(pressure);
+    let all = pressures.into_iter().chain(stalled).chain([ready]);
     all.map(|(name, status, reason, message)| {
-        let known = before.and_then(|s| s.conditions.as_ref()).into_iter().flatten();
-        let mut same = known.filter(|c| c.type_ == name && c.status == status);
+        let mut same = known().filter(|c| c.type_ == name && c.status == status);
         let since = same.find_map(|c| c.last_transition_time.clone());
         NodeCondition {
             type_: name.to_owned(),
@@ -188,7 +203,7 @@ fn conditions(view: &View, before: Option<&NodeStatus>, now: Timestamp) -> Vec<N
             last_transition_time: Some(since.unwrap_or(Time(now))),
         }
     })
-    .to_vec()
+    .collect()
 }
 
 /// Why pods can't run here; none if they can.

@@ -21,6 +21,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, PodStatus, ResourceRequirements};
 use kube::ResourceExt;
 use kube::api::{Api, DeleteParams, Patch, PatchParams, Preconditions};
+use rkube_cri::config::{ContainerConfig, PodSandboxConfig};
 use rkube_cri::{self as cri, ContainerState, Sandbox};
 use rkube_runtime::EventType;
 use std::collections::BTreeMap;
@@ -29,22 +30,19 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::OwnedSemaphorePermit;
+use tokio_util::sync::CancellationToken;
 
 /// What a container has at least between TERM and KILL after a hook: a failed one, or one that used up
 /// the grace period.
 const GRACE_AFTER_HOOK_SECONDS: i64 = 2;
-
-/// The right to be in the midst of starting; shared by a pod's starts.
-pub type Permit = Option<Arc<OwnedSemaphorePermit>>;
 
 /// What came of an action.
 #[derive(Debug)]
 pub enum Outcome {
     Prepared(Result<(), String>),
     Pulled { container: String, result: Result<String, crate::images::ImageError> },
-    SandboxRun { result: Result<Sandbox, String>, permit: Permit },
-    Started { container: String, result: Result<cri::Container, StartFailure>, permit: Permit },
+    SandboxRun(Result<Sandbox, String>),
+    Started { container: String, result: Result<cri::Container, StartFailure> },
     Resized { done: Vec<(String, ResourceRequirements)>, result: Result<(), String> },
     Looked { id: String, found: Option<cri::Container> },
     Removed(String),
@@ -84,7 +82,8 @@ pub struct Job {
     pub context: Arc<Context>,
     pub pod: Arc<Pod>,
     pub sandbox: Option<Sandbox>,
-    pub permit: Permit,
+    /// Fires when the pod begins to terminate. It cancels queued starts and postStart hooks.
+    pub terminating: CancellationToken,
     /// The status that the API has.
     pub known: Option<PodStatus>,
 }
@@ -182,26 +181,21 @@ impl Job {
         Outcome::Pulled { container, result }
     }
 
-    async fn permit(&self) -> Permit {
-        if self.permit.is_some() {
-            return self.permit.clone();
-        }
-        self.context.starts.clone().acquire_owned().await.ok().map(Arc::new)
-    }
-
     // --- sandbox ---
 
     async fn run_sandbox(self, attempt: u32) -> Outcome {
-        let permit = self.permit().await;
-        let result = self.try_sandbox(attempt).await;
+        let Some(result) = self.try_sandbox(attempt).await.transpose() else {
+            return Outcome::Nothing;
+        };
         if let Err(error) = &result {
             let message = format!("Failed to create pod sandbox: {error}");
             self.warn("FailedCreatePodSandBox", message);
         }
-        Outcome::SandboxRun { result, permit }
+        Outcome::SandboxRun(result)
     }
 
-    async fn try_sandbox(&self, attempt: u32) -> Result<Sandbox, String> {
+    /// Returns None if the pod began to terminate while the start was queued.
+    async fn try_sandbox(&self, attempt: u32) -> Result<Option<Sandbox>, String> {
         let (context, uid) = (&self.context, self.uid());
         let handler =
             context.objects.runtime_handler(&self.pod).await.map_err(|e| e.to_string())?;
@@ -210,17 +204,9 @@ impl Job {
         for message in demands::without_effect(&demands, &able) {
             self.warn("FieldWithoutEffect", message);
         }
-        let limits = resources::pod_limits(&self.pod);
-        self.change_cgroup(move |cgroups, pod| cgroups.create(pod, &limits))
-            .await
-            .map_err(|e| format!("make cgroup of pod {uid}: {e}"))?;
-        self.limit_pids().await.map_err(|e| format!("limit processes of pod {uid}: {e}"))?;
-        let resolv = fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
-        let config = sandbox_config(&self.pod, attempt, &context.config, &resolv)?;
-        fs::create_dir_all(&config.log_directory)
-            .map_err(|e| format!("make {}: {e}", config.log_directory))?;
-        let text = |error: cri::CriError| error.message;
-        let id = context.runtime.run_sandbox(&config, &handler).await.map_err(text)?;
+        let create = self.create_sandbox(attempt, &handler);
+        let created = context.starts.sandboxes.run(&self.terminating, create).await;
+        let Some(id) = created.transpose()? else { return Ok(None) };
         let sandbox = match context.own(&id, &uid) {
             true => self.look_at_sandbox_end(&id).await,
             false => self.look_at_sandbox(&id).await,
@@ -231,7 +217,22 @@ impl Job {
         if self.has_own_network() {
             context.network.guard(&uid).await?;
         }
-        Ok(sandbox)
+        Ok(Some(sandbox))
+    }
+
+    /// Creates the pod's cgroup and its sandbox, and returns the id of the sandbox.
+    async fn create_sandbox(&self, attempt: u32, handler: &str) -> Result<String, String> {
+        let (context, uid) = (&self.context, self.uid());
+        let limits = resources::pod_limits(&self.pod);
+        self.change_cgroup(move |cgroups, pod| cgroups.create(pod, &limits))
+            .await
+            .map_err(|e| format!("make cgroup of pod {uid}: {e}"))?;
+        self.limit_pids().await.map_err(|e| format!("limit processes of pod {uid}: {e}"))?;
+        let resolv = fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
+        let config = sandbox_config(&self.pod, attempt, &context.config, &resolv)?;
+        fs::create_dir_all(&config.log_directory)
+            .map_err(|e| format!("make {}: {e}", config.log_directory))?;
+        context.runtime.run_sandbox(&config, handler).await.map_err(|error| error.message)
     }
 
     /// On another thread, since it may wait for systemd.
@@ -314,29 +315,37 @@ impl Job {
         image: String,
         target: Option<String>,
     ) -> Outcome {
-        let permit = self.permit().await;
-        let result = match find_any(&self.pod, &container) {
-            Some((spec, _)) => self.try_start(&spec, attempt, &image, target).await,
-            None => return Outcome::Nothing,
+        let Some((spec, _)) = find_any(&self.pod, &container) else { return Outcome::Nothing };
+        let Some(result) = self.try_start(&spec, attempt, &image, target).await.transpose() else {
+            return Outcome::Nothing;
         };
-        Outcome::Started { container, result, permit }
+        Outcome::Started { container, result }
     }
 
+    fn container_event(&self, spec: &Container, level: EventType, reason: &str, message: &str) {
+        self.context.recorder.pod(&self.pod, Some(&spec.name), level, reason, message);
+    }
+
+    fn start_failed(
+        &self,
+        spec: &Container,
+        reason: &'static str,
+        message: String,
+    ) -> StartFailure {
+        self.container_event(spec, EventType::Warning, "Failed", &format!("Error: {message}"));
+        StartFailure { reason, message, container: None }
+    }
+
+    /// Returns None if the pod began to terminate while the start was queued.
     async fn try_start(
         &self,
         spec: &Container,
         attempt: u32,
         image: &str,
         target: Option<String>,
-    ) -> Result<cri::Container, StartFailure> {
+    ) -> Result<Option<cri::Container>, StartFailure> {
         let context = &self.context;
-        let event = |level, reason, message: &str| {
-            context.recorder.pod(&self.pod, Some(&spec.name), level, reason, message);
-        };
-        let fail = |reason: &'static str, message: String| {
-            event(EventType::Warning, "Failed", &format!("Error: {message}"));
-            StartFailure { reason, message, container: None }
-        };
+        let fail = |reason, message| self.start_failed(spec, reason, message);
         let Some(sandbox) = &self.sandbox else {
             return Err(fail("CreateContainerError", "the pod has no sandbox".into()));
         };
@@ -353,44 +362,59 @@ impl Job {
         let resolv = fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
         let sandbox_config = sandbox_config(&self.pod, sandbox.attempt, &context.config, &resolv)
             .map_err(|message| fail("CreateContainerConfigError", message))?;
+        let launch = self.create_and_start(spec, attempt, &sandbox.id, &config, &sandbox_config);
+        let started = context.starts.containers.run(&self.terminating, launch).await;
+        let Some(id) = started.transpose()? else { return Ok(None) };
+        if let Err(error) = self.share().await {
+            tracing::warn!("{error}");
+        }
+        // The grace period of a terminating pod applies however long the hook would take.
+        self.terminating.run_until_cancelled(self.post_start(spec, &id)).await;
+        let found = self.look(&id, spec).await;
+        let mut container =
+            found.ok_or_else(|| fail("RunContainerError", format!("container {id} is gone")))?;
+        container.sandbox.clone_from(&sandbox.id);
+        Ok(Some(container))
+    }
+
+    /// Creates and starts a container in a sandbox, and returns its id.
+    async fn create_and_start(
+        &self,
+        spec: &Container,
+        attempt: u32,
+        sandbox: &str,
+        config: &ContainerConfig,
+        sandbox_config: &PodSandboxConfig,
+    ) -> Result<String, StartFailure> {
+        let context = &self.context;
+        let event = |reason, message: String| {
+            self.container_event(spec, EventType::Normal, reason, &message);
+        };
         if let Err(error) = self.limit(resources::pod_limits(&self.pod)).await {
             tracing::warn!("{error}");
         }
-        let created = context.runtime.create_container(&sandbox.id, &config, &sandbox_config).await;
-        let id = match created {
+        let id = match context.runtime.create_container(sandbox, config, sandbox_config).await {
             Err(error) if error.is_unanswered() => {
                 self.find_made(&spec.name, attempt).await.ok_or(error)
             }
             answered => answered,
         };
-        let id = id.map_err(|error| fail("CreateContainerError", error.message))?;
+        let id = id.map_err(|e| self.start_failed(spec, "CreateContainerError", e.message))?;
         context.own(&id, &self.uid());
-        event(EventType::Normal, "Created", &format!("Container created: {}", spec.name));
+        event("Created", format!("Container created: {}", spec.name));
         if let Err(error) = self.start_made(&id, spec).await {
-            event(EventType::Warning, "Failed", &format!("Error: {}", error.message));
-            let container = self.look(&id, spec).await.map(|mut container| {
-                container.sandbox.clone_from(&sandbox.id);
+            let mut failure = self.start_failed(spec, "RunContainerError", error.message);
+            failure.container = self.look(&id, spec).await.map(|mut container| {
+                container.sandbox = sandbox.to_owned();
                 if container.message.is_empty() {
-                    container.message.clone_from(&error.message);
+                    container.message.clone_from(&failure.message);
                 }
                 container
             });
-            return Err(StartFailure {
-                reason: "RunContainerError",
-                message: error.message,
-                container,
-            });
+            return Err(failure);
         }
-        event(EventType::Normal, "Started", &format!("Container started: {}", spec.name));
-        if let Err(error) = self.share().await {
-            tracing::warn!("{error}");
-        }
-        self.post_start(spec, &id).await;
-        let found = self.look(&id, spec).await;
-        let mut container =
-            found.ok_or_else(|| fail("RunContainerError", format!("container {id} is gone")))?;
-        container.sandbox.clone_from(&sandbox.id);
-        Ok(container)
+        event("Started", format!("Container started: {}", spec.name));
+        Ok(id)
     }
 
     /// Starts a container; if no answer comes, it may run all the same.
@@ -417,7 +441,7 @@ impl Job {
         image: &str,
         handler: &str,
         images: &BTreeMap<String, String>,
-    ) -> Result<cri::config::ContainerConfig, String> {
+    ) -> Result<ContainerConfig, String> {
         let context = &self.context;
         let list = self.list_of(&spec.name);
         let demands = demands::of_container(&self.pod, list, spec);
@@ -519,17 +543,10 @@ impl Job {
         let prober = &self.context.prober;
         let ran = lifecycle::run(prober, hook, spec, id, &ip, lifecycle::LONGEST).await;
         if let Err(error) = ran {
-            let name = Some(spec.name.as_str());
             let message = format!("PostStartHook failed: {error}");
-            self.context.recorder.pod(
-                &self.pod,
-                name,
-                EventType::Warning,
-                "FailedPostStartHook",
-                message,
-            );
+            self.container_event(spec, EventType::Warning, "FailedPostStartHook", &message);
             let message = format!("FailedPostStartHook: Container {}", spec.name);
-            self.context.recorder.pod(&self.pod, name, EventType::Normal, "Killing", message);
+            self.container_event(spec, EventType::Normal, "Killing", &message);
             self.end(id, spec, after(Timestamp::now(), GRACE_AFTER_HOOK_SECONDS)).await;
         }
     }
@@ -544,7 +561,7 @@ impl Job {
     ) -> Outcome {
         let (spec, has_time) = (self.spec_of(name), hook && !left(deadline).is_zero());
         if hook {
-            self.context.recorder.pod(&self.pod, Some(name), EventType::Normal, "Killing", message);
+            self.container_event(&spec, EventType::Normal, "Killing", message);
         }
         if let Some(handler) = lifecycle::pre_stop(&spec).filter(|_| has_time) {
             let place = self.place();
@@ -553,13 +570,7 @@ impl Job {
             let ran = lifecycle::run(&self.context.prober, handler, &spec, id, &ip, limit).await;
             if let Err(error) = ran {
                 let message = format!("PreStopHook failed: {error}");
-                self.context.recorder.pod(
-                    &self.pod,
-                    Some(name),
-                    EventType::Warning,
-                    "FailedPreStopHook",
-                    message,
-                );
+                self.container_event(&spec, EventType::Warning, "FailedPreStopHook", &message);
             }
             deadline = deadline.max(after(Timestamp::now(), GRACE_AFTER_HOOK_SECONDS));
         }

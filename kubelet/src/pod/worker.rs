@@ -3,7 +3,7 @@
 //! The worker never waits for an action: outcomes come back as news. It ends when its pod is gone
 //! from the API and from the node.
 
-use super::actions::{Job, Outcome, Permit, ReportError};
+use super::actions::{Job, Outcome, ReportError};
 use super::admission::Rejection;
 use super::evicted::Eviction;
 use super::plan::{Action, plan};
@@ -27,6 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{AbortHandle, Id, JoinSet};
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument;
 
@@ -136,7 +137,7 @@ pub fn spawn(context: Arc<Context>, begin: Begin, ended: mpsc::Sender<End>) -> H
         own_news: sender.clone(),
         running: JoinSet::new(),
         keys: HashMap::new(),
-        permit: None,
+        terminating: CancellationToken::new(),
         probes: BTreeMap::new(),
         early: BTreeSet::new(),
         ended: None,
@@ -185,7 +186,8 @@ struct Worker {
     own_news: mpsc::Sender<News>,
     running: JoinSet<Outcome>,
     keys: HashMap<Id, (String, AbortHandle)>,
-    permit: Permit,
+    /// See [`Job::terminating`].
+    terminating: CancellationToken,
     probes: BTreeMap<(String, Kind), Probing>,
     /// Ends of processes whose start has not come back to us yet.
     early: BTreeSet<String>,
@@ -249,6 +251,9 @@ impl Worker {
         let now = Timestamp::now();
         self.check_deadline(now);
         self.allocate();
+        if self.state.ending.is_some() {
+            self.terminating.cancel();
+        }
         let plan = plan(&self.state, &self.node, now);
         for action in plan.actions {
             match action {
@@ -261,7 +266,6 @@ impl Worker {
             }
         }
         if !self.state.busy("start/") && !self.state.busy("sandbox/run") {
-            self.permit = None;
             self.early.clear();
         }
         self.sync_probes();
@@ -320,7 +324,7 @@ impl Worker {
             context: self.context.clone(),
             pod: self.state.pod.clone(),
             sandbox: self.state.sandbox.clone(),
-            permit: self.permit.clone(),
+            terminating: self.terminating.clone(),
             known: self.state.known_status().cloned(),
         }
     }
@@ -502,11 +506,8 @@ impl Worker {
                 self.state.on_volumes_made(result, now);
             }
             Outcome::Pulled { container, result } => self.on_pulled(&container, result, now),
-            Outcome::SandboxRun { result, permit } => self.on_sandbox_run(result, permit, now),
-            Outcome::Started { container, result, permit } => {
-                self.permit = permit;
-                self.on_started(&container, result, now);
-            }
+            Outcome::SandboxRun(result) => self.on_sandbox_run(result, now),
+            Outcome::Started { container, result } => self.on_started(&container, result, now),
             Outcome::Resized { done, result } => {
                 self.state.on_resized(done, result.err().as_deref(), now);
             }
@@ -580,10 +581,9 @@ impl Worker {
         }
     }
 
-    fn on_sandbox_run(&mut self, result: Result<Sandbox, String>, permit: Permit, now: Timestamp) {
+    fn on_sandbox_run(&mut self, result: Result<Sandbox, String>, now: Timestamp) {
         match result {
             Ok(sandbox) => {
-                self.permit = permit;
                 self.state.sandbox_error = None;
                 let id = sandbox.id.clone();
                 self.state.on_sandbox(sandbox);

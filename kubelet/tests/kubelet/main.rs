@@ -9,6 +9,7 @@ mod images;
 mod limits;
 mod runtime;
 mod shutdown;
+mod starts;
 mod support;
 mod tls;
 mod volumes;
