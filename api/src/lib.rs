@@ -33,6 +33,7 @@ pub mod selector;
 pub mod text;
 pub mod tls_secret;
 pub mod toleration;
+pub mod typed;
 pub mod uri;
 pub mod version;
 pub mod yaml;

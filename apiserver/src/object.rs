@@ -58,7 +58,7 @@ fn read(
 /// its stored version already.
 ///
 /// # Errors
-/// 500 if it can't be encoded.
+/// 400 if it is nested too deeply, 500 if it can't be encoded.
 pub fn encode(
     api: &Core,
     kind: &Kind,
@@ -76,7 +76,36 @@ pub fn encode(
         }
     };
     let header = header(stored_kind, value, now, api.config.event_ttl);
-    NewObject::encode(value, header).map_err(ApiError::internal)
+    let object = NewObject::encode(value, header).map_err(ApiError::internal)?;
+    if is_too_deep(&object.json) {
+        return Err(ApiError::bad_request(format!(
+            "exceeded max depth: an object, with its managedFields, may nest at most {MAX_DEPTH} levels"
+        )));
+    }
+    Ok(object)
+}
+
+/// serde_json reads 127 levels, and a list or a table adds up to three. Neither this server nor any component
+/// could read a deeper object again.
+const MAX_DEPTH: usize = 124;
+
+/// Looks at the text, because managed fields are packed in the value.
+fn is_too_deep(json: &[u8]) -> bool {
+    if memchr::memchr2_iter(b'{', b'[', json).nth(MAX_DEPTH).is_none() {
+        return false;
+    }
+    let (mut depth, mut in_string, mut bytes) = (0, false, json.iter());
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'"' => in_string = !in_string,
+            b'\\' => _ = bytes.next(),
+            b'{' | b'[' if !in_string && depth == MAX_DEPTH => return true,
+            b'{' | b'[' if !in_string => depth += 1,
+            b'}' | b']' if !in_string => depth -= 1,
+            _ => {}
+        }
+    }
+    false
 }
 
 /// What the store knows of an object without reading it.

@@ -300,6 +300,8 @@ async fn watch_one<K>(
     let mut object = ListWatch::new(api).fields(&format!("metadata.name={name}"));
     loop {
         let version = match object.next().await {
+            Event::Undecodable(_) => continue,
+            Event::Listed { skipped, .. } if !skipped.0.is_empty() => continue,
             Event::Listed { items, .. } => items.first().and_then(ResourceExt::resource_version),
             Event::Applied(object) => object.resource_version(),
             Event::Deleted(_) => None,
@@ -321,16 +323,17 @@ async fn watch_one<K>(
 
 async fn watch_services(client: Client, to: watch::Sender<Option<Arc<Vec<Service>>>>) {
     let mut services = ListWatch::<Service>::new(Api::all(client));
-    let mut known: BTreeMap<(Option<String>, String), Service> = BTreeMap::new();
-    let key = |service: &Service| (service.namespace(), service.name_any());
+    let mut known: BTreeMap<(String, String), Service> = BTreeMap::new();
+    let key = |service: &Service| (service.namespace().unwrap_or_default(), service.name_any());
     loop {
         let event = tokio::select! {
             event = services.next() => event,
             () = to.closed() => return,
         };
         match event {
-            Event::Listed { items, .. } => {
-                known = items.into_iter().map(|service| (key(&service), service)).collect();
+            Event::Listed { items, skipped, .. } => {
+                known.retain(|(namespace, name), _| skipped.contains(namespace, name));
+                known.extend(items.into_iter().map(|service| (key(&service), service)));
             }
             Event::Applied(service) => {
                 known.insert(key(&service), service);
@@ -340,7 +343,7 @@ async fn watch_services(client: Client, to: watch::Sender<Option<Arc<Vec<Service
             }
             // Who may not read services has none in the environment; nobody waits for them.
             Event::Failed(kube::Error::Api(status)) if status.code == 403 => {}
-            Event::Failed(_) => continue,
+            Event::Undecodable(_) | Event::Failed(_) => continue,
         }
         to.send_replace(Some(Arc::new(known.values().cloned().collect())));
     }

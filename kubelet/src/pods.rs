@@ -19,6 +19,7 @@ use kube::ResourceExt;
 use kube::api::{Api, ObjectMeta};
 use parking_lot::RwLock;
 use rkube_cri::{Container, CriError, Event, Sandbox};
+use rkube_runtime::decode::Skipped;
 use rkube_runtime::list_watch::{self, ListWatch};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -45,6 +46,8 @@ const LOOKS: usize = 8;
 #[derive(Default)]
 pub struct Known {
     pods: RwLock<BTreeMap<String, Arc<Pod>>>,
+    /// Uids of pods that cannot be decoded. They exist, so nothing of theirs is removed.
+    undecodable: RwLock<BTreeSet<String>>,
     is_complete: AtomicBool,
 }
 
@@ -68,9 +71,16 @@ impl Known {
         self.is_complete.load(Ordering::Acquire)
     }
 
-    /// Whether a pod of this uid is known.
+    /// Whether a pod of this uid exists.
     pub fn has(&self, uid: &str) -> bool {
-        self.pods.read().contains_key(uid)
+        self.pods.read().contains_key(uid) || self.undecodable.read().contains(uid)
+    }
+
+    /// The uids of all pods that exist.
+    pub fn uids(&self) -> BTreeSet<String> {
+        let mut uids = self.undecodable.read().clone();
+        uids.extend(self.pods.read().keys().cloned());
+        uids
     }
 }
 
@@ -258,7 +268,12 @@ impl Pods {
 
     async fn on_change(&mut self, change: list_watch::Event<Pod>) {
         match change {
-            list_watch::Event::Listed { items, revision } => self.on_list(items, &revision).await,
+            list_watch::Event::Listed { items, skipped, revision } => {
+                self.on_list(items, skipped, &revision).await;
+            }
+            list_watch::Event::Undecodable(pod) => {
+                _ = self.known.undecodable.write().insert(pod.uid)
+            }
             list_watch::Event::Applied(pod) => {
                 self.see(pod.resource_version().as_deref().unwrap_or_default());
                 self.on_pod(Arc::new(pod)).await;
@@ -266,17 +281,21 @@ impl Pods {
             list_watch::Event::Deleted(pod) => {
                 let uid = pod.uid().unwrap_or_default();
                 self.known.pods.write().remove(&uid);
+                self.known.undecodable.write().remove(&uid);
                 if let Some(worker) = self.workers.get(&uid) {
-                    worker.tell(News::Gone(Some(Arc::new(pod)))).await;
+                    // A pod that could not be decoded has no spec.
+                    worker.tell(News::Gone(pod.spec.is_some().then(|| Arc::new(pod)))).await;
                 }
             }
             list_watch::Event::Failed(error) => tracing::warn!(%error, "list pods"),
         }
     }
 
-    async fn on_list(&mut self, items: Vec<Pod>, revision: &str) {
+    async fn on_list(&mut self, items: Vec<Pod>, skipped: Skipped, revision: &str) {
         let is_current = self.seen.allows(&self.context.config.cluster_id, revision);
-        let uids: BTreeSet<String> = items.iter().filter_map(ResourceExt::uid).collect();
+        let mut uids: BTreeSet<String> = skipped.0.into_iter().map(|pod| pod.uid).collect();
+        self.known.undecodable.write().extend(uids.clone());
+        uids.extend(items.iter().filter_map(ResourceExt::uid));
         for pod in items {
             self.on_pod(Arc::new(pod)).await;
         }
@@ -292,6 +311,7 @@ impl Pods {
         self.note();
         // Of some there is no worker any more: they went while nobody told of it.
         self.known.pods.write().retain(|uid, _| uids.contains(uid));
+        self.known.undecodable.write().retain(|uid| uids.contains(uid));
         for (_, worker) in self.workers.iter().filter(|(uid, _)| !uids.contains(*uid)) {
             worker.tell(News::Gone(None)).await;
         }
@@ -349,8 +369,9 @@ impl Pods {
             let mut ids = sandboxes.iter().map(|sandbox| sandbox.labels.get(CLUSTER));
             ids.any(|id| id.is_some_and(|id| *id == cluster))
         };
-        let (orphans, others): (Leftovers, Leftovers) =
-            std::mem::take(&mut self.leftovers).into_iter().partition(|(_, found)| ours(found));
+        let (orphans, others): (Leftovers, Leftovers) = std::mem::take(&mut self.leftovers)
+            .into_iter()
+            .partition(|(uid, found)| ours(found) && !self.known.has(uid));
         self.leftovers = others;
         for (uid, (sandboxes, containers)) in orphans {
             tracing::info!(uid, "ending containers of a pod that is gone");
@@ -424,7 +445,9 @@ impl Pods {
             worker.tell(News::Seen(own, containers.iter().filter(of_pod).cloned().collect())).await;
         }
         if self.known.is_complete() {
-            self.leftovers = self.ownerless(sandboxes, containers);
+            // A pod that cannot be decoded adopts what it has once it can.
+            self.leftovers.retain(|uid, _| self.known.has(uid));
+            self.leftovers.extend(self.ownerless(sandboxes, containers));
             self.adopt_orphans();
         }
     }

@@ -84,8 +84,10 @@ fn take<K: Resource<DynamicType = ()>>(
     ports: fn(&K) -> Vec<(u16, Goal)>,
 ) {
     let objects = match event {
-        Event::Listed { items, .. } => {
-            known.clear();
+        Event::Listed { items, skipped, .. } => {
+            known.retain(|key, _| {
+                key.split_once('/').is_some_and(|(ns, n)| skipped.contains(ns, n))
+            });
             items
         }
         Event::Applied(object) => vec![object],
@@ -93,6 +95,7 @@ fn take<K: Resource<DynamicType = ()>>(
             known.remove(&name(&object));
             return;
         }
+        Event::Undecodable(_) => return,
         Event::Failed(error) => {
             tracing::debug!(%error, "watching what is to be found at localhost");
             return;

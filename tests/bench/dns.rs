@@ -46,8 +46,8 @@ fn resolver() -> Resolver {
         serde_json::from_value(service).expect("a Service")
     };
     let mut services = Services::default();
-    services.set_services(&(1..=SERVICES).map(service).collect::<Vec<_>>());
-    services.set_slices(&[], "n1");
+    services.set_services(&(1..=SERVICES).map(service).collect::<Vec<_>>(), |_| false);
+    services.set_slices(&[], "n1", |_| false);
     Resolver::new(Ipv4Addr::LOCALHOST.into(), "cluster.local", Arc::new(RwLock::new(services)))
 }
 

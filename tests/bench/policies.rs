@@ -52,9 +52,14 @@ fn policy(namespace: usize, number: usize) -> Policy {
 fn cluster(place: &Place) -> Policies {
     let mut known = Policies::new(place.clone());
     let all = |count: usize| (0..NAMESPACES).flat_map(move |ns| (0..count).map(move |i| (ns, i)));
-    known.set_namespaces((0..NAMESPACES).map(|ns| (name(ns, 0).0, BTreeMap::new())).collect());
-    known.see_pods(all(PODS).map(|(ns, i)| (name(ns, i), pod(ns, i))).collect());
-    known.set_policies(all(POLICIES).map(|(ns, i)| (name(ns, i), policy(ns, i))).collect());
+    known.set_namespaces(
+        (0..NAMESPACES).map(|ns| (name(ns, 0).0, BTreeMap::new())).collect(),
+        |_| false,
+    );
+    known.see_pods(all(PODS).map(|(ns, i)| (name(ns, i), pod(ns, i))).collect(), |_| false);
+    known.set_policies(all(POLICIES).map(|(ns, i)| (name(ns, i), policy(ns, i))).collect(), |_| {
+        false
+    });
     known
 }
 

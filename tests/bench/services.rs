@@ -47,8 +47,8 @@ pub fn programmed() -> Vec<Figure> {
     let all = Vec::from_iter((0..SERVICES).map(|n| service(ranges, n)));
     let slices = Vec::from_iter((0..SERVICES).map(|n| slice(ranges, n, ENDPOINTS)));
     let first = time(&|known| {
-        known.set_services(&all);
-        known.set_slices(&slices, "");
+        known.set_services(&all, |_| false);
+        known.set_slices(&slices, "", |_| false);
     });
     let changes =
         (0..ROUNDS).map(|n| time(&|known| known.apply_slice(&slice(ranges, n, ENDPOINTS + 1), "")));

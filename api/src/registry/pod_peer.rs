@@ -7,6 +7,7 @@ use super::builder::define_own;
 use super::rules::Rules;
 use super::{Conversion, Kind};
 use serde_json::{Map, Value, json};
+use std::net::IpAddr;
 
 /// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
@@ -47,7 +48,9 @@ fn of_pod(pod: &Value) -> Value {
             json!({"name": port["name"], "port": port["containerPort"], "protocol": port["protocol"]})
         })
         .collect();
-    let ips: Vec<&Value> = items(status, "podIPs").map(|(_, ip)| &ip["ip"]).collect();
+    // The status of a pod may hold any text here, and nodes decode these as IP addresses.
+    let ips = items(status, "podIPs").map(|(_, ip)| text(ip, "ip"));
+    let ips: Vec<&str> = ips.filter(|ip| ip.parse::<IpAddr>().is_ok()).collect();
     json!({
         "apiVersion": "rkube.dev/v1",
         "kind": "PodPeer",
@@ -78,5 +81,12 @@ mod tests {
             "status": {"phase": "Running", "podIPs": ["10.42.0.5"]},
         });
         assert_eq!(of_pod(&pod), expected);
+    }
+
+    #[test]
+    fn pod_ips_that_are_not_ip_addresses_are_omitted() {
+        let ips = json!([{}, {"ip": "pending"}, {"ip": "10.42.0.5/24"}, {"ip": "fd00::5"}]);
+        let peer = of_pod(&json!({"status": {"podIPs": ips}}));
+        assert_eq!(peer["status"]["podIPs"], json!(["fd00::5"]));
     }
 }

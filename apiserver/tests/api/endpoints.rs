@@ -46,6 +46,24 @@ async fn mirrored(admin: &Client, name: &str, addresses: &[&str]) {
 }
 
 #[tokio::test]
+async fn service_with_a_condition_without_a_time_is_reconciled_like_any_other() {
+    let h = Harness::with_controllers(&["endpoints"]).await;
+    let admin = h.admin();
+    admin.post(SERVICES, &service("before", json!({"app": "web"}))).await.expect(201);
+    until(&admin, "before", |_| true).await;
+    let condition = json!({"type": "Probe", "status": "True", "reason": "R", "message": "m"});
+    let status = json!({"status": {"conditions": [condition]}});
+    let before = format!("{SERVICES}/before");
+    admin.patch(&format!("{before}/status"), MERGE, &status).await.expect(200);
+    admin.patch(&before, MERGE, &json!({"metadata": {"labels": {"team": "y"}}})).await.expect(200);
+    until(&admin, "before", |endpoints| endpoints["metadata"]["labels"]["team"] == "y").await;
+    admin.delete(&before).await.expect(200);
+    admin.post(SERVICES, &service("after", json!({"app": "web"}))).await.expect(201);
+    until(&admin, "after", |_| true).await;
+    h.stop().await;
+}
+
+#[tokio::test]
 async fn a_service_that_selects_pods_has_endpoints() {
     let h = Harness::with_controllers(&["endpoints"]).await;
     let admin = h.admin();

@@ -385,3 +385,23 @@ async fn no_two_nodes_share_a_range_of_addresses() {
     admin.patch("/api/v1/nodes/n2", MERGE, &range).await.refused(409, "Conflict");
     h.stop().await;
 }
+
+#[tokio::test]
+async fn object_that_is_nested_too_deeply_to_decode_is_rejected() {
+    let h = Harness::start().await;
+    let admin = h.admin();
+    let path = "/apis/apps/v1/namespaces/default/controllerrevisions";
+    let create = async |depth: usize| {
+        let data = format!("{}'\"[['{}", "[".repeat(depth - 2), "]".repeat(depth - 2));
+        let yaml = format!("metadata: {{name: d{depth}}}\nrevision: 1\ndata: {{k: {data}}}\n");
+        admin.send(Method::POST, path, &[("content-type", "application/yaml")], yaml).await
+    };
+    create(124).await.expect(201);
+    for depth in [125, 150] {
+        assert!(create(depth).await.refused(400, "BadRequest").starts_with("exceeded max depth"));
+    }
+    let table = [("accept", "application/json;as=Table;v=v1;g=meta.k8s.io")];
+    let rows = admin.send(Method::GET, &format!("{path}?includeObject=Object"), &table, "").await;
+    assert_eq!(rows.expect(200)["rows"].as_array().unwrap().len(), 1);
+    h.stop().await;
+}

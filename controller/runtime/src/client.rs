@@ -4,7 +4,7 @@
 //! the view of its next reconcile whether or not the watch has said so yet. The caller gets it
 //! as the store has it: trimmed.
 
-use crate::{Cached, Caches, Metrics, ObjectKey, cache::Trimmed};
+use crate::{Cached, Caches, Metrics, ObjectKey, cache::Trimmed, decode};
 use http::{HeaderName, HeaderValue, Request};
 use kube::{
     Api,
@@ -178,7 +178,10 @@ impl Client {
     /// Reads an object from the API server, past the cache.
     pub async fn get_live<K: Cached>(&self, key: &ObjectKey) -> Result<Option<K>, ClientError> {
         let api = K::api(self.kube.clone(), &key.namespace);
-        api.get_opt(&key.name).await.map_err(ClientError::of::<K>("get", key))
+        match decode::get(api, &key.name).await.map_err(ClientError::of::<K>("get", key)) {
+            Err(error) if error.is_not_found() => Ok(None),
+            found => found.map(Some),
+        }
     }
 
     /// Reads an object of any kind from the API server.

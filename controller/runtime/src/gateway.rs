@@ -99,12 +99,14 @@ impl GatewayWatch {
         let entry = |namespace: &Namespace| (namespace.name_any(), namespace.labels().clone());
         let known = &mut self.objects.namespaces;
         match event {
-            Event::Listed { items, .. } => {
-                *known = items.iter().map(entry).collect();
+            Event::Listed { items, skipped, .. } => {
+                known.retain(|name, _| skipped.contains("", name));
+                known.extend(items.iter().map(entry));
                 self.are_namespaces_listed = true;
             }
             Event::Applied(namespace) => known.extend([entry(&namespace)]),
             Event::Deleted(namespace) => _ = known.remove(&namespace.name_any()),
+            Event::Undecodable(_) => {}
             Event::Failed(error) => tracing::warn!(%error, "watching namespaces for Gateways"),
         }
     }
@@ -132,8 +134,9 @@ impl KindWatch {
             News::Definition(event) => {
                 self.define(event.applied()?.first().and_then(served_version), client, objects);
             }
-            News::Objects(Event::Listed { items, .. }) => {
-                objects.kinds.entry(self.kind).or_default().clear();
+            News::Objects(Event::Listed { items, skipped, .. }) => {
+                let known = objects.kinds.entry(self.kind).or_default();
+                known.retain(|(namespace, name), _| skipped.contains(namespace, name));
                 items.into_iter().for_each(|item| objects.insert(self.read(item)));
                 self.is_complete = true;
             }
@@ -141,6 +144,7 @@ impl KindWatch {
             News::Objects(Event::Deleted(object)) => {
                 objects.kinds.entry(self.kind).or_default().remove(&self.read(object).name());
             }
+            News::Objects(Event::Undecodable(_)) => {}
             News::Objects(Event::Failed(error)) => return Err(error),
         }
         Ok(())

@@ -13,6 +13,7 @@ pub mod backoff;
 pub mod cache;
 pub mod client;
 pub mod clock;
+pub mod decode;
 pub mod disruption;
 pub mod event;
 pub mod gateway;

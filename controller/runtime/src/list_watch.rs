@@ -2,15 +2,23 @@
 //!
 //! Every list is complete and comes with its revision, so that whoever follows can tell what is gone,
 //! and whether the API went back in time. Between lists changes come one by one and in order.
+//!
+//! An object that cannot be decoded is reported by name, and the list or watch continues.
 
 use crate::backoff::{Backoff, RECONNECT};
+use crate::decode::{self, Skipped, Undecodable};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use futures::{FutureExt, StreamExt};
-use kube::api::{Api, ListParams, WatchEvent, WatchParams};
-use kube::{Resource, ResourceExt};
-use serde::de::DeserializeOwned;
-use std::fmt::Debug;
+use futures::{AsyncBufReadExt, FutureExt, StreamExt};
+use http::header::{ACCEPT_ENCODING, HeaderValue};
+use kube::api::{Api, ListMeta, ListParams, WatchParams};
+use kube::core::request::Request;
+use kube::core::watch::Bookmark;
+use kube::{Client, Resource, ResourceExt};
+use rkube_api::GroupVersionKind;
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, Error as _};
+use serde_json::value::RawValue;
 use tokio::time::Instant;
 
 /// Objects in one answer of a list.
@@ -23,13 +31,17 @@ pub enum Event<K> {
     Listed {
         /// The objects.
         items: Vec<K>,
+        /// Objects that exist too, but cannot be decoded. The caller keeps what it knows of them.
+        skipped: Skipped,
         /// The revision of the list; empty if the server gave none.
         revision: String,
     },
     /// An object is new or has changed.
     Applied(K),
-    /// An object is gone; its last version.
+    /// An object is gone: its last version, or only its name and uid if that cannot be decoded.
     Deleted(K),
+    /// An object is new or has changed, and cannot be decoded. The failure is already logged.
+    Undecodable(Undecodable),
     /// The API server did not answer, or refused; it is asked again.
     Failed(kube::Error),
 }
@@ -38,10 +50,18 @@ impl<K> Event<K> {
     /// The objects that it says are there.
     ///
     /// # Errors
-    /// If the API server did not answer.
+    /// If the API server did not answer, or if no object could be decoded: neither means that there is none.
     pub fn applied(self) -> kube::Result<Vec<K>> {
+        let undecodable = |object: &Undecodable| {
+            let why = format!("cannot decode {:?}", object.name);
+            Err(kube::Error::SerdeError(serde_json::Error::custom(why)))
+        };
         match self {
-            Event::Listed { items, .. } => Ok(items),
+            Event::Listed { items, skipped, .. } => match skipped.0.first() {
+                Some(object) if items.is_empty() => undecodable(object),
+                _ => Ok(items),
+            },
+            Event::Undecodable(object) => undecodable(&object),
             Event::Applied(object) => Ok(vec![object]),
             Event::Deleted(_) => Ok(Vec::new()),
             Event::Failed(error) => Err(error),
@@ -49,20 +69,103 @@ impl<K> Event<K> {
     }
 }
 
-type Events<K> = BoxStream<'static, kube::Result<WatchEvent<K>>>;
+/// The lines of a watch.
+type Lines = BoxStream<'static, std::io::Result<String>>;
+
+/// One line of a watch.
+#[derive(Deserialize)]
+struct WatchEvent<'a> {
+    #[serde(rename = "type")]
+    kind: &'a str,
+    #[serde(borrow)]
+    object: &'a RawValue,
+}
+
+/// One page of a list.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Page<'a> {
+    #[serde(default)]
+    api_version: &'a str,
+    #[serde(default)]
+    kind: &'a str,
+    #[serde(default)]
+    metadata: ListMeta,
+    #[serde(borrow)]
+    items: Option<Vec<&'a RawValue>>,
+}
+
+/// A complete list: the decoded objects, the skipped ones and the revision.
+type List<K> = (Vec<K>, Skipped, String);
+
+/// The URL of a collection and the client that reaches it.
+#[derive(Clone)]
+struct Collection {
+    client: Client,
+    requests: Request,
+    /// Whether only the metadata of objects is requested.
+    metadata_only: bool,
+}
+
+impl Collection {
+    /// The plural name of the resource, for logs and metrics.
+    fn resource(&self) -> &str {
+        self.requests.url_path.rsplit('/').next().unwrap_or_default()
+    }
+
+    async fn page(&self, params: &ListParams) -> kube::Result<String> {
+        let request = match self.metadata_only {
+            true => self.requests.list_metadata(params),
+            false => self.requests.list(params),
+        };
+        self.client.request_text(request.map_err(kube::Error::BuildRequest)?).await
+    }
+
+    /// Everything that there is, page by page.
+    async fn list<K: DeserializeOwned>(self, mut params: ListParams) -> kube::Result<List<K>> {
+        let (mut items, mut skipped) = (Vec::new(), Skipped::default());
+        loop {
+            let json = self.page(&params).await?;
+            let page: Page = serde_json::from_str(&json).map_err(kube::Error::SerdeError)?;
+            let kind = page.kind.strip_suffix("List");
+            let kind = kind.map(|kind| GroupVersionKind::new(page.api_version, kind));
+            for item in page.items.into_iter().flatten() {
+                match decode::object(self.resource(), item.get(), kind.as_ref()) {
+                    Ok(object) => items.push(object),
+                    Err(object) => skipped.0.push(object),
+                }
+            }
+            params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
+            if params.continue_token.is_none() {
+                return Ok((items, skipped, page.metadata.resource_version.unwrap_or_default()));
+            }
+        }
+    }
+
+    async fn watch(self, params: WatchParams, revision: String) -> kube::Result<Lines> {
+        let request = match self.metadata_only {
+            true => self.requests.watch_metadata(&params, &revision),
+            false => self.requests.watch(&params, &revision),
+        };
+        let mut request = request.map_err(kube::Error::BuildRequest)?;
+        // Upstream compresses each event separately, and kube would decompress only the first.
+        request.headers_mut().insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
+        Ok(self.client.request_stream(request).await?.lines().boxed())
+    }
+}
 
 /// What is under way.
 enum State<K> {
-    Listing(BoxFuture<'static, kube::Result<(Vec<K>, String)>>),
-    Connecting(BoxFuture<'static, kube::Result<Events<K>>>),
-    Watching(Events<K>),
+    Listing(BoxFuture<'static, kube::Result<List<K>>>),
+    Connecting(BoxFuture<'static, kube::Result<Lines>>),
+    Watching(Lines),
     /// Until the next request.
     Resting(Instant),
 }
 
 /// Follows the objects of a kind.
 pub struct ListWatch<K> {
-    api: Api<K>,
+    collection: Collection,
     fields: Option<String>,
     labels: Option<String>,
     /// How far the objects are known; None if they have to be listed.
@@ -71,12 +174,14 @@ pub struct ListWatch<K> {
     state: State<K>,
 }
 
-impl<K: Resource + Clone + DeserializeOwned + Debug + Send + 'static> ListWatch<K> {
+impl<K: Resource + DeserializeOwned + Send + 'static> ListWatch<K> {
     /// All that `api` reaches.
     pub fn new(api: Api<K>) -> Self {
         let state = State::Resting(Instant::now());
+        let requests = Request::new(api.resource_url());
+        let (client, metadata_only) = (api.into_client(), K::metadata_api());
         ListWatch {
-            api,
+            collection: Collection { client, requests, metadata_only },
             fields: None,
             labels: None,
             revision: None,
@@ -115,10 +220,14 @@ impl<K: Resource + Clone + DeserializeOwned + Debug + Send + 'static> ListWatch<
                     let events = events.await;
                     self.connected(events)
                 }
-                State::Watching(events) => {
-                    let event = events.next().await;
-                    self.watched(event)
-                }
+                State::Watching(lines) => match lines.next().await {
+                    Some(Ok(line)) => self.watched(&line),
+                    // Connections end; the next one continues from the last revision.
+                    Some(Err(_)) | None => {
+                        self.rest();
+                        None
+                    }
+                },
             };
             if let Some(event) = event {
                 return event;
@@ -128,36 +237,34 @@ impl<K: Resource + Clone + DeserializeOwned + Debug + Send + 'static> ListWatch<
 
     /// Watches from where it was, or lists.
     fn ask(&mut self) {
-        let api = self.api.clone();
+        let collection = self.collection.clone();
         let (field_selector, label_selector) = (self.fields.clone(), self.labels.clone());
         self.state = match self.revision.clone() {
             Some(revision) => {
                 let params =
                     WatchParams { field_selector, label_selector, ..WatchParams::default() };
-                let connect =
-                    async move { api.watch(&params, &revision).await.map(StreamExt::boxed) };
-                State::Connecting(connect.boxed())
+                State::Connecting(collection.watch(params, revision).boxed())
             }
             None => {
                 let params = ListParams { field_selector, label_selector, ..ListParams::default() };
-                State::Listing(list(api, params.limit(PAGE)).boxed())
+                State::Listing(collection.list(params.limit(PAGE)).boxed())
             }
         };
     }
 
-    fn listed(&mut self, list: kube::Result<(Vec<K>, String)>) -> Event<K> {
+    fn listed(&mut self, list: kube::Result<List<K>>) -> Event<K> {
         match list {
-            Ok((items, revision)) => {
+            Ok((items, skipped, revision)) => {
                 self.backoff.reset();
                 self.revision = Some(revision.clone());
                 self.ask();
-                Event::Listed { items, revision }
+                Event::Listed { items, skipped, revision }
             }
             Err(error) => self.fail(error),
         }
     }
 
-    fn connected(&mut self, events: kube::Result<Events<K>>) -> Option<Event<K>> {
+    fn connected(&mut self, events: kube::Result<Lines>) -> Option<Event<K>> {
         match events {
             Ok(events) => self.state = State::Watching(events),
             // The history does not reach back so far any more.
@@ -172,30 +279,38 @@ impl<K: Resource + Clone + DeserializeOwned + Debug + Send + 'static> ListWatch<
         None
     }
 
-    fn watched(&mut self, event: Option<kube::Result<WatchEvent<K>>>) -> Option<Event<K>> {
-        let (object, event): (_, fn(K) -> Event<K>) = match event {
-            Some(Ok(WatchEvent::Added(object) | WatchEvent::Modified(object))) => {
-                (object, Event::Applied)
+    fn watched(&mut self, line: &str) -> Option<Event<K>> {
+        let WatchEvent { kind, object } = match serde_json::from_str(line) {
+            Ok(event) => event,
+            // The connection ended within the line, or the line is empty.
+            Err(error) if error.is_eof() => return None,
+            Err(error) => {
+                self.revision = None;
+                return Some(self.fail(kube::Error::SerdeError(error)));
             }
-            Some(Ok(WatchEvent::Deleted(object))) => (object, Event::Deleted),
-            Some(Ok(WatchEvent::Bookmark(mark))) => {
-                self.backoff.reset();
-                self.revision = Some(mark.metadata.resource_version);
-                return None;
+        };
+        let decode = || decode::object::<K>(self.collection.resource(), object.get(), None);
+        let event = match kind {
+            "ADDED" | "MODIFIED" => Some(decode().map_or_else(Event::Undecodable, Event::Applied)),
+            "DELETED" => decode().map_or_else(|object| object.stub(), Some).map(Event::Deleted),
+            _ => None,
+        };
+        let revision = match &event {
+            Some(Event::Applied(object) | Event::Deleted(object)) => object.resource_version(),
+            Some(Event::Undecodable(object)) => Some(object.resource_version.clone()),
+            _ if kind == "BOOKMARK" => {
+                let bookmark = serde_json::from_str::<Bookmark>(object.get()).ok();
+                bookmark.map(|bookmark| bookmark.metadata.resource_version)
             }
-            Some(Ok(WatchEvent::Error(_))) => {
+            // An ERROR event, or a deletion that only a new list can report.
+            _ => {
                 self.start_over();
-                return None;
-            }
-            // Connections end; the next one goes on from the last revision.
-            Some(Err(_)) | None => {
-                self.rest();
                 return None;
             }
         };
         self.backoff.reset();
-        self.revision = object.resource_version().or(self.revision.take());
-        Some(event(object))
+        self.revision = revision.filter(|revision| !revision.is_empty()).or(self.revision.take());
+        event
     }
 
     fn start_over(&mut self) {
@@ -212,22 +327,6 @@ impl<K: Resource + Clone + DeserializeOwned + Debug + Send + 'static> ListWatch<
     fn rest(&mut self) {
         let delay = self.backoff.pause(rand::random());
         self.state = State::Resting(Instant::now() + delay);
-    }
-}
-
-/// Everything that there is, page by page, and its revision.
-async fn list<K>(api: Api<K>, mut params: ListParams) -> kube::Result<(Vec<K>, String)>
-where
-    K: Clone + DeserializeOwned + Debug,
-{
-    let mut items = Vec::new();
-    loop {
-        let page = api.list(&params).await?;
-        items.extend(page.items);
-        params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
-        if params.continue_token.is_none() {
-            return Ok((items, page.metadata.resource_version.unwrap_or_default()));
-        }
     }
 }
 
@@ -305,7 +404,7 @@ mod tests {
                 list("7", &["a", "b"], "more")
             }
         });
-        let Event::Listed { items, revision } = watch.next().await else { panic!("a list") };
+        let Event::Listed { items, revision, .. } = watch.next().await else { panic!("a list") };
         assert_eq!((items.len(), revision.as_str()), (3, "7"));
         for _ in 0..2 {
             assert!(matches!(watch.next().await, Event::Applied(_)));
@@ -314,6 +413,44 @@ mod tests {
         assert_eq!(queries.len(), 4, "{queries:?}");
         assert!(queries[2].contains("resourceVersion=7"), "{queries:?}");
         assert!(queries[3].contains("resourceVersion=8"), "{queries:?}");
+    }
+
+    #[tokio::test]
+    async fn undecodable_objects_are_reported_and_the_watch_continues() {
+        let good =
+            |revision: &str| json!({"metadata": {"name": "good", "resourceVersion": revision}});
+        let bad = |revision: &str| {
+            json!({"metadata": {"name": "bad", "namespace": "ns", "uid": "u", "resourceVersion": revision},
+                "data": 1})
+        };
+        let (mut watch, queries) = api(move |query| {
+            http::Response::new(if query.contains("resourceVersion=7") {
+                [event("MODIFIED", &good("8")), event("MODIFIED", &bad("9"))].concat()
+            } else if query.contains("watch=true") {
+                event("DELETED", &bad("10"))
+            } else {
+                let metadata = json!({"resourceVersion": "7"});
+                json!({"metadata": metadata, "items": [bad("5"), good("6")]}).to_string().into()
+            })
+        });
+        let Event::Listed { items, skipped, .. } = watch.next().await else { panic!("a list") };
+        assert_eq!((items.len(), skipped.0.len()), (1, 1));
+        assert!(skipped.contains("ns", "bad") && skipped.contains_uid("u"));
+        assert!(matches!(watch.next().await, Event::Applied(map) if map.name_any() == "good"));
+        let changed = watch.next().await;
+        assert!(matches!(&changed, Event::Undecodable(object) if object.name == "bad"));
+        assert!(changed.applied().is_err(), "the object is not absent");
+        let Event::Deleted(deleted) = watch.next().await else { panic!("a deletion") };
+        assert_eq!((deleted.namespace(), deleted.uid()), (Some("ns".into()), Some("u".into())));
+        assert!(queries.lock()[2].contains("resourceVersion=9"), "{queries:?}");
+
+        let (mut registry, mut text) = (Default::default(), String::new());
+        crate::Metrics::register(&mut registry);
+        prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
+        assert!(
+            text.contains("rkube_undecodable_objects_total{resource=\"configmaps\"} 3"),
+            "{text}"
+        );
     }
 
     #[tokio::test]

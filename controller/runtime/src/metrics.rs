@@ -10,6 +10,20 @@ use prometheus_client::{
     },
     registry::Registry,
 };
+use std::sync::LazyLock;
+
+/// Counted for the whole process, because watches are created without [`Metrics`].
+static UNDECODABLE: LazyLock<Family<ResourceName, Counter>> = LazyLock::new(Family::default);
+
+/// Registers the count of objects that the watches of this process could not decode.
+pub fn register_undecodable(registry: &mut Registry) {
+    let help = "Versions of objects that a list or watch skipped because decoding failed";
+    registry.register("rkube_undecodable_objects", help, UNDECODABLE.clone());
+}
+
+pub(crate) fn count_undecodable(resource: &str) {
+    UNDECODABLE.get_or_create(&ResourceName { resource: resource.into() }).inc();
+}
 
 /// All metrics of the runtime; clones count together.
 #[derive(Clone, Debug)]
@@ -30,6 +44,11 @@ pub struct Metrics {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct QueueName {
     name: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct ResourceName {
+    resource: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -117,6 +136,7 @@ impl Metrics {
             "Events not recorded because the recorder was behind or the object's share was used up",
             m.events_dropped.clone(),
         );
+        register_undecodable(registry);
         m
     }
 

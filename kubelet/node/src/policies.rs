@@ -14,6 +14,7 @@ use rkube_api::family::Dual;
 use rkube_net::notices::Guard;
 use rkube_net::policy::kernel::{Place, TABLE};
 use rkube_net::policy::{Kernel, Name, PodPeer, Policies, objects};
+use rkube_runtime::decode::Undecodable;
 use rkube_runtime::list_watch::{Event, ListWatch};
 use std::convert::Infallible;
 use std::net::IpAddr;
@@ -151,9 +152,12 @@ impl<'a> Node<'a> {
 
     fn take_policy(&mut self, event: Event<NetworkPolicy>) {
         match event {
-            Event::Listed { items, .. } => {
+            Event::Listed { items, skipped, .. } => {
                 let all = items.iter().filter_map(|p| Some((name_of(p)?, objects::Policy::of(p)?)));
-                self.known.set_policies(all.collect());
+                self.known.set_policies(all.collect(), |name| skipped.contains(&name.0, &name.1));
+                for Undecodable { namespace, name, uid, .. } in skipped.0 {
+                    self.known.deny_if_unknown((namespace, name), uid);
+                }
                 self.is_told = true;
             }
             Event::Applied(policy) => {
@@ -166,6 +170,9 @@ impl<'a> Node<'a> {
                     self.known.set_policy(name, None);
                 }
             }
+            Event::Undecodable(Undecodable { namespace, name, uid, .. }) => {
+                self.known.deny_if_unknown((namespace, name), uid);
+            }
             Event::Failed(error) => self.failed("networkpolicies", &error),
         }
     }
@@ -173,8 +180,9 @@ impl<'a> Node<'a> {
     fn take_namespace(&mut self, event: Event<Namespace>) {
         let labels = |n: Namespace| Some((n.metadata.name?, n.metadata.labels.unwrap_or_default()));
         match event {
-            Event::Listed { items, .. } => {
-                self.known.set_namespaces(items.into_iter().filter_map(labels).collect());
+            Event::Listed { items, skipped, .. } => {
+                let all = items.into_iter().filter_map(labels).collect();
+                self.known.set_namespaces(all, |name| skipped.contains("", name));
                 self.others.iter_mut().for_each(|others| others.has_namespaces = true);
             }
             Event::Applied(namespace) => {
@@ -187,15 +195,16 @@ impl<'a> Node<'a> {
                     self.known.set_namespace(name, None);
                 }
             }
+            Event::Undecodable(_) => {}
             Event::Failed(error) => self.failed("namespaces", &error),
         }
     }
 
     fn take_pod(&mut self, event: Event<PodPeer>) {
         match event {
-            Event::Listed { items, .. } => {
+            Event::Listed { items, skipped, .. } => {
                 let all = items.into_iter().filter_map(|pod| Some((name_of(&pod)?, pod.pod()?)));
-                self.known.see_pods(all.collect());
+                self.known.see_pods(all.collect(), |name| skipped.contains(&name.0, &name.1));
                 self.others.iter_mut().for_each(|others| others.has_pods = true);
             }
             Event::Applied(pod) => {
@@ -208,6 +217,7 @@ impl<'a> Node<'a> {
                     self.known.see_pod(name, None);
                 }
             }
+            Event::Undecodable(_) => {}
             Event::Failed(error) => self.failed("pods.rkube.dev", &error),
         }
     }

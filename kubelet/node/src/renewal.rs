@@ -55,7 +55,7 @@ impl Renewal<'_> {
             tell.send_replace(match services.next().await {
                 Event::Listed { items, .. } => items.first().and_then(hashes),
                 Event::Applied(service) => hashes(&service),
-                Event::Deleted(_) | Event::Failed(_) => continue,
+                Event::Deleted(_) | Event::Undecodable(_) | Event::Failed(_) => continue,
             });
         }
     }

@@ -71,8 +71,9 @@ impl Known {
     fn take(&mut self, event: Event<EndpointSlice>) -> Option<Vec<String>> {
         let name = |slice: &EndpointSlice| slice.metadata.name.clone().unwrap_or_default();
         match event {
-            Event::Listed { items, .. } => {
-                self.slices = items.iter().map(|slice| (name(slice), urls(slice))).collect();
+            Event::Listed { items, skipped, .. } => {
+                self.slices.retain(|name, _| skipped.contains("default", name));
+                self.slices.extend(items.iter().map(|slice| (name(slice), urls(slice))));
             }
             Event::Applied(slice) => {
                 self.slices.insert(name(&slice), urls(&slice));
@@ -80,7 +81,7 @@ impl Known {
             Event::Deleted(slice) => {
                 self.slices.remove(&name(&slice));
             }
-            Event::Failed(_) => return None,
+            Event::Undecodable(_) | Event::Failed(_) => return None,
         }
         let urls: Vec<String> = self.slices.values().flatten().cloned().collect();
         let news = !urls.is_empty() && urls != self.told;
@@ -125,7 +126,11 @@ mod tests {
     fn members_are_learned_from_all_slices() {
         let mut known = Known::default();
         let first = slice("kubernetes", "IPv4", 6443, &["192.0.2.1", "192.0.2.2"]);
-        let listed = Event::Listed { items: vec![first.clone()], revision: String::new() };
+        let listed = Event::Listed {
+            items: vec![first.clone()],
+            skipped: Default::default(),
+            revision: String::new(),
+        };
         let both = ["https://192.0.2.1:6443", "https://192.0.2.2:6443"].map(String::from).to_vec();
         assert_eq!(known.take(listed), Some(both.clone()));
         assert_eq!(known.take(Event::Applied(first.clone())), None, "no news");

@@ -166,13 +166,19 @@ async fn keep_rules(
 fn take(news: News, node: &str, known: &mut Services) {
     match news {
         News::Service(event) => match *event {
-            Event::Listed { items, .. } => known.set_services(&items),
+            Event::Listed { items, skipped, .. } => {
+                known.set_services(&items, |name| skipped.contains(&name.0, &name.1));
+            }
+            Event::Undecodable(_) => {}
             Event::Applied(service) => known.apply_service(&service),
             Event::Deleted(service) => known.delete_service(&service),
             Event::Failed(error) => tracing::warn!(%error, "watching services"),
         },
         News::Slice(event) => match *event {
-            Event::Listed { items, .. } => known.set_slices(&items, node),
+            Event::Listed { items, skipped, .. } => {
+                known.set_slices(&items, node, |name| skipped.contains(&name.0, &name.1));
+            }
+            Event::Undecodable(_) => {}
             Event::Applied(slice) => known.apply_slice(&slice, node),
             Event::Deleted(slice) => known.delete_slice(&slice),
             Event::Failed(error) => tracing::warn!(%error, "watching endpointslices"),

@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::{Node, Service};
 use kube::{Api, Client};
 use rkube_net::services::Name;
-use rkube_runtime::{EventType, Recorder};
+use rkube_runtime::{EventType, Recorder, decode};
 
 /// Tells it.
 pub struct Words {
@@ -22,7 +22,7 @@ impl Words {
         tracing::info!(service = %format!("{}/{}", name.0, name.1), "{message}");
         let services = Api::<Service>::namespaced(self.client.clone(), &name.0);
         // Its event needs its uid. One that is gone needs none.
-        if let Ok(service) = services.get(&name.1).await {
+        if let Ok(service) = decode::get(services, &name.1).await {
             self.events().event(&service, kind, reason, message);
         }
     }

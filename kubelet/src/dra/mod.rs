@@ -24,6 +24,7 @@ use parking_lot::Mutex;
 use record::Records;
 use rkube_cri::Runtime;
 use rkube_cri::config::ContainerConfig;
+use rkube_runtime::decode;
 use std::collections::BTreeSet;
 
 /// A node's drivers, and which pod has which claims.
@@ -63,7 +64,7 @@ impl Dra {
         let mut wanted = Vec::new();
         for (entry, name) in claim::names(pod)? {
             if !held.iter().any(|claim| claim.name == name && claim.devices.is_some()) {
-                let found = api.get(name).await.map_err(|error| about(name, error))?;
+                let found = decode::get(api.clone(), name).await.map_err(|e| about(name, e))?;
                 wanted.push(Claim::of(pod, entry, &found).map_err(|why| about(name, why))?);
             }
         }

@@ -14,7 +14,6 @@ use crate::context::Context;
 use crate::pod::labels::POD_UID;
 use crate::pods::Known;
 use futures::StreamExt;
-use kube::ResourceExt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -156,7 +155,7 @@ async fn owners(context: &Context, known: &Known) -> Option<Owners> {
         owners.pods.extend(container.labels.get(POD_UID).cloned());
         owners.containers.insert(container.id);
     }
-    owners.pods.extend(known.all().iter().filter_map(|pod| pod.uid()));
+    owners.pods.extend(known.uids());
     Some(owners)
 }
 

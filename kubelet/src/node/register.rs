@@ -240,6 +240,8 @@ impl Reporter {
     fn on_node(&mut self, context: &Context, change: Event<Node>, view: &mut View) {
         let node = match change {
             Event::Applied(node) => node,
+            Event::Undecodable(_) => return,
+            Event::Listed { skipped, .. } if !skipped.0.is_empty() => return,
             Event::Listed { mut items, .. } => match items.pop() {
                 Some(node) => {
                     // Whatever was before: an API may come back in an earlier state.

@@ -46,6 +46,7 @@ pub async fn metrics(shared: &Shared) -> Response<Body> {
     resident.set(resident_bytes() as f64);
     registry.register("process_resident_memory_bytes", "Resident memory of the agent", resident);
     shared.context.tasks.register(&mut registry);
+    rkube_runtime::metrics::register_undecodable(&mut registry);
     let mut body = String::new();
     usage::register(&usage::volumes(&shared.context, &shared.known).await, &mut registry);
     match encode(&mut body, &registry) {

@@ -189,3 +189,26 @@ async fn a_rotation_that_was_cut_short_is_finished() {
     node.run();
     eventually("the log is opened anew", || node.runtime.asked("ReopenContainerLog") > 0).await;
 }
+
+#[tokio::test]
+async fn pod_that_cannot_be_decoded_keeps_running_until_it_is_deleted() {
+    let (mut node, _) = running(json!({})).await;
+    let decodable = node.api.get(APP).unwrap();
+    let mut undecodable = decodable.clone();
+    undecodable["spec"]["priority"] = "high".into();
+    node.api.put(APP, undecodable.clone());
+    // Other pods start, also after a restart, whose list contains the undecodable pod.
+    let other = json!({"containers": [{"name": "other", "image": "web:1"}]});
+    node.running(&node.pod("before-restart", other.clone())).await;
+    node.restart().await;
+    node.running(&node.pod("after-restart", other.clone())).await;
+    node.api.put(APP, decodable);
+    node.running(&node.pod("after-repair", other)).await;
+    assert_eq!(changes(&node), ["create", "start"].repeat(4));
+
+    node.api.put(APP, undecodable);
+    node.api.delete(APP, 0);
+    let is_stopped =
+        || node.runtime.calls().iter().any(|c| matches!(c, Call::Stop(n, _) if n == "app"));
+    eventually("the container is stopped", is_stopped).await;
+}

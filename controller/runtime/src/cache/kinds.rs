@@ -26,7 +26,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use kube::{Api, Resource};
-use rkube_api::csi::unique_name;
+use rkube_api::{csi::unique_name, typed};
 use serde::{Deserializer, Serialize, de::DeserializeOwned};
 use std::{fmt::Debug, sync::Arc};
 
@@ -73,7 +73,7 @@ macro_rules! cached {
         }
 
         fn read_trimmed(json: &str) -> serde_json::Result<Arc<Self>> {
-            serde_json::from_str(json).map(|Trimmed(object)| object)
+            typed::from_json(json, None).map(|Trimmed(object)| object)
         }
     };
     (@stored $kind:ty $(, |$o:ident| $terms:expr)? $(, trim: $trim:path, read: $read:path)?) => {

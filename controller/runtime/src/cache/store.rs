@@ -7,7 +7,7 @@
 //! allowed.
 
 use super::{Index, Stored, Trimmed};
-use crate::ObjectKey;
+use crate::{ObjectKey, decode::Skipped};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use parking_lot::{Mutex, RwLock};
 use slab::Slab;
@@ -194,10 +194,10 @@ impl<K: Stored> Store<K> {
 
     /// Takes a full list: what it lacks is deleted. The store is synced from then on.
     pub fn replace(&self, objects: Vec<K>) {
-        self.keep_only(objects.into_iter().map(Trimmed::from).collect());
+        self.keep_only(objects.into_iter().map(Trimmed::from).collect(), &Skipped::default());
     }
 
-    pub(super) fn keep_only(&self, objects: Vec<Trimmed<K>>) {
+    pub(super) fn keep_only(&self, objects: Vec<Trimmed<K>>, skipped: &Skipped) {
         let mut handlers = self.shared.handlers.lock();
         let listed: HashSet<ObjectKey> =
             objects.iter().map(|o| ObjectKey::of(o.0.object_meta())).collect();
@@ -205,6 +205,7 @@ impl<K: Stored> Store<K> {
             .list()
             .into_iter()
             .filter(|o| !listed.contains(&ObjectKey::of(o.object_meta())))
+            .filter(|o| !o.object_meta().uid.as_ref().is_some_and(|uid| skipped.contains_uid(uid)))
             .collect();
         for object in gone {
             let change = self.shared.state.write().delete(object.object_meta());
@@ -340,6 +341,17 @@ mod tests {
             spec: Some(PodSpec { node_name: node.map(Into::into), ..Default::default() }.into()),
             status: None,
         }
+    }
+
+    #[test]
+    fn list_keeps_the_last_state_of_objects_that_it_skipped() {
+        let store = Store::default();
+        store.replace(["kept", "deleted", "recreated"].map(|name| pod(name, name, 1, None)).into());
+        let skipped = [("kept", "kept"), ("recreated", "new uid")].map(|(name, uid)| {
+            crate::decode::Undecodable { name: name.into(), uid: uid.into(), ..Default::default() }
+        });
+        store.keep_only(Vec::new(), &Skipped(skipped.into()));
+        assert_eq!(store.names("default", ""), ["kept".to_owned()].into());
     }
 
     fn names(pods: Vec<Arc<Pod>>) -> Vec<String> {

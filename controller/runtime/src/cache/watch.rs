@@ -17,7 +17,8 @@ where
 {
     loop {
         match objects.next().await {
-            Event::Listed { items, .. } => store.keep_only(items),
+            Event::Listed { items, skipped, .. } => store.keep_only(items, &skipped),
+            Event::Undecodable(_) => {}
             Event::Applied(object) => store.keep(object),
             Event::Deleted(object) => store.delete(&object.0),
             Event::Failed(error) => {

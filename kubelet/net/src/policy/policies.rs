@@ -8,6 +8,7 @@ use super::sets::Sets;
 use super::table::Table;
 use crate::nft::Protocol;
 use crate::services::ruleset::Ruleset;
+use rkube_api::selector::LabelSelector;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -47,9 +48,10 @@ impl Policies {
         self.known.policies.is_empty()
     }
 
-    /// Puts all policies in the place of those that were known.
-    pub fn set_policies(&mut self, all: BTreeMap<Name, Policy>) {
-        self.known.policies = all;
+    /// Replaces the known policies with a list, except those that `keep` selects.
+    pub fn set_policies(&mut self, all: BTreeMap<Name, Policy>, keep: impl Fn(&Name) -> bool) {
+        self.known.policies.retain(|name, _| keep(name));
+        self.known.policies.extend(all);
         self.chains = Chains::default();
         self.rules = None;
     }
@@ -64,9 +66,19 @@ impl Policies {
         self.rules = None;
     }
 
-    /// Puts all namespaces in the place of those that were known.
-    pub fn set_namespaces(&mut self, all: BTreeMap<String, Labels>) {
-        let known = self.known.namespaces.keys();
+    /// A policy exists but cannot be read. Unless an earlier version is known, it isolates all pods of its
+    /// namespace and allows nothing, because ignoring it would fail open.
+    pub fn deny_if_unknown(&mut self, name: Name, uid: String) {
+        if self.known.policies.get(&name).is_none_or(|known| known.uid != uid) {
+            let (pods, nothing) = (LabelSelector::everything(), Some(Vec::new()));
+            let policy = Policy { uid, pods, ingress: nothing.clone(), egress: nothing };
+            self.set_policy(name, Some(policy));
+        }
+    }
+
+    /// Replaces the known namespaces with a list, except those that `keep` selects.
+    pub fn set_namespaces(&mut self, all: BTreeMap<String, Labels>, keep: impl Fn(&str) -> bool) {
+        let known = self.known.namespaces.keys().filter(|name| !keep(name));
         let gone: Vec<String> = known.filter(|name| !all.contains_key(*name)).cloned().collect();
         gone.into_iter().for_each(|name| self.set_namespace(name, None));
         all.into_iter().for_each(|(name, labels)| self.set_namespace(name, Some(labels)));
@@ -84,9 +96,9 @@ impl Policies {
         };
     }
 
-    /// Puts all pods in the place of those that the API had.
-    pub fn see_pods(&mut self, all: BTreeMap<Name, Pod>) {
-        let known = self.known.pods.keys().filter(|name| !all.contains_key(*name));
+    /// Replaces the pods that the API had with a list, except those that `keep` selects.
+    pub fn see_pods(&mut self, all: BTreeMap<Name, Pod>, keep: impl Fn(&Name) -> bool) {
+        let known = self.known.pods.keys().filter(|name| !all.contains_key(*name) && !keep(name));
         // Cluster DNS has no name.
         let gone: BTreeSet<Name> = known.filter(|name| !name.1.is_empty()).cloned().collect();
         gone.into_iter().for_each(|name| self.see_pod(name, None));
@@ -155,5 +167,30 @@ impl Policies {
         };
         self.rules = Some(rules.clone());
         Table { families: self.known.place.families(), sets: self.sets.table(), rules }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unreadable_policy_keeps_its_last_version_or_denies_all() {
+        let name = |name: &str| ("shop".to_owned(), name.to_owned());
+        let last = Policy {
+            uid: "u1".into(),
+            pods: LabelSelector::nothing(),
+            ingress: None,
+            egress: None,
+        };
+        let mut policies = Policies::default();
+        policies.set_policy(name("known"), Some(last.clone()));
+        policies.set_policy(name("deleted"), Some(last.clone()));
+        policies.set_policies(BTreeMap::new(), |kept| *kept == name("known"));
+        policies.deny_if_unknown(name("known"), "u1".into());
+        policies.deny_if_unknown(name("new"), "u2".into());
+        let (pods, nothing) = (LabelSelector::everything(), Some(Vec::new()));
+        let deny = Policy { uid: "u2".into(), pods, ingress: nothing.clone(), egress: nothing };
+        assert_eq!(policies.known.policies, [(name("known"), last), (name("new"), deny)].into());
     }
 }

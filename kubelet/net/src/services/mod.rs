@@ -185,11 +185,11 @@ pub struct Services {
 }
 
 impl Services {
-    /// Puts all Services in the place of those that were known.
-    pub fn set_services(&mut self, all: &[core::Service]) {
+    /// Replaces the known Services with a list, except those that `keep` selects.
+    pub fn set_services(&mut self, all: &[core::Service], keep: impl Fn(&Name) -> bool) {
         self.listed.0 = true;
-        self.services =
-            all.iter().filter_map(|s| Some((name_of(&s.metadata)?, service(s)?))).collect();
+        self.services.retain(|name, _| keep(name));
+        all.iter().for_each(|service| self.apply_service(service));
     }
 
     /// A Service is new or has changed.
@@ -206,11 +206,19 @@ impl Services {
         name_of(&object.metadata).and_then(|name| self.services.remove(&name));
     }
 
-    /// Puts all slices in the place of those that were known; `node` is this node's name.
-    pub fn set_slices(&mut self, all: &[discovery::EndpointSlice], node: &str) {
+    /// Replaces the known slices with a list, except those that `keep` selects; `node` is this node's name.
+    pub fn set_slices(
+        &mut self,
+        all: &[discovery::EndpointSlice],
+        node: &str,
+        keep: impl Fn(&Name) -> bool,
+    ) {
         self.listed.1 = true;
-        self.slices.clear();
-        self.owners.clear();
+        self.owners.retain(|name, _| keep(name));
+        self.slices.retain(|(namespace, _), slices| {
+            slices.retain(|name, _| keep(&(namespace.clone(), name.clone())));
+            !slices.is_empty()
+        });
         all.iter().for_each(|slice| self.apply_slice(slice, node));
     }
 
@@ -297,8 +305,8 @@ pub(crate) mod testing {
     /// These Services in the namespace `shop`, each with a slice of its endpoints.
     pub fn services(all: &[Told]) -> Services {
         let mut services = Services::default();
-        services.set_services(&[]);
-        services.set_slices(&[], "n1");
+        services.set_services(&[], |_| false);
+        services.set_slices(&[], "n1", |_| false);
         for (name, spec, endpoints) in all {
             let metadata = json!({"namespace": "shop", "name": name});
             let service = json!({"metadata": metadata, "spec": spec});

@@ -185,8 +185,9 @@ impl Wanted {
     fn take(&mut self, event: Event<Ingress>) {
         self.table = None;
         match event {
-            Event::Listed { items, .. } => {
-                self.ingresses = items.into_iter().map(|i| (name_of(&i), i)).collect();
+            Event::Listed { items, skipped, .. } => {
+                self.ingresses.retain(|(namespace, name), _| skipped.contains(namespace, name));
+                self.ingresses.extend(items.into_iter().map(|i| (name_of(&i), i)));
                 self.are_listed = true;
             }
             Event::Applied(ingress) => {
@@ -195,6 +196,7 @@ impl Wanted {
             Event::Deleted(ingress) => {
                 self.ingresses.remove(&name_of(&ingress));
             }
+            Event::Undecodable(_) => {}
             Event::Failed(error) => tracing::warn!(%error, "watching ingresses"),
         }
     }
@@ -202,9 +204,10 @@ impl Wanted {
     fn take_class(&mut self, event: Event<IngressClass>) {
         self.table = None;
         match event {
-            Event::Listed { items, .. } => {
-                let ours = items.iter().filter(|class| is_ours(class));
-                self.classes = Some(ours.map(ResourceExt::name_any).collect());
+            Event::Listed { items, skipped, .. } => {
+                let classes = self.classes.get_or_insert_default();
+                classes.retain(|name| skipped.contains("", name));
+                classes.extend(items.iter().filter(|c| is_ours(c)).map(ResourceExt::name_any));
             }
             Event::Applied(class) if is_ours(&class) => {
                 self.classes.get_or_insert_default().insert(class.name_any());
@@ -212,6 +215,7 @@ impl Wanted {
             Event::Applied(class) | Event::Deleted(class) => {
                 self.classes.get_or_insert_default().remove(&class.name_any());
             }
+            Event::Undecodable(_) => {}
             Event::Failed(error) => tracing::warn!(%error, "watching ingressclasses"),
         }
     }
@@ -273,9 +277,11 @@ mod tests {
     #[test]
     fn ingresses_of_our_classes_are_served_where_traffic_comes_in() {
         let here = |is_excluded| Here { name: "n1".into(), is_excluded, ..Here::default() };
-        let listed = |items| Event::Listed { items, revision: String::new() };
+        let listed =
+            |items| Event::Listed { items, skipped: Default::default(), revision: String::new() };
         let mut wanted = Wanted::default();
         wanted.take(Event::Listed {
+            skipped: Default::default(),
             items: vec![ingress("a", "rkube"), ingress("b", "nginx"), ingress("c", "mine")],
             revision: String::new(),
         });

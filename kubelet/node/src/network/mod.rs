@@ -135,12 +135,14 @@ impl NodeNetwork {
                 () = tokio::time::sleep(patience) => None,
             };
             match event {
-                Some(Event::Listed { items, .. }) => {
-                    (state.peers, state.answering) = Default::default();
+                Some(Event::Listed { items, skipped, .. }) => {
+                    state.peers.retain(|name, _| skipped.contains("", name));
+                    state.answering.retain(|name| skipped.contains("", name));
                     items.iter().for_each(|node| self.learn(node, &mut state));
                 }
                 Some(Event::Applied(node)) => self.learn(&node, &mut state),
                 Some(Event::Deleted(node)) => drop(state.peers.remove(&node.name_any())),
+                Some(Event::Undecodable(_)) => continue,
                 Some(Event::Failed(error)) => {
                     tracing::warn!(%error, "watching nodes for their pods' routes");
                     continue;
