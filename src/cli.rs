@@ -175,7 +175,7 @@ pub struct ServerArgs {
     /// A further name or address for the server's certificate; may be repeated
     #[arg(long, env = "RKUBE_TLS_SAN", value_delimiter = ',')]
     pub tls_san: Vec<String>,
-    /// Seconds that changes are kept for watches to go on from
+    /// Seconds that lists, continue tokens and watches may read back
     #[arg(long, env = "RKUBE_WATCH_HISTORY", default_value_t = 300, hide = true)]
     pub watch_history: u64,
     #[command(flatten)]

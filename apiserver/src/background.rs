@@ -27,6 +27,7 @@ pub fn spawn(
         let refuses_clients = api.storage.store().refuses_clients();
         api.contact.follow(|| api.storage.leader_contact(), refuses_clients).await;
     });
+    keep.task("retention", async |api| api.retention.follow(&api.storage).await);
     keep.task("served-kinds", async |api| served::follow(&api.served, &api.storage).await);
     keep.task("settings", async |api| {
         api.settings.follow(&api.storage, api.config.election_timeout).await;
@@ -53,7 +54,7 @@ pub fn spawn(
     });
     let (api, stopping) = (Arc::clone(api), api.stopping.clone());
     tasks.spawn(async move {
-        let catch_up = || api.caught_up.catch_up(&api.storage);
+        let catch_up = || api.caught_up.catch_up(&api.storage, &api.retention);
         tokio::select! {
             () = stopping.cancelled() => {}
             () = api.diagnostics.tasks().finish("catching-up", catch_up) => {}

@@ -46,7 +46,7 @@ pub struct ApiServerConfig {
     pub node_ports: (u16, u16),
     /// A watch without `timeoutSeconds` lives between once and twice this long.
     pub min_request_timeout: Duration,
-    /// How long changes are kept for watches that take up where they were.
+    /// How far back lists, continue tokens and watches may read.
     pub watch_history: Duration,
     /// How long a request that is not a watch may take.
     pub request_timeout: Duration,

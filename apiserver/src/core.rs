@@ -20,6 +20,7 @@ use crate::openapi::OpenApi;
 use crate::peers::PeerStatuses;
 use crate::pki::Pki;
 use crate::rbac;
+use crate::retention::Retention;
 use crate::served::Served;
 use crate::settings::Settings;
 use crate::storage::Storage;
@@ -50,6 +51,8 @@ pub struct Core {
     pub rbac: rbac::Authorizer,
     /// The store.
     pub storage: Storage,
+    /// How far back its revisions may be read.
+    pub retention: Retention,
     /// The kinds that are compiled in.
     pub registry: &'static Registry,
     /// The types.

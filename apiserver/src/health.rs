@@ -3,6 +3,7 @@
 use crate::body::Body;
 use crate::query::Query;
 use crate::response;
+use crate::retention::Retention;
 use crate::storage::Storage;
 use http::{Response, StatusCode};
 use parking_lot::Mutex;
@@ -40,9 +41,10 @@ impl CaughtUp {
         self.0.lock().clone()
     }
 
-    /// Waits until it has: a read that the leader confirms shows everything committed before.
-    pub async fn catch_up(&self, storage: &Storage) {
-        while let Err(error) = storage.fresh_view().await {
+    /// Waits until it has: a read that the leader confirms shows everything committed before. That read is
+    /// the first checkpoint, so a member that is ready can resume a watch from any list that it has served.
+    pub async fn catch_up(&self, storage: &Storage, retention: &Retention) {
+        while let Err(error) = retention.checkpoint(storage).await {
             *self.0.lock() = Some(error.message);
             tokio::time::sleep(RETRY).await;
         }

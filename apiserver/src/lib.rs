@@ -73,6 +73,7 @@ mod resource_metrics;
 mod resource_proxy;
 mod response;
 mod rest;
+mod retention;
 mod review;
 pub mod rotation;
 mod routes;

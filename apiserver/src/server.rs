@@ -24,6 +24,7 @@ use crate::metrics::Metrics;
 use crate::openapi::OpenApi;
 use crate::peers::PeerStatuses;
 use crate::pki::Pki;
+use crate::retention::Retention;
 use crate::served::Served;
 use crate::settings::Settings;
 use crate::start_error::StartError;
@@ -97,6 +98,7 @@ impl ApiServer {
             rbac: rbac::Authorizer::default(),
             settings: Settings::of(&storage.view()),
             storage,
+            retention: Retention::open(&config.store_dir(), config.watch_history),
             usages: Usages::new(kubelets.clone()),
             kubelets,
             registry,
@@ -127,7 +129,7 @@ impl ApiServer {
             leader::bootstrap::make_first_objects(&core, term)
                 .await
                 .map_err(StartError::Bootstrap)?;
-            core.caught_up.catch_up(&core.storage).await;
+            core.caught_up.catch_up(&core.storage, &core.retention).await;
         }
         let (told, terms) = watch::channel(None);
         let tasks = TaskTracker::new();

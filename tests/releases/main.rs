@@ -21,6 +21,8 @@ const RELEASES: &[(&str, &[Test])] = &[
     ("ec86cc0", &[GOES_ON, IS_RESTORED]),
     // The last one that bound no claims.
     ("8891ca8", &[GOES_ON, IS_RESTORED, ("its_claims_are_bound", binds_claims)]),
+    // The last one without `revision-times.json`.
+    ("a5b6d45", &[GOES_ON, IS_RESTORED]),
 ];
 const GOES_ON: Test = ("its_cluster_goes_on", goes_on);
 const IS_RESTORED: Test = ("its_snapshot_is_restored", is_restored);

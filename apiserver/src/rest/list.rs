@@ -172,7 +172,7 @@ async fn page(
 ) -> Result<Page, ApiError> {
     let now = cx.now.as_second();
     let Some(token) = &options.continue_token else {
-        let view = options.view(api, &scope.resource).await?;
+        let view = options.view(api, scope).await?;
         return cut(api, &view, kind, options, scope, (None, None), now).await;
     };
     let (token, after) = Continue::decode(token, scope)?;
@@ -183,23 +183,12 @@ async fn page(
     if now.saturating_sub(token.since) > MAX_SECONDS {
         return Err(too_late(&after, now));
     }
-    let view = page_at(api, revision, scope, &after, now).await?;
+    // Another member may have served the first page.
+    let view = options::exact(api, revision, scope).await.map_err(|error| match error.reason {
+        Reason::Expired => too_late(&after, now),
+        _ => error,
+    })?;
     cut(api, &view, kind, options, scope, (Some(&after), token.remaining), token.since).await
-}
-
-/// The state of a first page that another member may have served.
-async fn page_at(
-    api: &Core,
-    revision: u64,
-    scope: &Scope,
-    after: &Key,
-    now: i64,
-) -> Result<View, ApiError> {
-    options::reached(api, revision).await?;
-    api.storage.view_at(revision, &scope.resource).await.map_err(|error| {
-        let error = options::view_error(error);
-        if error.reason == Reason::Expired { too_late(after, now) } else { error }
-    })
 }
 
 /// 410 with a token by which the rest can be had as it is now.

@@ -6,7 +6,7 @@ use crate::query::Query;
 use rkube_api::registry::Kind;
 use rkube_api::selector::{FieldSelector, LabelSelector};
 use rkube_api::{ApiError, Cause, FieldError, Reason};
-use rkube_store::{Object, Scope, View, ViewError};
+use rkube_store::{Compacted, Object, Scope, View, ViewError};
 use std::time::Duration;
 
 /// The cause by which clients know a revision of the future.
@@ -242,12 +242,9 @@ impl ListOptions {
     ///
     /// # Errors
     /// 410 for a revision that is gone, 504 for one that does not come.
-    pub async fn view(&self, api: &Core, resource: &str) -> Result<View, ApiError> {
+    pub async fn view(&self, api: &Core, scope: &Scope) -> Result<View, ApiError> {
         match (self.revision, self.revision_match) {
-            (Some(revision), Some(Match::Exact)) => {
-                reached(api, revision).await?;
-                api.storage.view_at(revision, resource).await.map_err(view_error)
-            }
+            (Some(revision), Some(Match::Exact)) => exact(api, revision, scope).await,
             (revision, _) => self.latest(api, revision).await,
         }
     }
@@ -338,6 +335,18 @@ async fn latest(api: &Core, revision: Option<u64>, stale: bool) -> Result<View, 
     }
 }
 
+/// The state of a scope at exactly this revision.
+///
+/// # Errors
+/// 410 for a revision that has expired (see [`crate::retention`]), 504 for one that does not come.
+pub async fn exact(api: &Core, revision: u64, scope: &Scope) -> Result<View, ApiError> {
+    let oldest = api.retention.oldest(&reached(api, revision).await?, scope);
+    if revision < oldest {
+        return Err(view_error(Compacted { asked: revision, oldest }.into()));
+    }
+    api.storage.view_at(revision, &scope.resource).await.map_err(view_error)
+}
+
 /// The state here at `revision` or later, as soon as it is there.
 ///
 /// # Errors
@@ -368,7 +377,7 @@ pub fn too_large(revision: u64, current: u64) -> ApiError {
 }
 
 /// Why a state can't be shown.
-pub fn view_error(error: ViewError) -> ApiError {
+fn view_error(error: ViewError) -> ApiError {
     match error {
         ViewError::Compacted(gone) => ApiError::expired(format!(
             "The resourceVersion for the provided list is too old: {} ({})",

@@ -153,9 +153,11 @@ async fn start(
         (None | Some(0), _) | (_, Some(true)) => options.latest(api, options.revision).await?,
         (Some(revision), _) => {
             // A client that has seen this revision elsewhere must not be told that it is wrong.
-            if let Err(late) = options::reached(api, revision).await {
-                return Err(never_was(api, revision).await.unwrap_or(late));
-            }
+            let oldest = match options::reached(api, revision).await {
+                Ok(current) => api.retention.oldest(&current, scope),
+                Err(late) => return Err(never_was(api, revision).await.unwrap_or(late)),
+            };
+            reject_expired_events(api, &interest, revision, oldest).await?;
             let watch = begin(api, interest, revision)?;
             return Ok(Start { initial: Vec::new(), mark: false, watch, revision });
         }
@@ -203,11 +205,36 @@ async fn never_was(api: &Core, revision: u64) -> Option<ApiError> {
     })
 }
 
+/// Fails if the watch would deliver an event up to `oldest`. A watch from an older revision that has missed
+/// no such event may continue, so that the watchers of a quiet resource need not list again.
+async fn reject_expired_events(
+    api: &Core,
+    interest: &Interest,
+    revision: u64,
+    oldest: u64,
+) -> Result<(), ApiError> {
+    if revision >= oldest {
+        return Ok(());
+    }
+    let mut probe = begin(api, interest.clone(), revision)?;
+    loop {
+        let batch = probe.try_batch().map_err(|_| too_old(revision, oldest))?;
+        match batch.first() {
+            Some(event) if event.revision <= oldest => return Err(too_old(revision, oldest)),
+            // The store publishes a view just before its events.
+            None if probe.progress() < oldest => tokio::task::yield_now().await,
+            _ => return Ok(()),
+        }
+    }
+}
+
+fn too_old(revision: u64, oldest: u64) -> ApiError {
+    ApiError::expired(format!("too old resource version: {revision} ({oldest})"))
+}
+
 fn begin(api: &Core, interest: Interest, revision: u64) -> Result<Watch, ApiError> {
     api.storage.watch(interest, revision).map_err(|error| match error {
-        WatchError::Compacted { oldest } => {
-            ApiError::expired(format!("too old resource version: {revision} ({oldest})"))
-        }
+        WatchError::Compacted { oldest } => too_old(revision, oldest),
         WatchError::Future { current } => options::too_large(revision, current),
     })
 }

@@ -32,6 +32,7 @@ mod reads;
 mod requests;
 mod resource_claims;
 mod resource_proxy;
+mod retention;
 mod security;
 mod stateful_sets;
 mod tokens;

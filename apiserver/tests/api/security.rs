@@ -13,6 +13,7 @@
 //! | exec by GET | src/proxy.rs `authorize_create` | reading_is_not_running |
 //! | Paths at a node (`%3F`, `%2F`, `..`) | src/request_info.rs `segments`; what follows `proxy` goes on as it was sent | proxy.rs a_path_at_a_node_stays_a_path, access.rs paths_mean_one_thing_only |
 //! | Authorized for one object, given another (2019-11247, 2022-3162) | src/request_info.rs | request_info: the_authorizers_input_is_the_storage_key |
+//! | Deleted objects, read at an old revision | src/retention.rs | retention.rs |
 //! | Names that are paths | api/src/registry/names.rs | names_are_no_paths |
 //! | Parser bombs (2019-11253, 2019-11254, 2019-1002100) | api/src/yaml, schema/decode.rs, patch/json.rs, schema/protobuf.rs | scenario bad_input, patch::json bombs_are_refused, fuzz/ |
 //! | Compressed bodies | none is unpacked | compressed_bodies_are_not_unpacked |
