@@ -43,6 +43,7 @@ pub fn spawn(
             api.openapi.forget_unused();
             api.aggregation.forget_old();
             api.usages.forget_old();
+            api.webhooks.close_idle();
         }
     });
     // Outlasts the others: requests that end while the server stops have events too.

@@ -8,6 +8,8 @@
 
 use crate::kubelets::Kubelets;
 use crate::storage::Storage;
+use futures::stream::{FuturesUnordered, StreamExt};
+use rkube_process::tcp;
 use rkube_store::{Key, Scope, View};
 use serde_json::Value;
 use std::net::{IpAddr, SocketAddr};
@@ -17,8 +19,11 @@ use tokio::net::TcpStream;
 
 const SLICES: &str = "endpointslices.discovery.k8s.io";
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
-/// How long one address may take to answer before the next one is tried.
+/// How long a connection to one address may take.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
+/// The next address is tried in parallel after this time (RFC 8305), so that an endpoint whose machine has
+/// died does not use up the timeout of a call.
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// How long the direct way has before the one through the node's agent is tried beside it.
 const HEAD_START: Duration = Duration::from_millis(250);
 
@@ -103,15 +108,24 @@ impl Dialer {
         Dialer { storage, kubelets }
     }
 
-    /// A connection to a port of a Service.
+    /// Where a port of a Service leads now.
+    ///
+    /// # Errors
+    /// As [`resolve`].
+    pub fn resolve(&self, namespace: &str, name: &str, port: u16) -> Result<Place, String> {
+        resolve(&self.storage.view(), namespace, name, port)
+    }
+
+    /// A connection to a place, and the address of the endpoint if it has endpoints.
     ///
     /// # Errors
     /// Why there is none, in the words of the last address that was tried.
-    pub async fn service(&self, namespace: &str, name: &str, port: u16) -> Result<Stream, String> {
-        let view = self.storage.view();
-        match resolve(&view, namespace, name, port)? {
-            Place::Host(host, port) => host_port(&host, port).await,
-            Place::Endpoints(endpoints) => self.any(endpoints).await.map(|(stream, _)| stream),
+    pub async fn connect(&self, place: Place) -> Result<(Stream, Option<SocketAddr>), String> {
+        match place {
+            Place::Host(host, port) => Ok((host_port(&host, port).await?, None)),
+            Place::Endpoints(endpoints) => {
+                self.any(endpoints).await.map(|(stream, address)| (stream, Some(address)))
+            }
         }
     }
 
@@ -122,14 +136,10 @@ impl Dialer {
     pub async fn any(&self, mut endpoints: Vec<Endpoint>) -> Result<(Stream, SocketAddr), String> {
         use rand::seq::SliceRandom;
         endpoints.shuffle(&mut rand::rng());
-        let mut fault = String::new();
-        for endpoint in endpoints {
-            match self.reach(&endpoint).await {
-                Ok(stream) => return Ok((stream, endpoint.address)),
-                Err(why) => fault = why,
-            }
-        }
-        Err(fault)
+        let attempt = |endpoint: Endpoint| async move {
+            Ok((self.reach(&endpoint).await?, endpoint.address))
+        };
+        first_success(endpoints.into_iter().map(attempt).collect()).await
     }
 
     /// The direct way, or the one through the pod's node.
@@ -206,9 +216,33 @@ fn boxed(stream: impl Connection + 'static) -> Stream {
     Box::new(stream)
 }
 
+/// Starts each attempt when the one before has failed or taken [`ATTEMPT_DELAY`]. Returns the first success,
+/// or the last error.
+async fn first_success<T, F>(attempts: Vec<F>) -> Result<T, String>
+where
+    F: Future<Output = Result<T, String>>,
+{
+    let (mut waiting, mut running) = (attempts.into_iter(), FuturesUnordered::new());
+    let mut error = String::new();
+    loop {
+        running.extend(waiting.next());
+        tokio::select! {
+            result = running.next() => match result {
+                Some(Ok(success)) => return Ok(success),
+                Some(Err(why)) => error = why,
+                None => return Err(error),
+            },
+            () = tokio::time::sleep(ATTEMPT_DELAY), if waiting.len() > 0 => {}
+        }
+    }
+}
+
 async fn address_port(address: SocketAddr) -> Result<TcpStream, String> {
     match tokio::time::timeout(CONNECT_DEADLINE, TcpStream::connect(address)).await {
-        Ok(Ok(stream)) => Ok(prompt(stream)),
+        Ok(Ok(stream)) => {
+            tcp::configure(&stream, tcp::OUTBOUND_IDLE_SECONDS);
+            Ok(stream)
+        }
         Ok(Err(error)) => Err(refused(&address.to_string(), &error)),
         Err(_) => Err(format!("dial tcp {address}: i/o timeout")),
     }
@@ -221,17 +255,11 @@ async fn address_port(address: SocketAddr) -> Result<TcpStream, String> {
 pub async fn host_port(host: &str, port: u16) -> Result<Stream, String> {
     let place = format!("{host}:{port}");
     let bare = host.trim_matches(['[', ']']);
-    match tokio::time::timeout(CONNECT_DEADLINE, TcpStream::connect((bare, port))).await {
-        Ok(Ok(stream)) => Ok(boxed(prompt(stream))),
+    match tokio::time::timeout(CONNECT_DEADLINE, tokio::net::lookup_host((bare, port))).await {
+        Ok(Ok(addresses)) => first_success(addresses.map(address_port).collect()).await.map(boxed),
         Ok(Err(error)) => Err(refused(&place, &error)),
         Err(_) => Err(format!("dial tcp {place}: i/o timeout")),
     }
-}
-
-/// Small messages go back and forth: none waits for another. A refusal only costs time.
-fn prompt(stream: TcpStream) -> TcpStream {
-    let _ = stream.set_nodelay(true);
-    stream
 }
 
 /// A failed connection in the words that people search for.

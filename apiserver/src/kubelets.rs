@@ -15,6 +15,7 @@ use hyper::client::conn::http1;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use rkube_api::{ApiError, Reason};
+use rkube_process::tcp;
 use rkube_store::Key;
 use rustls::pki_types::ServerName;
 use serde_json::Value;
@@ -136,7 +137,7 @@ impl Kubelets {
 
     async fn handshake(&self, kubelet: &Kubelet) -> std::io::Result<TlsStream<TcpStream>> {
         let stream = TcpStream::connect(kubelet.address).await?;
-        stream.set_nodelay(true)?;
+        tcp::configure(&stream, tcp::OUTBOUND_IDLE_SECONDS);
         let name = ServerName::try_from(kubelet.node.clone()).map_err(std::io::Error::other)?;
         TlsConnector::from(Arc::clone(&self.keys.now().kubelet_tls)).connect(name, stream).await
     }

@@ -96,6 +96,7 @@ mod users;
 mod versions;
 pub mod webhook_client;
 mod webhook_file;
+mod webhook_pool;
 
 pub use access_config::{AuditConfig, Limits, Rotation, TokenWebhookConfig, UsersConfig};
 pub use aggregation::front_proxy::{NAMESPACE as FRONT_PROXY_NAMESPACE, SECRET as FRONT_PROXY_CA};

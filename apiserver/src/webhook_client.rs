@@ -3,36 +3,30 @@
 //! A webhook is at a URL or behind a Service; either way it is called by HTTPS and has to show a
 //! certificate of the CA in its configuration, for the URL's host or for `name.namespace.svc`.
 //! Only one that the server's own files name may do without TLS, or be shown credentials.
-//! Connections are kept, by HTTP/2 where the webhook speaks it, and shared by all calls to one place.
+//! Connections are pooled ([`crate::webhook_pool`]), with HTTP/2 where the webhook supports it.
 
-use crate::dial::{self, Dialer, Stream};
+use crate::dial::{Dialer, Place};
 use crate::fairness;
 use crate::key_files::Pair;
 use crate::settings_file::require;
+use crate::webhook_pool::{Connection, Destination, Pool, Sender};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::{Method, Request, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
-use hyper::client::conn::{http1, http2};
-use hyper_util::rt::{TokioExecutor, TokioIo};
-use parking_lot::Mutex;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_rustls::TlsConnector;
 
 /// The largest answer of a webhook.
 const MOST_BYTES: usize = 8 * 1024 * 1024;
-/// Places to which connections are kept, and idle HTTP/1.1 connections to each.
-const MOST_PLACES: usize = 256;
-const MOST_IDLE: usize = 8;
 
 /// Where a webhook is, from a configuration's `clientConfig`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -192,25 +186,18 @@ impl Target {
 /// Connections that are open, and how more are made.
 pub struct WebhookClient {
     dialer: Dialer,
-    places: Mutex<HashMap<[u8; 32], Kept>>,
-}
-
-#[derive(Default)]
-struct Kept {
-    shared: Option<http2::SendRequest<Full<Bytes>>>,
-    idle: Vec<http1::SendRequest<Full<Bytes>>>,
-}
-
-/// A connection that a request can go by.
-enum Sender {
-    Two(http2::SendRequest<Full<Bytes>>),
-    One(http1::SendRequest<Full<Bytes>>),
+    pool: Pool,
 }
 
 impl WebhookClient {
     /// One without connections.
     pub fn new(dialer: Dialer) -> Self {
-        WebhookClient { dialer, places: Mutex::default() }
+        WebhookClient { dialer, pool: Pool::default() }
+    }
+
+    /// Closes the connections to webhooks that are no longer called.
+    pub fn close_idle(&self) {
+        self.pool.close_idle();
     }
 
     /// Posts a JSON body and gives the JSON that comes back.
@@ -245,9 +232,11 @@ impl WebhookClient {
         let method = if body.is_some() { "Post" } else { "Get" };
         let failed =
             |why| CallError::Failed { method, url: target.url(body.and(Some(timeout))), why };
+        let destination = destination(target);
         let work = async {
             // Boxed, or all who may come to call a webhook have room for this at any time.
-            let answer = Box::pin(self.send(target, body, timeout)).await.map_err(failed)?;
+            let answer =
+                Box::pin(self.send(destination, target, body, timeout)).await.map_err(failed)?;
             let (head, incoming) = answer.into_parts();
             let bytes = Limited::new(incoming, MOST_BYTES)
                 .collect()
@@ -256,120 +245,78 @@ impl WebhookClient {
                 .to_bytes();
             if head.status.is_success() { Ok(bytes) } else { Err(refusal(head.status, &bytes)) }
         };
+        let work = self.pool.evict_unless_completed(destination, work);
         match tokio::time::timeout(timeout, work).await {
             Ok(result) => result,
             Err(_) => Err(failed("context deadline exceeded".into())),
         }
     }
 
-    /// Sends by a kept connection; if that has died in the meantime, by a new one.
+    /// Sends on a pooled connection, or on a new one if there is none or it fails.
     async fn send(
         &self,
+        destination: Destination,
         target: &Target,
         body: Option<&Bytes>,
         timeout: Duration,
     ) -> Result<http::Response<Incoming>, String> {
-        let place = place(target);
-        if let Some(sender) = self.take(place)
-            && let Ok(answer) = self.exchange(place, sender, target, body, timeout).await
+        let place = match &target.at {
+            At::Host(host, port) => Ok(Place::Host(host.clone(), *port)),
+            At::Service { namespace, name, port } => self.dialer.resolve(namespace, name, *port),
+        };
+        // Without any ready endpoint, a terminating one may still serve its open connection.
+        let is_replaced = |address| match &place {
+            Ok(Place::Endpoints(ready)) => ready.iter().all(|e| e.address() != address),
+            _ => false,
+        };
+        let request = |absolute| request(target, body, timeout, absolute);
+        if let Some(connection) = self.pool.take(destination, is_replaced)
+            && let Ok(response) = self.exchange(destination, connection, request).await
         {
-            return Ok(answer);
+            return Ok(response);
         }
-        let sender = self.connect(target).await?;
-        if let Sender::Two(shared) = &sender {
-            self.remember(place, |kept| kept.shared = Some(shared.clone()));
+        let connection = self.connect(target, place?).await?;
+        if let Some(shared) = connection.share() {
+            self.pool.put(destination, shared);
         }
-        self.exchange(place, sender, target, body, timeout).await.map_err(|e| e.to_string())
+        self.exchange(destination, connection, request).await.map_err(|e| e.to_string())
     }
 
+    /// `request` builds the request, with an absolute URI if its argument is true.
     async fn exchange(
         &self,
-        place: [u8; 32],
-        sender: Sender,
-        target: &Target,
-        body: Option<&Bytes>,
-        timeout: Duration,
+        destination: Destination,
+        mut connection: Connection,
+        request: impl Fn(bool) -> Request<Full<Bytes>>,
     ) -> Result<http::Response<Incoming>, hyper::Error> {
-        match sender {
-            Sender::Two(mut sender) => {
+        match &mut connection.sender {
+            Sender::Http2(sender) => {
                 sender.ready().await?;
-                sender.send_request(request(target, body, timeout, true)).await
+                sender.send_request(request(true)).await
             }
-            Sender::One(mut sender) => {
+            Sender::Http1(sender) => {
                 sender.ready().await?;
-                let answer = sender.send_request(request(target, body, timeout, false)).await?;
-                self.remember(place, |kept| {
-                    if kept.idle.len() < MOST_IDLE {
-                        kept.idle.push(sender);
-                    }
-                });
-                Ok(answer)
+                let response = sender.send_request(request(false)).await?;
+                self.pool.put(destination, connection);
+                Ok(response)
             }
         }
     }
 
-    fn take(&self, place: [u8; 32]) -> Option<Sender> {
-        let mut places = self.places.lock();
-        let kept = places.get_mut(&place)?;
-        if let Some(shared) = kept.shared.as_ref().filter(|s| !s.is_closed()) {
-            return Some(Sender::Two(shared.clone()));
+    async fn connect(&self, target: &Target, place: Place) -> Result<Connection, String> {
+        let (mut stream, endpoint) = self.dialer.connect(place).await?;
+        let mut is_http2 = false;
+        if target.tls {
+            let host = target.authority().0.trim_matches(['[', ']']).to_owned();
+            let name = ServerName::try_from(host).map_err(|e| e.to_string())?;
+            let connector = TlsConnector::from(target.tls_config()?);
+            let tls = connector.connect(name, stream).await.map_err(|e| tls_fault(&e))?;
+            is_http2 = tls.get_ref().1.alpn_protocol() == Some(b"h2");
+            stream = Box::new(tls);
         }
-        kept.shared = None;
-        kept.idle.retain(|sender| !sender.is_closed());
-        // One whose last answer is still being read is not ready for another request.
-        let ready = kept.idle.iter().position(http1::SendRequest::is_ready)?;
-        Some(Sender::One(kept.idle.swap_remove(ready)))
+        let sender = Sender::handshake(stream, is_http2).await.map_err(|e| e.to_string())?;
+        Ok(Connection { sender, endpoint })
     }
-
-    fn remember(&self, place: [u8; 32], change: impl FnOnce(&mut Kept)) {
-        let mut places = self.places.lock();
-        if places.len() >= MOST_PLACES && !places.contains_key(&place) {
-            places.clear();
-        }
-        change(places.entry(place).or_default());
-    }
-
-    async fn connect(&self, target: &Target) -> Result<Sender, String> {
-        let stream = match &target.at {
-            At::Host(host, port) => dial::host_port(host, *port).await?,
-            At::Service { namespace, name, port } => {
-                self.dialer.service(namespace, name, *port).await?
-            }
-        };
-        match target.tls {
-            true => handshake(stream, target.tls_config()?, &target.authority().0).await,
-            false => speak(stream, false).await,
-        }
-    }
-}
-
-/// TLS and HTTP on a stream.
-async fn handshake(
-    stream: Stream,
-    config: Arc<ClientConfig>,
-    host: &str,
-) -> Result<Sender, String> {
-    let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())
-        .map_err(|e| e.to_string())?;
-    let stream =
-        TlsConnector::from(config).connect(name, stream).await.map_err(|e| tls_fault(&e))?;
-    let speaks_two = stream.get_ref().1.alpn_protocol() == Some(b"h2");
-    speak(Box::new(stream), speaks_two).await
-}
-
-/// HTTP on a stream.
-async fn speak(stream: Stream, speaks_two: bool) -> Result<Sender, String> {
-    let io = TokioIo::new(stream);
-    if speaks_two {
-        let (sender, connection) =
-            http2::handshake(TokioExecutor::new(), io).await.map_err(|e| e.to_string())?;
-        // Ends when all senders are dropped or the other side closes.
-        tokio::spawn(connection);
-        return Ok(Sender::Two(sender));
-    }
-    let (sender, connection) = http1::handshake(io).await.map_err(|e| e.to_string())?;
-    tokio::spawn(connection);
-    Ok(Sender::One(sender))
 }
 
 /// Why a TLS handshake failed, in the words that people know and search for.
@@ -431,7 +378,7 @@ pub fn tls_config(ca_pem: &[u8], own: Option<&Pair>) -> Result<Arc<ClientConfig>
 }
 
 /// What tells connections apart: where they lead, as whom, and who is believed there.
-fn place(target: &Target) -> [u8; 32] {
+fn destination(target: &Target) -> Destination {
     let (host, port) = target.authority();
     let sort = matches!(target.at, At::Service { .. });
     let mut hash = Sha256::new();

@@ -2,7 +2,7 @@
 //!
 //! [`Tasks`] owns what runs for long and starts it again when it falls; [`descriptors`] shares out the
 //! file descriptors; a [`Door`] lets connections in, and strangers out again; a [`Revocable`] one ends
-//! with the key that it was let in by.
+//! with the key that it was let in by. [`tcp`] sets the options that detect a dead peer.
 
 pub mod backoff;
 pub mod descriptors;
@@ -11,6 +11,7 @@ pub mod folder;
 pub mod host;
 pub mod revocable;
 pub mod tasks;
+pub mod tcp;
 
 pub use door::{Door, Visit};
 pub use revocable::Revocable;

@@ -142,7 +142,8 @@ fn empty() -> RequestBody {
 
 async fn connect(api: &Core, remote: &Remote) -> Result<http1::SendRequest<RequestBody>, String> {
     let work = async {
-        let stream = api.dialer.service(&remote.namespace, &remote.service, remote.port).await?;
+        let place = api.dialer.resolve(&remote.namespace, &remote.service, remote.port)?;
+        let (stream, _) = api.dialer.connect(place).await?;
         let name = ServerName::try_from(remote.host()).map_err(|e| e.to_string())?;
         let config = client_config(api, remote)?;
         let stream = TlsConnector::from(config).connect(name, stream).await;

@@ -13,6 +13,7 @@ mod claims;
 mod common;
 mod conversion;
 mod daemon_sets;
+mod dead_peers;
 mod definitions;
 mod deployments;
 mod endpoints;

@@ -9,6 +9,7 @@ use hyper::client::conn::{TrySendError, http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use nix::sys::socket::{setsockopt, sockopt};
 use rkube_net::services::Speech;
+use rkube_process::tcp;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use std::io::{Error, Result};
@@ -21,12 +22,7 @@ use tokio_rustls::TlsConnector;
 
 /// How long an endpoint may take to answer a connection: the kernel asks a second time after one second.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// How often the kernel asks a side that has not answered, and how many times, before it counts as gone.
-const ASK_EVERY: u32 = 5;
-const ASK_TIMES: u32 = 3;
-/// When it asks an endpoint that says nothing, in seconds.
-const ASK_AFTER: u32 = 15;
-/// How long it tries to send to an endpoint, in milliseconds.
+/// How long the kernel tries to send to an endpoint, in milliseconds.
 const GIVE_UP_AFTER: u32 = 10_000;
 
 /// The way to send requests on a connection.
@@ -85,18 +81,8 @@ pub async fn connect((address, speech): Place, tls: &Arc<ClientConfig>) -> Resul
 /// A connection to an endpoint on which nothing is said yet.
 pub async fn open(address: SocketAddr) -> Result<TcpStream> {
     let stream = tokio::time::timeout(PATIENCE, TcpStream::connect(address)).await??;
-    watch_over(&stream, ASK_AFTER);
+    tcp::configure(&stream, tcp::OUTBOUND_IDLE_SECONDS);
     Ok(stream)
-}
-
-/// Sends at once, and learns of a machine that is gone, `silence` seconds after its last word: who waits for
-/// a slow answer may wait as long as the other side lives. A connection without one of these is still one.
-pub fn watch_over(stream: &TcpStream, silence: u32) {
-    let _ = stream.set_nodelay(true);
-    let _ = setsockopt(stream, sockopt::KeepAlive, &true);
-    let _ = setsockopt(stream, sockopt::TcpKeepIdle, &silence);
-    let _ = setsockopt(stream, sockopt::TcpKeepInterval, &ASK_EVERY);
-    let _ = setsockopt(stream, sockopt::TcpKeepCount, &ASK_TIMES);
 }
 
 async fn one_by_one<S>(stream: S) -> Result<Sender>

@@ -1,6 +1,5 @@
 //! A port of the node, and the connections that come in there.
 
-use crate::connect::watch_over;
 use crate::listeners::Socket;
 use crate::passthrough;
 use crate::service::{Core, Visitor};
@@ -151,7 +150,7 @@ impl Drop for Counted {
 }
 
 async fn greet(core: Arc<Core>, stream: TcpStream, from: IpAddr, door: &Door) {
-    watch_over(&stream, ASK_AFTER);
+    rkube_process::tcp::configure(&stream, ASK_AFTER);
     let Some(tls) = &door.tls else {
         return serve(Visitor::new(core, from, door.socket, None), stream, &door.end).await;
     };

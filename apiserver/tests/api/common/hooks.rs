@@ -37,11 +37,7 @@ pub struct HookServer {
 impl HookServer {
     /// A webhook.
     pub async fn start(handler: impl Fn(Value) -> Value + Send + Sync + 'static) -> Self {
-        let answer = move |request: Request<Bytes>| {
-            let review = serde_json::from_slice(request.body()).unwrap();
-            Some(Response::new(Full::new(handler(review).to_string().into())))
-        };
-        Self::with(None, Arc::new(answer)).await
+        Self::with(None, reviewing(handler)).await
     }
 
     /// A webhook that never answers.
@@ -70,7 +66,22 @@ impl HookServer {
         Self::with(Some(client_ca), Arc::new(move |request| Some(handler(request)))).await
     }
 
+    /// A webhook that allows everything, on all addresses and with one protocol: `h2` or `http/1.1`.
+    pub async fn on_all_addresses(protocol: &str) -> Self {
+        let handler = reviewing(|review| allowed(&review, &[]));
+        Self::listen("0.0.0.0:0", &[protocol], None, handler).await
+    }
+
     async fn with(client_ca: Option<&str>, handler: Handler) -> Self {
+        Self::listen("127.0.0.1:0", &["h2", "http/1.1"], client_ca, handler).await
+    }
+
+    async fn listen(
+        address: &str,
+        protocols: &[&str],
+        client_ca: Option<&str>,
+        handler: Handler,
+    ) -> Self {
         let names = ["localhost", "hook.default.svc", "127.0.0.1"].map(String::from);
         let made = rcgen::generate_simple_self_signed(names).unwrap();
         let key = PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
@@ -88,8 +99,8 @@ impl HookServer {
         };
         let chain = vec![made.cert.der().clone()];
         let mut config = builder.with_single_cert(chain, PrivateKeyDer::Pkcs8(key)).unwrap();
-        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
+        let listener = TcpListener::bind(address).await.unwrap();
         let address = listener.local_addr().unwrap();
         let (seen, connections) = (Arc::default(), Arc::new(AtomicUsize::new(0)));
         let served = serve(
@@ -148,6 +159,13 @@ impl HookServer {
     pub fn calls(&self) -> usize {
         self.seen.lock().len()
     }
+}
+
+fn reviewing(handler: impl Fn(Value) -> Value + Send + Sync + 'static) -> Handler {
+    Arc::new(move |request| {
+        let review = serde_json::from_slice(request.body()).unwrap();
+        Some(Response::new(Full::new(handler(review).to_string().into())))
+    })
 }
 
 async fn serve(
