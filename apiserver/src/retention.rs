@@ -37,6 +37,14 @@ struct File {
     checkpoints: Vec<Checkpoint>,
 }
 
+fn load(path: &Path) -> Result<Vec<Checkpoint>, String> {
+    match read_json(path.to_owned()).map_err(|error| error.to_string())? {
+        None => Ok(Vec::new()),
+        Some(File { version: FILE_VERSION, checkpoints }) => Ok(checkpoints),
+        Some(File { version, .. }) => Err(format!("{}: unknown version {version}", path.display())),
+    }
+}
+
 /// The checkpoints of one member.
 pub struct Retention {
     period: Duration,
@@ -48,12 +56,11 @@ impl Retention {
     /// Loads the checkpoints from the store's directory. Revisions stay readable for `period`.
     pub fn open(dir: &Path, period: Duration) -> Self {
         let path = dir.join(FILE);
-        let file = read_json::<File>(path.clone()).unwrap_or_else(|error| {
-            tracing::warn!(%error, "failed to read revision times, earlier revisions are expired");
-            None
+        let checkpoints = load(&path).unwrap_or_else(|error| {
+            tracing::warn!(error, "failed to read revision times, earlier revisions are expired");
+            Vec::new()
         });
-        let checkpoints = file.filter(|f| f.version == FILE_VERSION).map(|f| f.checkpoints);
-        Retention { period, path, checkpoints: Mutex::new(checkpoints.unwrap_or_default()) }
+        Retention { period, path, checkpoints: Mutex::new(checkpoints) }
     }
 
     /// The oldest revision at which a scope may be read, given the current state.

@@ -1,8 +1,8 @@
 //! Limits how many sandboxes and containers the runtime starts at a time, and detects starts that make
 //! no progress.
 //!
-//! A permit covers calls to the runtime and nothing else, and never leaves [`StartQueue::run`]. So no
-//! permit is held while another permit, the API server, a plugin or a hook is awaited. Sandboxes and
+//! A permit covers only the pod's cgroup and calls to the runtime, and never leaves [`StartQueue::run`]. So
+//! no permit is held while another permit, the API server, a plugin or a hook is awaited. Sandboxes and
 //! containers have separate queues: a pod that has its sandbox does not wait for those of later pods.
 
 use parking_lot::Mutex;

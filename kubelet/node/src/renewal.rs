@@ -53,6 +53,7 @@ impl Renewal<'_> {
         let hashes = |service: &Service| service.annotations().get(CA_HASHES).cloned();
         loop {
             tell.send_replace(match services.next().await {
+                Event::Listed { skipped, .. } if !skipped.0.is_empty() => continue,
                 Event::Listed { items, .. } => items.first().and_then(hashes),
                 Event::Applied(service) => hashes(&service),
                 Event::Deleted(_) | Event::Undecodable(_) | Event::Failed(_) => continue,
