@@ -30,6 +30,7 @@ pub mod regexp;
 pub mod registry;
 pub mod schema;
 pub mod selector;
+pub mod sysctl;
 pub mod text;
 pub mod tls_secret;
 pub mod toleration;

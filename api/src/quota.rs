@@ -21,6 +21,10 @@ const PLAIN_COUNTS: [&str; 7] = [
 /// What of a container is measured.
 const MEASURES: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
 const OF_CLASS: &str = ".storageclass.storage.k8s.io/";
+const OF_DEVICE_CLASS: &str = ".deviceclass.resource.k8s.io/devices";
+const RESOURCE_CLAIMS: &str = "resourceclaims.resource.k8s.io";
+/// What a request for all devices counts as: the most that a claim can hold.
+const MAX_DEVICES: i64 = 32;
 
 fn one() -> Quantity {
     Quantity::from_i64(1)
@@ -51,6 +55,9 @@ pub fn source(name: &str) -> Option<&str> {
     if name == "requests.storage" || name.contains(OF_CLASS) {
         return Some("persistentvolumeclaims");
     }
+    if name.ends_with(OF_DEVICE_CLASS) {
+        return Some(RESOURCE_CLAIMS);
+    }
     let measured = MEASURES.contains(&name)
         || name.starts_with("requests.")
         || name.starts_with("limits.")
@@ -66,6 +73,7 @@ pub fn of(resource: &str, object: &Value) -> Usage {
         "pods" => pod(&mut usage, &object["spec"]),
         "services" => service(&mut usage, &object["spec"]),
         "persistentvolumeclaims" => claim(&mut usage, object),
+        RESOURCE_CLAIMS => devices(&mut usage, &object["spec"]["devices"]),
         _ => {}
     }
     if PLAIN_COUNTS.contains(&resource) {
@@ -93,9 +101,9 @@ fn pod(usage: &mut Usage, spec: &Value) {
     }
 }
 
-/// What a pod's containers ask for together: all that run at once, or the greediest that runs before
-/// them; what the pod itself says comes first.
-pub fn total(spec: &Value, list: &str) -> Usage {
+/// The `requests` or `limits` of a pod's containers: the sum of all that run at once, or the peak
+/// during initialization if that is higher.
+pub fn container_total(spec: &Value, list: &str) -> Usage {
     let containers = |field: &str| spec[field].as_array().cloned().unwrap_or_default();
     let mut sum = Usage::new();
     for container in containers("containers") {
@@ -115,6 +123,12 @@ pub fn total(spec: &Value, list: &str) -> Usage {
         raise(&mut most, at_once);
     }
     raise(&mut sum, most);
+    sum
+}
+
+/// The `requests` or `limits` of a pod with its overhead. Pod-level values replace the containers'.
+pub fn total(spec: &Value, list: &str) -> Usage {
+    let mut sum = container_total(spec, list);
     sum.extend(amounts(&spec["resources"][list]));
     let overhead = amounts(&spec["overhead"]);
     // Overhead adds to the limits that containers have and makes none of its own.
@@ -167,6 +181,25 @@ fn claim(usage: &mut Usage, object: &Value) {
     }
 }
 
+/// Counts devices by class. Of a request's alternatives, the largest of each class counts.
+fn devices(usage: &mut Usage, spec: &Value) {
+    for request in spec["requests"].as_array().into_iter().flatten() {
+        let alternatives = request["firstAvailable"].as_array().into_iter().flatten();
+        let mut most = Usage::new();
+        for one in alternatives.chain(request.get("exactly")) {
+            let name =
+                format!("{}{OF_DEVICE_CLASS}", one["deviceClassName"].as_str().unwrap_or(""));
+            let count = if one["allocationMode"] == "All" {
+                Some(MAX_DEVICES)
+            } else {
+                one["count"].as_i64()
+            };
+            raise(&mut most, Usage::from([(name, Quantity::from_i64(count.unwrap_or(1)))]));
+        }
+        add(usage, &most);
+    }
+}
+
 /// Whether a quota is about an object: all its scopes hold.
 pub fn in_scope(quota_spec: &Value, resource: &str, object: &Value) -> bool {
     let scopes = quota_spec["scopes"].as_array().into_iter().flatten();
@@ -186,11 +219,19 @@ pub fn in_scope(quota_spec: &Value, resource: &str, object: &Value) -> bool {
 fn has_scope(scope: &str, operator: &str, values: &[&str], resource: &str, object: &Value) -> bool {
     let spec = &object["spec"];
     if scope == "VolumeAttributesClass" && resource == "persistentvolumeclaims" {
-        return of_class(
-            operator,
-            values,
-            spec["volumeAttributesClassName"].as_str().unwrap_or(""),
-        );
+        // While its class changes, a claim counts for both the old and the new one.
+        let status = &object["status"];
+        let classes = [
+            &spec["volumeAttributesClassName"],
+            &status["currentVolumeAttributesClassName"],
+            &status["modifyVolumeStatus"]["targetVolumeAttributesClassName"],
+        ];
+        let mut classes =
+            classes.into_iter().filter_map(Value::as_str).filter(|c| !c.is_empty()).peekable();
+        return match classes.peek() {
+            None => of_class(operator, values, ""),
+            Some(_) => classes.any(|class| of_class(operator, values, class)),
+        };
     }
     if resource != "pods" {
         return false;
@@ -375,6 +416,20 @@ mod tests {
         assert_eq!(
             unsaid(&names, &spec).unwrap(),
             "must specify limits.cpu for: a; requests.memory for: a,b"
+        );
+    }
+
+    #[test]
+    fn a_claim_is_in_the_scope_of_each_attributes_class_that_it_names() {
+        let claim = json!({"spec": {"volumeAttributesClassName": "wanted"}, "status": {
+            "currentVolumeAttributesClassName": "current",
+            "modifyVolumeStatus": {"targetVolumeAttributesClassName": "target"}}});
+        let matches = |class| {
+            has_scope("VolumeAttributesClass", "In", &[class], "persistentvolumeclaims", &claim)
+        };
+        assert_eq!(
+            ["wanted", "current", "target", "other"].map(matches),
+            [true, true, true, false]
         );
     }
 }

@@ -129,15 +129,17 @@ pub fn apply(bytes: &[u8]) {
     if apply::check_types(schema, pod(), "Pod", &config).is_err() {
         return;
     }
-    let Ok(config) = schema::check(schema, pod(), config, FieldValidation::Ignore) else { return };
     let writer = Writer {
         manager: "fuzz",
         api_version: "v1",
         subresource: "",
+        ignored: &[],
         now: jiff::Timestamp::UNIX_EPOCH,
     };
-    let apply =
-        |live: &Value| apply::apply(schema, pod(), Some(live), &config.value, &writer, true);
+    let apply = |live: &Value| {
+        let merged = apply::apply(schema, pod(), Some(live), &config, &writer, true)?;
+        schema::check(schema, pod(), merged, FieldValidation::Ignore).map(|new| new.value)
+    };
     let Ok(once) = apply(&object()) else { return };
     let twice = apply(&once).expect("what could be applied can be applied again");
     assert_eq!(once, twice, "applying twice is applying once");

@@ -12,7 +12,7 @@ use super::structured::{self, Comparison};
 use super::twins::LAST_APPLIED;
 use crate::error::{ApiError, Cause, Reason};
 use crate::meta::{self, GroupVersionKind};
-use crate::schema::{Schema, TypeId};
+use crate::schema::{Schema, TypeId, make_explicit};
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
@@ -22,6 +22,20 @@ const MAX_UPDATE_ENTRIES: usize = 10;
 const ANCIENT: &str = "ancient-changes";
 /// The manager of what was there before anybody was recorded.
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
+/// Fields that never have an owner.
+const UNOWNED: [&str; 11] = [
+    "apiVersion",
+    "kind",
+    "metadata.creationTimestamp",
+    "metadata.deletionTimestamp",
+    "metadata.generation",
+    "metadata.managedFields",
+    "metadata.name",
+    "metadata.namespace",
+    "metadata.resourceVersion",
+    "metadata.selfLink",
+    "metadata.uid",
+];
 /// The most bytes that an object's annotations may have.
 const MAX_ANNOTATIONS: usize = 256 << 10;
 
@@ -34,13 +48,31 @@ pub struct Writer<'a> {
     pub api_version: &'a str,
     /// `status`, `scale`, …; empty for the object itself.
     pub subresource: &'a str,
+    /// Fields that this endpoint does not write, such as `status`.
+    pub ignored: &'a [&'a str],
     /// The time of the write.
     pub now: Timestamp,
 }
 
-/// Brings `managedFields` of `new` up to date after a create (`old` is None), update or patch
-/// that is no apply. Nothing changes if no owned field does. A client resets all ownership by
-/// sending `[{}]`.
+impl Writer<'_> {
+    /// Removes the fields that this write cannot own or take from others.
+    fn restrict(&self, set: &mut FieldSet) {
+        if let Some(metadata) = set.children.get_mut("f:metadata") {
+            metadata.member = false;
+        }
+        UNOWNED.iter().chain(self.ignored).for_each(|path| set.remove(path));
+    }
+
+    fn restricted(&self, mut diff: Comparison) -> Comparison {
+        self.restrict(&mut diff.changed);
+        self.restrict(&mut diff.removed);
+        diff
+    }
+}
+
+/// Updates `managedFields` of `new` after a create (`old` is None), an update, or a patch other than
+/// apply. A client resets all ownership by sending `[{}]`. An existing object without managers gets
+/// none until it is applied.
 pub fn track_update(
     schema: &Schema,
     ty: TypeId,
@@ -48,21 +80,20 @@ pub fn track_update(
     new: &mut Value,
     writer: &Writer<'_>,
 ) {
-    let sent = Sent::of(new, old);
-    let diff = structured::compare(schema, ty, old, new);
-    if diff.changed.is_empty() && diff.removed.is_empty() {
-        match sent {
-            Sent::Reset => set_managed_fields(new, Value::Null),
-            Sent::Kept => set_managed_fields(new, raw_entries(old)),
-            Sent::Same | Sent::Own => {}
-        }
-        return;
-    }
-    let mut entries = match sent {
-        Sent::Reset => Vec::new(),
-        Sent::Kept => Held::all(raw_entries(old)),
-        Sent::Same | Sent::Own => Held::all(taken_entries(new)),
+    let entries = match Sent::of(new, old, writer) {
+        Sent::Reset => Value::Null,
+        Sent::Kept => raw_entries(old),
+        Sent::Own => taken_entries(new),
     };
+    if old.is_some() && entries.is_null() {
+        return set_managed_fields(new, entries);
+    }
+    let diff = structured::compare_stored(schema, ty, old.unwrap_or(&json!({})), new);
+    let diff = writer.restricted(diff);
+    if diff == Comparison::default() {
+        return set_managed_fields(new, entries);
+    }
+    let mut entries = Held::all(entries);
     let own = entries.iter().position(|e| e.is_update_of(writer));
     for (i, entry) in entries.iter_mut().enumerate() {
         if Some(i) != own {
@@ -82,13 +113,39 @@ pub fn track_update(
     set_managed_fields(new, encode(entries));
 }
 
-/// Applies `config` as `writer` to the live object (None creates it) and returns the whole new
-/// object. Fields that this manager applied before and now leaves out go, unless another manager
-/// owns them. Without `force`, fields that others own with other values are a 409 with one cause
-/// each. If nothing changes, the live object comes back as it is.
+/// Restores the old `managedFields` if the write changes nothing but their times, so that it is not
+/// stored. That happens whenever a client sends a value that the server drops or normalizes.
+pub fn ignore_new_times(new: &mut Value, old: &Value) {
+    fn same_except(new: &Value, old: &Value, keys: &[&str]) -> bool {
+        let [new, old] = [new, old].map(|value| {
+            let fields = value.as_object().into_iter().flatten();
+            fields.filter(|(key, _)| !keys.contains(&key.as_str()))
+        });
+        new.eq(old)
+    }
+    let (metadata, before) = (&new["metadata"], &old["metadata"]);
+    if let (Some(entries), Some(stored)) =
+        (metadata["managedFields"].as_array(), before["managedFields"].as_array())
+        && entries != stored
+        && entries.len() == stored.len()
+        && entries.iter().all(|entry| stored.iter().any(|s| same_except(entry, s, &["time"])))
+        && same_except(metadata, before, &["managedFields", "resourceVersion"])
+        && same_except(new, old, &["metadata"])
+    {
+        set_managed_fields(new, raw_entries(Some(old)));
+    }
+}
+
+/// Applies `config` as `writer` to the live object, or to an empty one, and returns the new object.
+/// Fields that this manager applied before and now omits are removed, unless another manager owns
+/// them.
 ///
-/// Values that the server defaults are the caller's business, as are `uid` and
-/// `resourceVersion` of the configuration, which come through as they were sent.
+/// The configuration is taken literally, so `false`, `[]` and null overwrite values and are owned.
+/// The caller must therefore decode the result under the schema and default it. `uid` and
+/// `resourceVersion` of the configuration pass through.
+///
+/// # Errors
+/// Without `force`, 409 with one cause for each changed field that another manager owns.
 pub fn apply(
     schema: &Schema,
     ty: TypeId,
@@ -98,42 +155,44 @@ pub fn apply(
     force: bool,
 ) -> Result<Value, ApiError> {
     check_config(config)?;
-    let set = structured::field_set(schema, ty, config).map_err(|e| untyped(config, &e))?;
+    let config = without_managed_fields(config);
+    let mut set = structured::field_set(schema, ty, &config).map_err(|e| untyped(&config, &e))?;
+    writer.restrict(&mut set);
     let mut entries = decode(&raw_entries(live));
     if entries.is_empty() {
         entries.extend(live.and_then(|live| unmanaged(schema, ty, live, writer)));
     }
     let own = entries.iter().position(|e| e.is_apply_of(writer));
     let last = own.map(|i| entries.remove(i));
-    let mut merged = live.cloned().unwrap_or_else(|| Value::Object(Map::new()));
-    structured::merge(schema, ty, &mut merged, &without_managed_fields(config));
+    let mut live = live.cloned().unwrap_or_else(|| json!({}));
+    make_explicit(schema, ty, &mut live);
+    let mut merged = live.clone();
+    structured::merge(schema, ty, &mut merged, &config);
     if let Some(last) = &last {
-        let gone = abandoned(&last.set, &set, &entries);
-        structured::remove(schema, ty, &mut merged, &gone);
+        let mut owned = set.clone();
+        entries.iter().for_each(|entry| owned.union(entry.set.clone()));
+        // The object's name keeps its metadata.
+        owned.children.entry("f:metadata".into()).or_default().member = true;
+        structured::prune(schema, ty, &mut merged, &last.set, &owned);
     }
-    let diff = structured::compare(schema, ty, live, &merged);
-    sync_last_applied(&mut merged, config, writer);
-    let conflicts = conflicts(&entries, &diff);
-    if !force && !conflicts.is_empty() {
-        let conflicts = match migrated(schema, ty, live, writer) {
-            Some(migrated) => without(conflicts, &migrated),
-            None => conflicts,
-        };
+    let diff = writer.restricted(structured::compare(schema, ty, &live, &merged));
+    if !force {
+        let mut contested = diff.changed.clone();
+        contested.subtract(&client_side_fields(schema, ty, &live, writer).unwrap_or_default());
+        let conflicts = conflicts(&entries, &contested);
         if !conflicts.is_empty() {
             return Err(conflict_error(&conflicts));
         }
-    }
-    if last.as_ref().is_some_and(|last| last.set == set) && unchanged(live, &merged) {
-        return Ok(merged);
     }
     for entry in &mut entries {
         entry.set.subtract(&diff.changed);
         entry.set.subtract(&diff.removed);
     }
     let time = match last {
-        Some(last) if last.set == set && diff == Comparison::default() => last.time,
+        Some(last) if merged == live => last.time,
         _ => shown_time(writer.now),
     };
+    sync_last_applied(&mut merged, &config, writer);
     entries.push(Entry { set, time, ..Entry::of(writer, true) });
     set_managed_fields(&mut merged, encode(entries.into_iter().map(Held::Read).collect()));
     Ok(merged)
@@ -307,29 +366,25 @@ fn text_of<'v>(entry: &'v Value, key: &str) -> &'v str {
 
 /// What a client sent as `managedFields`.
 enum Sent {
-    /// What is stored, as it came.
-    Same,
-    /// Nothing, an empty list, or something that can't be read: what is stored holds.
+    /// Nothing, an empty list, invalid entries, or anything through a subresource: the stored
+    /// entries remain.
     Kept,
     /// `[{}]`
     Reset,
-    /// Entries of its own.
+    /// The stored entries, or valid ones that replace them.
     Own,
 }
 
 impl Sent {
-    fn of(new: &Value, old: Option<&Value>) -> Sent {
+    fn of(new: &Value, old: Option<&Value>, writer: &Writer<'_>) -> Sent {
         let sent = meta::at(new, &["metadata", "managedFields"]);
         if old.is_some_and(|old| meta::at(old, &["metadata", "managedFields"]) == sent) {
-            return Sent::Same;
+            return Sent::Own;
         }
-        match sent {
-            Some(Value::Array(list)) if list.len() == 1 && list[0] == json!({}) => Sent::Reset,
-            Some(Value::Array(list)) if list.is_empty() => Sent::Kept,
-            Some(Value::Array(_)) if old.is_none() => Sent::Reset,
-            Some(Value::Array(list)) if list.iter().all(|e| Entry::decode(e).is_some()) => {
-                Sent::Own
-            }
+        match sent.and_then(Value::as_array).map(Vec::as_slice) {
+            _ if !writer.subresource.is_empty() || old.is_none() => Sent::Kept,
+            Some([only]) if *only == json!({}) => Sent::Reset,
+            Some(list @ [_, ..]) if list.iter().all(|e| Entry::decode(e).is_some()) => Sent::Own,
             _ => Sent::Kept,
         }
     }
@@ -477,45 +532,39 @@ fn untyped(config: &Value, why: &str) -> ApiError {
 /// The manager of all that is in an object which nobody manages yet, so that a first apply does
 /// not silently take other people's values over.
 fn unmanaged(schema: &Schema, ty: TypeId, live: &Value, writer: &Writer<'_>) -> Option<Entry> {
-    let set = structured::compare(schema, ty, None, live).changed;
-    let writer = Writer { manager: BEFORE_FIRST_APPLY, subresource: "", ..*writer };
+    let set = writer.restricted(structured::compare_stored(schema, ty, &json!({}), live)).changed;
+    let writer = Writer { manager: BEFORE_FIRST_APPLY, ..*writer };
     let entry = Entry { set, ..Entry::of(&writer, false) };
     (!entry.set.is_empty()).then_some(entry)
 }
 
-/// What the manager applied before, leaves out now, and nobody else owns.
-fn abandoned(last: &FieldSet, now: &FieldSet, others: &[Entry]) -> FieldSet {
-    let mut gone = last.clone();
-    gone.subtract(now);
-    for other in others {
-        gone.subtract(&other.set);
-    }
-    gone
-}
-
 /// Each manager with those of its fields that this write changes.
-fn conflicts(entries: &[Entry], diff: &Comparison) -> Vec<(String, FieldSet)> {
+fn conflicts(entries: &[Entry], changed: &FieldSet) -> Vec<(String, FieldSet)> {
     entries
         .iter()
-        .map(|e| (e.shown(), e.set.intersection(&diff.changed)))
+        .map(|e| (e.shown(), e.set.intersection(changed)))
         .filter(|(_, set)| !set.is_empty())
         .collect()
 }
 
-/// Fields that `kubectl apply` owns by its annotation: server-side apply by `kubectl` takes them
-/// over without a conflict.
-fn migrated(
+/// The fields that still have the value of the last client-side `kubectl apply`. A server-side apply
+/// by `kubectl` takes them over without a conflict.
+fn client_side_fields(
     schema: &Schema,
     ty: TypeId,
-    live: Option<&Value>,
+    live: &Value,
     writer: &Writer<'_>,
 ) -> Option<FieldSet> {
     if writer.manager != "kubectl" {
         return None;
     }
-    let annotations = live?.pointer("/metadata/annotations")?;
-    let last: Value = serde_json::from_str(annotations.get(LAST_APPLIED)?.as_str()?).ok()?;
-    structured::field_set(schema, ty, &last).ok()
+    let annotation = meta::at(live, &["metadata", "annotations", LAST_APPLIED])?;
+    let last: Value = serde_json::from_str(annotation.as_str()?).ok()?;
+    let mut fields = structured::field_set(schema, ty, &last).ok()?;
+    let drift = structured::compare(schema, ty, &last, live);
+    fields.subtract(&drift.changed);
+    fields.subtract(&drift.removed);
+    Some(fields)
 }
 
 /// Keeps what client-side apply goes by up to date in an object that was once applied so, as long
@@ -524,7 +573,7 @@ fn sync_last_applied(merged: &mut Value, config: &Value, writer: &Writer<'_>) {
     let annotations = merged.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut);
     let Some(annotations) = annotations.filter(|_| writer.manager == "kubectl") else { return };
     let Some(kept) = annotations.get_mut(LAST_APPLIED).filter(|v| **v != "") else { return };
-    let mut config = without_managed_fields(config);
+    let mut config = config.clone();
     if let Some(sent) = config.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) {
         sent.remove(LAST_APPLIED);
     }
@@ -534,15 +583,6 @@ fn sync_last_applied(merged: &mut Value, config: &Value, writer: &Writer<'_>) {
     } else {
         annotations.remove(LAST_APPLIED);
     }
-}
-
-fn without(conflicts: Vec<(String, FieldSet)>, allowed: &FieldSet) -> Vec<(String, FieldSet)> {
-    let mut rest = conflicts;
-    for (_, set) in &mut rest {
-        set.subtract(allowed);
-    }
-    rest.retain(|(_, set)| !set.is_empty());
-    rest
 }
 
 fn conflict_error(conflicts: &[(String, FieldSet)]) -> ApiError {
@@ -572,11 +612,6 @@ fn conflict_error(conflicts: &[(String, FieldSet)]) -> ApiError {
     let mut error = ApiError::new(Reason::Conflict, message);
     error.causes = causes;
     error
-}
-
-/// The merged object is the live one. Its `managedFields` came through the merge untouched.
-fn unchanged(live: Option<&Value>, merged: &Value) -> bool {
-    live == Some(merged)
 }
 
 #[cfg(test)]

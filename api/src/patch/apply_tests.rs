@@ -12,6 +12,7 @@ fn writer(manager: &str, second: i64) -> Writer<'_> {
         manager,
         api_version: "apps/v1",
         subresource: "",
+        ignored: &[],
         now: Timestamp::from_second(1_700_000_000 + second).unwrap(),
     }
 }
@@ -61,7 +62,7 @@ fn create_owns_what_is_set() {
             "progressDeadlineSeconds": 600, "replicas": 1, "revisionHistoryLimit": 10,
             "selector": {"matchLabels": {"a": "b"}},
             "strategy": {"rollingUpdate": {"maxSurge": "25%", "maxUnavailable": "25%"}, "type": "RollingUpdate"},
-            "template": {"metadata": {"creationTimestamp": null, "labels": {"a": "b"}}, "spec": {
+            "template": {"metadata": {"labels": {"a": "b"}}, "spec": {
                 "containers": [{"image": "a:1", "imagePullPolicy": "IfNotPresent", "name": "c", "resources": {}}],
                 "dnsPolicy": "ClusterFirst", "securityContext": {}}},
         })),
@@ -112,7 +113,7 @@ fn managed_fields_can_be_reset() {
 
 #[test]
 fn many_updaters_are_folded() {
-    let mut live = updated(None, deployment(json!({})), writer("m", 0));
+    let mut live = updated(None, deployment(json!({"replicas": 1})), writer("m", 0));
     for i in 0..14 {
         let mut new = live.clone();
         new["metadata"]["labels"][format!("l{i}")] = "x".into();
@@ -138,8 +139,12 @@ fn apply_creates_and_prunes() {
     let config =
         deployment(json!({"template": {"spec": {"containers": [{"name": "d", "image": "a:2"}]}}}));
     let two = applied(Some(&one), config, writer("a", 1), false).unwrap();
-    let expected = json!({"template": {"spec": {"containers": [{"name": "d", "image": "a:2"}]}}});
-    assert_eq!(two["spec"], expected, "what is left out goes, and what that empties");
+    let containers = json!([{"name": "d", "image": "a:2", "resources": {}}]);
+    let expected = json!({"strategy": {}, "template": {"spec": {"containers": containers}}});
+    assert_eq!(
+        two["spec"], expected,
+        "omitted fields are removed, and so is a parent that they leave empty"
+    );
     assert_eq!(two["metadata"]["managedFields"][0]["time"], "2023-11-14T22:13:21Z");
 }
 
@@ -153,7 +158,7 @@ fn what_others_own_stays() {
     assert_eq!(managers(&two), ["a", "b"]);
     let nothing = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "d"}});
     let three = applied(Some(&two), nothing.clone(), writer("a", 2), false).unwrap();
-    assert_eq!(three["spec"], json!({"replicas": 3}));
+    assert_eq!((&three["spec"]["replicas"], &three["spec"]["paused"]), (&json!(3), &Value::Null));
     assert_eq!(managers(&three), ["b"]);
     let four = applied(Some(&three), deployment(json!({})), writer("c", 3), false).unwrap();
     let five = applied(Some(&four), nothing, writer("c", 4), false).unwrap();
@@ -185,7 +190,10 @@ fn conflicts_are_worded_as_upstream() {
     );
     let forced = applied(Some(&two), config, writer("b", 2), true).unwrap();
     assert_eq!(managers(&forced), ["b"]);
-    assert_eq!(forced["spec"], json!({"replicas": 4, "paused": false}));
+    assert_eq!(
+        (&forced["spec"]["replicas"], &forced["spec"]["paused"]),
+        (&json!(4), &json!(false))
+    );
 }
 
 #[test]
@@ -238,7 +246,7 @@ fn items_keep_their_places() {
         .iter()
         .map(|c| c["name"].as_str().unwrap())
         .collect();
-    assert_eq!(names, ["a", "d", "x", "b", "c"]);
+    assert_eq!(names, ["a", "c", "d", "x", "b"]);
 }
 
 #[test]
@@ -251,8 +259,8 @@ fn missing_keys_have_their_default() {
     assert!(set.contains(r#"k:{\"containerPort\":80,\"protocol\":\"TCP\"}"#), "{set}");
     for (bad, why) in [
         (
-            ports(json!([{"name": "x"}])),
-            ".spec.template.spec.containers[name=\"c\"].ports: element 0: associative list with keys has an element that omits key field \"containerPort\" (and doesn't have default value)",
+            ports(json!([{"name": "x"}, {"name": "y"}])),
+            ".spec.template.spec.containers[name=\"c\"].ports: duplicate entries for key [containerPort=0,protocol=\"TCP\"]",
         ),
         (deployment(json!({"nope": 4})), ".spec.nope: field not declared in schema"),
         (
@@ -317,11 +325,15 @@ proptest! {
     fn applying_twice_is_a_no_op(base in spec(), a in spec(), b in spec()) {
         let live = updated(None, base, writer("u", 0));
         let live = applied(Some(&live), b, writer("b", 1), true).unwrap();
-        let once = applied(Some(&live), a.clone(), writer("a", 2), true).unwrap();
-        let twice = applied(Some(&once), a.clone(), writer("a", 3), false).unwrap();
+        let stored = |mut object: Value| {
+            schema::apply_defaults(schema::builtin(), schema::builtin().id(DEPLOYMENT).unwrap(), &mut object);
+            object
+        };
+        let once = stored(applied(Some(&live), a.clone(), writer("a", 2), true).unwrap());
+        let twice = stored(applied(Some(&once), a.clone(), writer("a", 3), false).unwrap());
         prop_assert_eq!(&twice, &once);
         let owned = structured::field_set(schema::builtin(), schema::builtin().id(DEPLOYMENT).unwrap(), &a).unwrap();
-        prop_assert_eq!(serde_json::to_value(&owned).unwrap(), fields(&once, "a"));
+        prop_assert_eq!(json!({"f:spec": serde_json::to_value(&owned).unwrap()["f:spec"]}), fields(&once, "a"));
     }
 
     #[test]
@@ -333,7 +345,7 @@ proptest! {
         let mut edited = two.clone();
         edited["spec"] = b["spec"].clone();
         let three = updated(Some(&two), edited, writer("e", 2));
-        let all = structured::compare(schema, ty, Some(&json!({"metadata": {}})), &three).changed;
+        let all = structured::compare(schema, ty, &json!({"metadata": {}}), &three).changed;
         let mut whole = all.clone();
         whole.union(structured::field_set(schema, ty, &three).unwrap());
         for entry in decode(&raw_entries(Some(&three))) {

@@ -25,6 +25,22 @@ pub struct FieldSet {
 }
 
 impl FieldSet {
+    /// The set of one field without parts.
+    pub(super) fn leaf() -> FieldSet {
+        FieldSet { member: true, children: LiteMap::new() }
+    }
+
+    /// Removes a field, given as `metadata.labels`, and everything below it.
+    pub(super) fn remove(&mut self, path: &str) {
+        let (name, rest) = path.split_once('.').unwrap_or((path, ""));
+        let is_field = |element: &str| element.strip_prefix("f:") == Some(name);
+        self.children.retain(|element, _| !is_field(element) || !rest.is_empty());
+        if let Some((_, child)) = self.children.iter_mut().find(|(element, _)| is_field(element)) {
+            child.remove(rest);
+            self.children.retain(|_, child| !child.is_empty());
+        }
+    }
+
     /// Nothing is in it.
     pub fn is_empty(&self) -> bool {
         !self.member && self.children.is_empty()
@@ -257,7 +273,8 @@ impl<'s> Meets<'s> {
     }
 }
 
-fn shown(element: &str) -> String {
+/// An element as upstream prints it in a path.
+pub(super) fn shown(element: &str) -> String {
     let (kind, rest) = element.split_at(2);
     match kind {
         "f:" => format!(".{rest}"),

@@ -2,7 +2,8 @@
 
 use crate::error::{ApiError, Reason};
 use crate::schema::{self, Schema};
-use json_patch::PatchOperation;
+use json_patch::jsonptr::Pointer;
+use json_patch::{AddOperation, PatchOperation, ReplaceOperation};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -82,6 +83,7 @@ pub fn apply(object: Value, patch: &Operations) -> Result<Value, ApiError> {
         if tests_for_absence(&object, &operation) {
             continue;
         }
+        let operation = replace_as_add(&object, operation);
         // The whole patch works on a value of its own, so nothing has to be undone on failure.
         json_patch::patch_unsafe(&mut object, std::slice::from_ref(&operation))
             .map_err(|_| ApiError::rejected())?;
@@ -97,6 +99,18 @@ fn tests_for_absence(object: &Value, operation: &PatchOperation) -> bool {
         Some(!parent.contains_key(&*key.decoded()))
     });
     test.value.is_null() && parent == Some(true)
+}
+
+/// Upstream's `replace` also sets a field that is absent, although RFC 6902 requires it to exist.
+/// Clients rely on that, because zero values are not stored.
+fn replace_as_add(object: &Value, operation: PatchOperation) -> PatchOperation {
+    let in_map = |path: &Pointer| path.parent().and_then(|p| p.resolve(object).ok()?.as_object());
+    match operation {
+        PatchOperation::Replace(ReplaceOperation { path, value }) if in_map(&path).is_some() => {
+            PatchOperation::Add(AddOperation { path, value })
+        }
+        other => other,
+    }
 }
 
 fn growth(object: &Value, operation: &PatchOperation) -> usize {

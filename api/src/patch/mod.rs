@@ -12,7 +12,7 @@ pub mod strategic;
 pub mod structured;
 pub mod twins;
 
-pub use apply::{Writer, track_update};
+pub use apply::{Writer, ignore_new_times, track_update};
 
 use serde_json::Value;
 

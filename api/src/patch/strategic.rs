@@ -107,13 +107,15 @@ impl<'s> Merge<'s> {
                 merged.remove(key);
                 return Ok(());
             }
-            (Some(Value::Object(old)), Value::Object(new)) => {
+            (Some(Value::Object(old)), Value::Object(new))
+                if field.is_none_or(|f| !f.patch_replace) =>
+            {
                 Value::Object(self.map(old, new, self.shape(shape, key))?)
             }
             (Some(Value::Array(old)), Value::Array(new)) => {
                 Value::Array(self.list(key, old, new, field, order)?)
             }
-            (None, Value::Array(new)) if field.is_some_and(|f| f.patch_merge) => {
+            (None, Value::Array(new)) if order.is_some() => {
                 Value::Array(self.list(key, Vec::new(), new, field, order)?)
             }
             (_, Value::Object(new)) => {
@@ -139,7 +141,7 @@ impl<'s> Merge<'s> {
     ) -> Result<Vec<Value>, ApiError> {
         let merging = field.filter(|f| f.patch_merge);
         let Some(field) = merging else {
-            return Ok(patch.iter().filter(|v| !is_directive_item(v)).map(cleaned).collect());
+            return Ok(patch.iter().filter(|v| !is_directive_item(v)).cloned().collect());
         };
         if original.iter().chain(patch).any(Value::is_array) {
             // Lists of lists have no items that could be told apart.
@@ -502,7 +504,7 @@ mod tests {
         let new =
             patched("core.v1.Pod", old, pod(json!({"tolerations": [{"key": "b", "value": null}]})))
                 .unwrap();
-        assert_eq!(new["spec"]["tolerations"], json!([{"key": "b"}]));
+        assert_eq!(new["spec"]["tolerations"], json!([{"key": "b", "value": null}]));
     }
 
     #[test]

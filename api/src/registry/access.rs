@@ -118,9 +118,12 @@ const PLAIN_MAPS: &[&str] = &[
     "limits",
     "matchLabels",
     "nodeSelector",
+    "options",
     "overhead",
+    "parameters",
     "requests",
     "selector",
+    "volumeAttributes",
 ];
 
 /// Maps of quantities.
@@ -161,8 +164,12 @@ pub(super) fn equivalent(a: &Value, b: &Value) -> bool {
 }
 
 fn equivalent_at(key: &str, a: &Value, b: &Value) -> bool {
+    // In a map of strings, a key with an empty value is an entry like any other.
+    let is_flat =
+        |map: &Value| map.as_object().is_some_and(|map| map.values().all(Value::is_string));
+    let are_maps = PLAIN_MAPS.contains(&key) && is_flat(a) && is_flat(b);
     (is_negligible(key, a) && is_negligible(key, b))
-        || equivalent(a, b)
+        || (if are_maps { a == b } else { equivalent(a, b) })
         || (AMOUNTS.contains(&key) && are_same_amounts(a, b))
 }
 
@@ -198,6 +205,7 @@ mod tests {
             (json!({"tty": false, "env": [], "value": "", "x": null}), json!({}), true),
             (json!({"a": [{"command": []}]}), json!({"a": [{}]}), true),
             (json!({"nodeSelector": {}}), json!({}), true),
+            (json!({"nodeSelector": {"gpu": ""}}), json!({"nodeSelector": {}}), false),
             (json!({"emptyDir": {}}), json!({}), false),
             (json!({"allowPrivilegeEscalation": false}), json!({}), false),
             (json!({"runAsUser": 0}), json!({}), false),

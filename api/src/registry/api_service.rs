@@ -25,7 +25,7 @@ pub(super) fn entries() -> Vec<Kind> {
                 ("Available", "string", 0),
                 ("Age", "string", 0),
             ])
-            .status()
+            .status_ignoring(&["metadata", "spec"])
             .build(ApiServiceRules),
     ]
 }

@@ -204,6 +204,8 @@ pub(super) fn define_own(group: &str, version: &str, kind: &str, plural: &str) -
             selectable_fields: Vec::new(),
             subresources: Vec::new(),
             has_status: false,
+            main_ignores: &[],
+            status_ignores: &["spec"],
             has_generation: false,
             stored_as: None,
             deprecation: None,
@@ -265,7 +267,20 @@ impl Builder {
     /// `spec` and `status` have different writers; adds `/status`.
     pub fn status(mut self) -> Self {
         self.kind.has_status = true;
+        self.kind.main_ignores = &["status"];
         self.subresource("status", &["get", "patch", "update"])
+    }
+
+    /// As [`Builder::status`], for kinds whose `/status` ignores more than the spec.
+    pub fn status_ignoring(mut self, fields: &'static [&'static str]) -> Self {
+        self.kind.status_ignores = fields;
+        self.status()
+    }
+
+    /// Updates ignore the spec too. Follows [`Builder::status`].
+    pub fn write_once(mut self) -> Self {
+        self.kind.main_ignores = &["spec", "status"];
+        self
     }
 
     /// `metadata.generation` counts changes of the spec.

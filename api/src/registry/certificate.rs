@@ -57,7 +57,8 @@ pub(super) fn entries() -> Vec<Kind> {
                 ("Condition", "string", 0),
             ])
             .selectable(&["spec.signerName"])
-            .status()
+            .status_ignoring(&["spec", "status.conditions"])
+            .write_once()
             .subresource("approval", &["get", "patch", "update"])
             .build(Rules),
     ]
@@ -166,7 +167,7 @@ fn condition_faults(faults: &mut Faults, new: &Value, old: &Value) {
 
 impl Strategy for Rules {
     fn prepare_create(&self, object: &mut Value) {
-        remove(object, "status");
+        object["status"] = serde_json::Map::new().into();
         // Who asks is for the server to say.
         if let Some(spec) = object.get_mut("spec") {
             for key in ["username", "uid", "groups", "extra"] {

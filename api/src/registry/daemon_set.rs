@@ -53,6 +53,10 @@ pub(super) fn entries() -> Vec<Kind> {
                     let changed = !same_field(spec(new), spec(old), "template");
                     set_template_generation(new, before + i64::from(changed));
                 },
+                update_status: |new, old| {
+                    let before = annotation(old, TEMPLATE_GENERATION).parse().unwrap_or(1);
+                    set_template_generation(new, before);
+                },
                 check,
                 check_change: immutable_selector,
                 check_status: |faults, new, _| {
@@ -84,6 +88,9 @@ fn set_template_generation(object: &mut Value, generation: i64) {
 }
 
 fn default(object: &mut Value) {
+    if annotation(object, TEMPLATE_GENERATION).is_empty() {
+        set_template_generation(object, 0);
+    }
     let Some(spec) = child(object, "spec") else { return };
     if let Some(strategy) = child(spec, "updateStrategy") {
         default_to(strategy, "type", "RollingUpdate");

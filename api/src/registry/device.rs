@@ -7,7 +7,7 @@ use super::builder::define;
 use super::fault::{Faults, Path};
 use super::print::or_unset;
 use super::rules::{Rules, is_terminating, spec, status};
-use super::{Kind, names};
+use super::{Kind, metadata, names, pod};
 use crate::cel::device::{Selector, version};
 use k8s_openapi::api::resource::v1::{
     DeviceClass, ResourceClaim, ResourceClaimTemplate, ResourceSlice,
@@ -35,6 +35,7 @@ fn class() -> Kind {
             check: |faults, object| {
                 let list = SPEC.field("selectors");
                 selectors(faults, &list, spec(object));
+                configurations(faults, &SPEC, spec(object));
             },
             // Drivers' charts set it, and their classes serve claims all the same.
             warnings: |object| {
@@ -67,10 +68,26 @@ fn selectors(faults: &mut Faults, list: &Path<'_>, of: &Value) {
     }
 }
 
+fn configurations(faults: &mut Faults, path: &Path<'_>, of: &Value) {
+    let list = path.field("config");
+    for (index, config) in items(of, "config") {
+        let item = list.index(index);
+        let path = item.field("opaque");
+        let Some(opaque) = get(config, "opaque") else {
+            faults.required(&path, "");
+            continue;
+        };
+        faults.required_fields(&path, opaque, &["driver"]);
+        if !opaque["parameters"].is_object() {
+            faults.required(&path.field("parameters"), "must be a JSON object");
+        }
+    }
+}
+
 fn claim() -> Kind {
     define::<ResourceClaim>()
         .columns(&[("Name", "string", 0), ("State", "string", 0), ("Age", "string", 0)])
-        .status()
+        .status_ignoring(&["metadata", "spec"])
         .rules(Rules {
             default: |object| {
                 if let Some(spec) = existing(object, "spec") {
@@ -91,6 +108,24 @@ fn check_status(faults: &mut Faults, new: &Value, old: &Value) {
     let (now, before) = (get(status(new), "allocation"), get(status(old), "allocation"));
     if count > MAX_CONSUMERS {
         faults.too_many(&path, count, MAX_CONSUMERS);
+    }
+    for (index, consumer) in items(status(new), "reservedFor") {
+        faults.required_fields(&path.index(index), consumer, &["resource", "name", "uid"]);
+    }
+    faults.unique_items(&path, status(new), "reservedFor");
+    let allocation = root.field("allocation");
+    let devices = allocation.field("devices");
+    for (index, result) in items(&status(new)["allocation"]["devices"], "results") {
+        let keys = ["request", "driver", "pool", "device"];
+        let path = devices.field("results");
+        faults.required_fields(&path.index(index), result, &keys);
+        let request = text(result, "request").split('/').next();
+        if !items(&new["spec"]["devices"], "requests")
+            .any(|(_, r)| Some(text(r, "name")) == request)
+        {
+            let detail = "must be the name of a request in the claim";
+            faults.invalid(&path.index(index).field("request"), result["request"].clone(), detail);
+        }
     }
     if count > 0 && now.is_none() {
         faults.forbidden(&path, "may not be specified when `allocated` is not set");
@@ -187,6 +222,7 @@ fn check_claim(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
             check_references(faults, &list.index(index), entry, devices);
         }
     }
+    configurations(faults, &path, devices);
     for (index, constraint) in items(devices, "constraints") {
         check_constraint(faults, &path.field("constraints").index(index), constraint);
     }
@@ -197,6 +233,7 @@ fn check_references(faults: &mut Faults, path: &Path<'_>, entry: &Value, devices
     fn named<'a>(of: &'a Value, list: &str, name: &str) -> Option<&'a Value> {
         items(of, list).map(|(_, one)| one).find(|one| text(one, "name") == name)
     }
+    faults.unique_items(&path.field("requests"), entry, "requests");
     for (index, reference) in items(entry, "requests") {
         let reference = reference.as_str().unwrap_or_default();
         let found = match reference.split_once('/') {
@@ -234,6 +271,13 @@ fn check_request(faults: &mut Faults, path: &Path<'_>, request: &Value) {
         faults.each(&path.field("deviceClassName"), class, names::dns_subdomain(class));
     }
     selectors(faults, &path.field("selectors"), request);
+    let list = path.field("tolerations");
+    for (index, toleration) in items(request, "tolerations") {
+        let path = list.index(index);
+        faults.optional_name(&path, toleration, "key", names::label_key);
+        faults.optional_enum(&path, toleration, "operator", &["Equal", "Exists"]);
+        faults.optional_enum(&path, toleration, "effect", &["NoExecute", "NoSchedule", "None"]);
+    }
     let count = int(request, "count").unwrap_or(0);
     match text(request, "allocationMode") {
         "All" if count != 0 => {
@@ -286,6 +330,7 @@ fn claim_template() -> Kind {
             },
             check: |faults, object| {
                 let claim = get(spec(object), "spec").unwrap_or(&Value::Null);
+                metadata::template(faults, &SPEC, spec(object));
                 check_claim(faults, &SPEC.field("spec"), claim);
             },
             check_change: fixed_spec,
@@ -309,7 +354,7 @@ fn slice() -> Kind {
             check: check_slice,
             check_change: |faults, new, old| {
                 let (now, before) = (spec(new), spec(old));
-                for key in ["driver", "nodeName", "nodeSelector", "allNodes"] {
+                for key in ["driver", "nodeName"] {
                     faults.immutable(&SPEC.field(key), get(now, key), get(before, key));
                 }
                 let pool = |of: &Value| get(of, "pool").and_then(|p| get(p, "name")).cloned();
@@ -365,6 +410,9 @@ fn check_slice(faults: &mut Faults, object: &Value) {
         1 => {}
         _ => faults.invalid(&SPEC, spec.clone(), detail),
     }
+    if let Some(selector) = get(spec, "nodeSelector") {
+        pod::node_selector(faults, &SPEC.field("nodeSelector"), selector);
+    }
     let list = SPEC.field("devices");
     if len(spec, "devices") > MAX_DEVICES {
         faults.too_many(&list, len(spec, "devices"), MAX_DEVICES);
@@ -373,6 +421,16 @@ fn check_slice(faults: &mut Faults, object: &Value) {
     for (index, device) in items(spec, "devices") {
         let path = list.index(index);
         unique_name(faults, &path, device, &mut seen);
+        let places = ["nodeName", "nodeSelector", "allNodes"];
+        if spec["perDeviceNodeSelection"] != true {
+            let detail = "can only be set if `perDeviceNodeSelection` is set to true";
+            faults.forbidden_fields(&path, device, &places, detail);
+        } else if places.iter().filter(|key| get(device, key).is_some()).count() != 1 {
+            faults.required(
+                &path,
+                "exactly one of `nodeName`, `nodeSelector`, or `allNodes` is required",
+            );
+        }
         for (name, attribute) in fields(&device["attributes"]) {
             check_attribute(faults, &path.field("attributes").key(name), attribute);
         }

@@ -21,7 +21,7 @@ pub(super) fn entries() -> Vec<Kind> {
             .idle("evict pods that have the devices already")
             .columns(&[("Name", "string", 0), ("Age", "string", 0)])
             .generation()
-            .status()
+            .status_ignoring(&["metadata", "spec"])
             .rules(Rules {
                 identify: |rule| {
                     let created = metadata_str(rule, "creationTimestamp").to_owned();

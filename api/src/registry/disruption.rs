@@ -5,7 +5,7 @@ use super::builder::define;
 use super::fault::{Faults, Path};
 use super::rules::{Rules, spec, status};
 use super::workload::count_or_percent;
-use super::{Kind, metadata};
+use super::{Kind, conditions, metadata};
 use crate::percent;
 use jiff::Timestamp;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -39,6 +39,7 @@ pub(super) fn entries() -> Vec<Kind> {
                     for key in COUNTS {
                         faults.non_negative(&root.field(key), int(status(new), key));
                     }
+                    conditions::check(faults, &root.field("conditions"), status(new));
                 },
                 cells,
                 ..Rules::default()

@@ -10,7 +10,7 @@ use super::{Kind, Strategy, Target, metadata, names};
 use crate::error::FieldError;
 use jiff::Timestamp;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use serde_json::{Map, Value};
+use serde_json::Value;
 use std::net::IpAddr;
 
 const MAX_ENDPOINTS: usize = 1000;
@@ -67,13 +67,10 @@ fn endpoint(faults: &mut Faults, path: &Path<'_>, endpoint: &Value, kind: &str) 
     for (index, address) in items(endpoint, "addresses") {
         self::address(faults, &list.index(index), address.as_str().unwrap_or(""), kind);
     }
-    let rules: [(&str, metadata::NameRule); 2] =
-        [("nodeName", names::dns_subdomain), ("hostname", names::dns_label)];
-    for (key, rule) in rules {
-        let name = text(endpoint, key);
-        if !name.is_empty() {
-            faults.each(&path.field(key), name, rule(name));
-        }
+    faults.optional_name(path, endpoint, "nodeName", names::dns_subdomain);
+    faults.optional_name(path, endpoint, "hostname", names::dns_label);
+    for key in ["forZones", "forNodes"] {
+        faults.unique_items(&path.field("hints").field(key), &endpoint["hints"], key);
     }
 }
 
@@ -107,17 +104,15 @@ fn ports(faults: &mut Faults, object: &Value) {
         }
         seen.push(name);
         faults.one_of(&path.field("protocol"), text(port, "protocol"), PROTOCOLS);
+        faults.optional_name(&path, port, "appProtocol", names::label_key);
         if let Some(number) = int(port, "port") {
-            faults.within(&path.field("port"), number, 1, 65535);
+            faults.within(&path.field("port"), number, 0, 65535);
         }
     }
 }
 
 impl Strategy for EndpointSliceRules {
     fn default(&self, object: &mut Value) {
-        for endpoint in items_mut(object, "endpoints") {
-            default_to(endpoint, "conditions", Map::new());
-        }
         for port in items_mut(object, "ports") {
             default_to(port, "name", "");
             default_to(port, "protocol", "TCP");

@@ -1,6 +1,6 @@
 //! Event (core/v1; events.k8s.io/v1 is a view of the same objects) and Lease.
 
-use super::access::{child, get, int, name_cell, text};
+use super::access::{fields, get, int, name_cell, text};
 use super::age::{age_cell, since};
 use super::builder::define;
 use super::fault::{Faults, Path};
@@ -10,6 +10,7 @@ use crate::meta::{metadata_str, str_at};
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use serde_json::{Map, Value};
+use std::collections::BTreeSet;
 
 const MAX_INSTANCE: usize = 128;
 const MAX_NOTE: usize = 1024;
@@ -216,12 +217,30 @@ impl Strategy for EventRules {
         // Upstream takes any name of an event that a path can hold.
         let mut faults = metadata::validate(object, |_| Vec::new());
         self.body(&mut faults, object);
+        if self.view {
+            series(&mut faults, object);
+            for key in ["count", "firstTimestamp", "lastTimestamp", "source"] {
+                let value = self.get(object, key);
+                if !value.is_null() && value.as_object().is_none_or(|map| !map.is_empty()) {
+                    faults.invalid(&Path::root(key), "", "needs to be unset");
+                }
+            }
+        }
         faults.0
     }
 
     fn validate_update(&self, _target: Target, new: &Value, old: &Value) -> Vec<FieldError> {
         let mut faults = metadata::validate_update(new, old);
         self.body(&mut faults, new);
+        // In events.k8s.io, only the series of an event changes.
+        if self.view {
+            series(&mut faults, new);
+            let keys: BTreeSet<&String> =
+                fields(new).chain(fields(old)).map(|(key, _)| key).collect();
+            for key in keys.into_iter().filter(|key| *key != "metadata" && *key != "series") {
+                faults.immutable(&Path::root(key), get(new, key), get(old, key));
+            }
+        }
         faults.0
     }
 
@@ -289,6 +308,15 @@ impl EventRules {
     }
 }
 
+fn series(faults: &mut Faults, event: &Value) {
+    let Some(series) = get(event, "series") else { return };
+    let path = Path::root("series");
+    if int(series, "count").unwrap_or(0) < 2 {
+        faults.invalid(&path.field("count"), series["count"].clone(), "should be at least 2");
+    }
+    faults.required_fields(&path, series, &["lastObservedTime"]);
+}
+
 struct LeaseRules;
 
 impl LeaseRules {
@@ -300,7 +328,7 @@ impl LeaseRules {
             faults.invalid(&root.field("leaseDurationSeconds"), seconds, "must be greater than 0");
         }
         faults.non_negative(&root.field("leaseTransitions"), int(spec, "leaseTransitions"));
-        if get(spec, "preferredHolder").is_some() && text(spec, "strategy").is_empty() {
+        if !text(spec, "preferredHolder").is_empty() && text(spec, "strategy").is_empty() {
             let detail = "must be specified when `preferredHolder` is set";
             faults.required(&root.field("strategy"), detail);
         }
@@ -308,10 +336,6 @@ impl LeaseRules {
 }
 
 impl Strategy for LeaseRules {
-    fn default(&self, object: &mut Value) {
-        child(object, "spec");
-    }
-
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut faults = metadata::validate(object, names::dns_subdomain);
         Self::body(&mut faults, object);

@@ -1,8 +1,9 @@
 //! Paths of fields, written out only when something is wrong, and the list of faults found.
 
-use super::access::equivalent;
+use super::access::{equivalent, get, items, len, text};
 use crate::error::FieldError;
 use serde_json::Value;
+use std::collections::HashSet;
 use std::fmt;
 
 /// A field's place in an object. It borrows its parent, so that checking a sound object builds no
@@ -55,6 +56,9 @@ impl fmt::Display for Path<'_> {
         }
     }
 }
+
+/// Returns what is wrong with a name.
+pub(super) type NameRule = fn(&str) -> Vec<String>;
 
 /// What is wrong with an object so far.
 #[derive(Default)]
@@ -128,6 +132,50 @@ impl Faults {
             self.required(path, "");
         } else if !supported.contains(&value) {
             self.not_supported(path, value, supported);
+        }
+    }
+
+    /// Strings or lists of an object that may not be empty.
+    pub fn required_fields(&mut self, path: &Path<'_>, object: &Value, keys: &[&str]) {
+        for key in keys.iter().filter(|key| text(object, key).is_empty() && len(object, key) == 0) {
+            self.required(&path.field(key), "");
+        }
+    }
+
+    /// A required string of an object, and its format.
+    pub fn required_name(&mut self, path: &Path<'_>, object: &Value, key: &str, rule: NameRule) {
+        match text(object, key) {
+            "" => self.required(&path.field(key), ""),
+            name => self.each(&path.field(key), name, rule(name)),
+        }
+    }
+
+    /// The format of an optional string of an object. An empty string counts as unset.
+    pub fn optional_name(&mut self, path: &Path<'_>, object: &Value, key: &str, rule: NameRule) {
+        if !text(object, key).is_empty() {
+            self.required_name(path, object, key, rule);
+        }
+    }
+
+    /// An optional enumeration of an object. An empty string counts as unset.
+    pub fn optional_enum(&mut self, path: &Path<'_>, object: &Value, key: &str, values: &[&str]) {
+        if !text(object, key).is_empty() {
+            self.one_of(&path.field(key), text(object, key), values);
+        }
+    }
+
+    /// Fields that an object may not have.
+    pub fn forbidden_fields(&mut self, path: &Path<'_>, object: &Value, keys: &[&str], why: &str) {
+        for key in keys.iter().filter(|key| get(object, key).is_some()) {
+            self.forbidden(&path.field(key), why);
+        }
+    }
+
+    /// A list of an object whose items must differ from each other.
+    pub fn unique_items(&mut self, list: &Path<'_>, object: &Value, key: &str) {
+        let mut seen = HashSet::new();
+        for (index, item) in items(object, key).filter(|(_, item)| !seen.insert(*item)) {
+            self.duplicate(&list.index(index), item.clone());
         }
     }
 

@@ -32,7 +32,7 @@ fn schema() -> Kind {
             ("MissingPL", "string", 0),
         ])
         .generation()
-        .status()
+        .status_ignoring(&["metadata", "spec"])
         .rules(Rules {
             default: |object| {
                 if let Some(spec) = child(object, "spec")
@@ -180,7 +180,7 @@ fn level() -> Kind {
             ("Age", "string", 0),
         ])
         .generation()
-        .status()
+        .status_ignoring(&["metadata", "spec"])
         .rules(Rules {
             default: default_level,
             check: check_level,

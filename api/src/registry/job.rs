@@ -10,7 +10,7 @@ use super::rules::{Rules, condition, is_terminating, spec, status};
 use super::workload::{
     default_template, named_template_warnings, selects_template, status_faults, template_cells,
 };
-use super::{Kind, metadata, pod};
+use super::{Kind, metadata, names, pod};
 use crate::meta::metadata_str;
 use crate::selector::LabelSelector;
 use jiff::Timestamp;
@@ -60,10 +60,8 @@ pub(super) fn entries() -> Vec<Kind> {
                 identify,
                 check,
                 check_change,
-                check_status: |faults, new, _| {
-                    let counts = ["active", "succeeded", "failed", "ready", "terminating"];
-                    status_faults(faults, new, &counts, &[]);
-                },
+                update_status: |new, _| inherit_labels(new),
+                check_status,
                 cells,
                 selectable: |job| vec![int(status(job), "succeeded").unwrap_or(0).to_string()],
                 warnings: named_template_warnings,
@@ -94,6 +92,10 @@ fn default(job: &mut Value) {
         }
     }
     default_template(spec);
+    // A new job gets them after `identify` has added the generated ones.
+    if get(spec, "selector").is_some() {
+        inherit_labels(job);
+    }
 }
 
 /// Gives the pods labels by which this job and no other finds them.
@@ -118,7 +120,12 @@ fn identify(job: &mut Value) {
             default_to(labels, UID_LABEL, uid);
         }
     }
-    let labels = spec.pointer("/template/metadata/labels").cloned().unwrap_or_default();
+    inherit_labels(job);
+}
+
+/// A job without labels gets those of its template.
+fn inherit_labels(job: &mut Value) {
+    let labels = job.pointer("/spec/template/metadata/labels").cloned().unwrap_or_default();
     if let Some(metadata) = child(job, "metadata")
         && len(metadata, "labels") == 0
         && labels.as_object().is_some_and(|l| !l.is_empty())
@@ -307,6 +314,12 @@ fn failure_policy(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
         if let Some(codes) = by_code {
             exit_codes(faults, &path.field("onExitCodes"), codes, &containers);
         }
+        for (index, pattern) in items(rule, "onPodConditions") {
+            let list = path.field("onPodConditions");
+            let (path, status) = (list.index(index), text(pattern, "status"));
+            faults.required_name(&path, pattern, "type", names::label_key);
+            faults.one_of(&path.field("status"), status, &["False", "True", "Unknown"]);
+        }
         match (by_code.is_some(), by_condition) {
             (true, true) => {
                 let detail = "specifying both OnExitCodes and OnPodConditions is not supported";
@@ -374,6 +387,44 @@ fn success_policy(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
             faults.required(&path, detail);
         }
         faults.non_negative(&path.field("succeededCount"), count);
+        if let (Some(count), Some(all)) = (count, int(spec, "completions"))
+            && count > all
+        {
+            let detail = format!(
+                "must be less than or equal to {all} (the number of specified completions)"
+            );
+            faults.invalid(&path.field("succeededCount"), count, detail);
+        }
+    }
+}
+
+fn check_status(faults: &mut Faults, new: &Value, old: &Value) {
+    let counts = ["active", "succeeded", "failed", "ready", "terminating"];
+    status_faults(
+        faults,
+        new,
+        &counts,
+        &[("ready", "active", "cannot set more ready pods than active")],
+    );
+    let (root, now, before) = (Path::root("status"), status(new), status(old));
+    // An indexed job that is scaled down loses succeeded indexes.
+    let is_elastic = spec(new)["completionMode"] == "Indexed"
+        && spec(new)["completions"] == spec(new)["parallelism"];
+    for key in ["failed", "succeeded"].into_iter().filter(|key| *key == "failed" || !is_elastic) {
+        let count = int(now, key).unwrap_or(0);
+        if count < int(before, key).unwrap_or(0) {
+            faults.invalid(&root.field(key), count, format!("cannot decrease the {key} counter"));
+        }
+    }
+    if !text(now, "completedIndexes").is_empty() && spec(new)["completionMode"] != "Indexed" {
+        let detail = "cannot set non-empty completedIndexes when non-indexed completion mode";
+        faults.invalid(&root.field("completedIndexes"), now["completedIndexes"].clone(), detail);
+    }
+    for kind in ["Complete", "Failed", "FailureTarget", "SuccessCriteriaMet"] {
+        if condition(old, kind) == "True" && condition(new, kind) != "True" {
+            let detail = format!("cannot disable the terminal {kind}=True condition");
+            faults.invalid(&root.field("conditions"), now["conditions"].clone(), detail);
+        }
     }
 }
 
@@ -386,8 +437,9 @@ fn check_change(faults: &mut Faults, new: &Value, old: &Value) {
     let path = SPEC.field("template");
     let mut compared = before.get("template").cloned().unwrap_or_default();
     let template = now.get("template").unwrap_or(&Value::Null);
-    // Where a job's pods go may change as long as there have been none.
-    if before["suspend"] == true && get(status(old), "startTime").is_none() {
+    // The placement and the resources of a suspended job may change while it has no pods.
+    let is_idle = get(status(old), "startTime").is_none() || condition(old, "Suspended") == "True";
+    if before["suspend"] == true && is_idle && int(status(old), "active").unwrap_or(0) == 0 {
         if let (Some(to), Some(from)) =
             (existing(&mut compared, "metadata"), template.get("metadata"))
         {
@@ -398,6 +450,11 @@ fn check_change(faults: &mut Faults, new: &Value, old: &Value) {
         if let (Some(to), Some(from)) = (existing(&mut compared, "spec"), template.get("spec")) {
             for key in ["nodeSelector", "affinity", "tolerations", "schedulingGates"] {
                 carry_over(to, from, key);
+            }
+            for list in ["containers", "initContainers"] {
+                for (to, (_, from)) in items_mut(to, list).zip(items(from, list)) {
+                    carry_over(to, from, "resources");
+                }
             }
         }
     }

@@ -1,9 +1,10 @@
 //! What is known of a kind: names, scope, columns, selectable fields, subresources, rules.
 
+use super::access::carry_over;
 use super::custom::Custom;
 use crate::error::FieldError;
 use crate::registry::index;
-use crate::schema::Schema;
+use crate::schema::{Schema, apply_defaults};
 use jiff::Timestamp;
 use schemars::SchemaGenerator;
 use serde_json::Value;
@@ -38,6 +39,10 @@ pub struct Kind {
     pub subresources: Vec<Subresource>,
     /// `spec` and `status` have different writers: the main resource ignores `status`.
     pub has_status: bool,
+    /// The fields that a write to the object itself does not change.
+    pub main_ignores: &'static [&'static str],
+    /// The fields that a write to `/status` does not change.
+    pub status_ignores: &'static [&'static str],
     /// `metadata.generation` counts changes of the spec.
     pub has_generation: bool,
     /// The objects are kept in another kind's form, which this one is a view of.
@@ -99,6 +104,45 @@ impl Kind {
         Some(format!(
             "this server has no controller for a {kind} yet: it is kept, but nothing will {what}"
         ))
+    }
+
+    /// The fields that a write to `target` neither changes nor owns.
+    pub fn ignored_fields(&self, target: Target) -> &'static [&'static str] {
+        match target {
+            Target::Status => self.status_ignores,
+            Target::Approval => &["spec", "status.certificate"],
+            Target::Resize | Target::EphemeralContainers => &["metadata", "status"],
+            Target::Main | Target::Finalize => self.main_ignores,
+        }
+    }
+
+    /// Restores the parts of the metadata that a write to `target` does not change.
+    pub fn restore_ignored_metadata(&self, target: Target, new: &mut Value, old: &Value) {
+        for path in self.ignored_fields(target) {
+            let keys: &[&str] = match path.strip_prefix("metadata") {
+                Some("") => &["labels", "annotations", "finalizers", "ownerReferences"],
+                Some(key) => &[&key[1..]],
+                None => &[],
+            };
+            keys.iter().for_each(|key| carry_over(&mut new["metadata"], &old["metadata"], key));
+        }
+    }
+
+    /// Validates an update, and tolerates the errors that the stored object already has: an earlier
+    /// release may have stored it with fewer defaults and checks, and it must remain updatable.
+    pub fn validate_update(&self, target: Target, new: &Value, old: &Value) -> Vec<FieldError> {
+        let errors = self.strategy.validate_update(target, new, old);
+        // Custom resources have their own rules for this.
+        let built_in = self.schema().id(&self.type_name).filter(|_| self.custom.is_none());
+        let Some(id) = built_in.filter(|_| !errors.is_empty()) else { return errors };
+        let mut old = old.clone();
+        apply_defaults(self.schema(), id, &mut old);
+        self.strategy.default(&mut old);
+        let mut existing = self.strategy.validate(&old);
+        existing.extend(self.strategy.validate_update(target, &old, &old));
+        let mut errors = self.strategy.validate_update(target, new, &old);
+        errors.retain(|error| !existing.contains(error));
+        errors
     }
 
     /// The subresource with this name.

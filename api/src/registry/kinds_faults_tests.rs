@@ -56,6 +56,22 @@ fn stateful_set() -> Value {
 }
 
 #[test]
+fn an_update_may_keep_a_stored_error_but_not_add_one() {
+    let mut old = stateful_set();
+    old["metadata"]["resourceVersion"] = "1".into();
+    old["spec"]["template"]["spec"]["hostnameOverride"] = "No Name!".into();
+    assert_eq!(faults(&old).len(), 1);
+    let errors = |pointer: &str, value: Value| {
+        let mut new = old.clone();
+        *new.pointer_mut(pointer).unwrap() = value;
+        kind_of(&old).validate_update(Target::Main, &new, &old).len()
+    };
+    assert_eq!(errors("/spec/replicas", 3.into()), 0);
+    assert_eq!(errors("/spec/replicas", (-1).into()), 1);
+    assert_eq!(errors("/spec/template/spec/hostnameOverride", "Other Name!".into()), 1);
+}
+
+#[test]
 fn a_stateful_set_mounts_its_claims() {
     let with = |mount: &str, volumes: Value| {
         let mut set = stateful_set();
@@ -187,7 +203,7 @@ fn workloads_are_told_what_is_wrong() {
             object(
                 "autoscaling/v1",
                 "HorizontalPodAutoscaler",
-                json!({"spec": {"maxReplicas": 0, "scaleTargetRef": {"kind": "A", "name": "b"}}}),
+                json!({"spec": {"maxReplicas": 0, "scaleTargetRef": {"apiVersion": "a.test/v1", "kind": "A", "name": "b"}}}),
             ),
             "spec.maxReplicas: Invalid value: 0: must be greater than 0",
         ),
@@ -196,7 +212,7 @@ fn workloads_are_told_what_is_wrong() {
                 "autoscaling/v2",
                 "HorizontalPodAutoscaler",
                 json!({"spec": {"minReplicas": 0, "maxReplicas": 1,
-                    "scaleTargetRef": {"kind": "A", "name": "b"}}}),
+                    "scaleTargetRef": {"apiVersion": "a.test/v1", "kind": "A", "name": "b"}}}),
             ),
             "spec.metrics: Forbidden: must specify at least one Object or External metric to \
              support scaling to zero replicas",
@@ -205,7 +221,7 @@ fn workloads_are_told_what_is_wrong() {
             object(
                 "autoscaling/v2",
                 "HorizontalPodAutoscaler",
-                json!({"spec": {"maxReplicas": 1, "scaleTargetRef": {"kind": "A", "name": "b"},
+                json!({"spec": {"maxReplicas": 1, "scaleTargetRef": {"apiVersion": "a.test/v1", "kind": "A", "name": "b"},
                 "metrics": [{"type": "Pods"}]}}),
             ),
             "spec.metrics[0].pods: Required value: must populate information for the given metric source",
@@ -570,16 +586,21 @@ fn a_class_that_stands_for_an_extended_resource_is_warned_of() {
 
 #[test]
 fn an_allocation_is_taken_back_but_never_changed() {
-    let given =
-        |device: &str| json!({"allocation": {"devices": {"results": [{"device": device}]}}});
-    let mut old = object("resource.k8s.io/v1", "ResourceClaim", json!({"spec": {}}));
+    let given = |device: &str| {
+        let result = json!({"request": "r", "driver": "a.test", "pool": "p", "device": device});
+        json!({"allocation": {"devices": {"results": [result]}}})
+    };
+    let request = json!({"name": "r", "exactly": {"deviceClassName": "gpu"}});
+    let spec = json!({"spec": {"devices": {"requests": [request]}}});
+    let mut old = object("resource.k8s.io/v1", "ResourceClaim", spec);
     old["metadata"]["resourceVersion"] = "1".into();
     old["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
     old["status"] = given("a");
     let told = |status| change(Target::Status, &old, json!({"status": status}));
     assert_eq!(told(json!({"allocation": null})), [""; 0]);
     assert_one_fault(told(given("b")), "field is immutable");
-    assert_one_fault(told(json!({"reservedFor": [{"uid": "p"}]})), "new entries may not be added");
+    let consumer = json!({"resource": "pods", "name": "p", "uid": "p"});
+    assert_one_fault(told(json!({"reservedFor": [consumer]})), "new entries may not be added");
 }
 
 #[test]

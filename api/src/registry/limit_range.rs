@@ -43,6 +43,10 @@ fn body(faults: &mut Faults, object: &Value) {
     for (index, item) in items(get(object, "spec").unwrap_or(&none), "limits") {
         let path = list.index(index);
         let kind = text(item, "type");
+        if !matches!(kind, "Container" | "Pod" | "PersistentVolumeClaim") && !kind.contains('/') {
+            let detail = "must be a standard limit type or fully qualified";
+            faults.invalid(&path.field("type"), kind, detail);
+        }
         if seen.contains(&kind) {
             faults.duplicate(&path.field("type"), kind);
         }

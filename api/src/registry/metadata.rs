@@ -1,7 +1,7 @@
 //! What holds for every object's metadata, and for labels and selectors wherever they stand.
 
 use super::access::{fields, flag, get, items, text};
-use super::fault::{Faults, Path};
+use super::fault::{Faults, NameRule, Path};
 use super::names;
 use crate::error::FieldError;
 use serde_json::Value;
@@ -10,9 +10,6 @@ use serde_json::Value;
 const MAX_ANNOTATION_BYTES: usize = 256 * 1024;
 
 const METADATA: Path<'static> = Path::root("metadata");
-
-/// The rule for a kind's names.
-pub(super) type NameRule = fn(&str) -> Vec<String>;
 
 /// The faults of a new object's metadata. Whether a namespace is needed follows from the URL.
 pub(super) fn validate(object: &Value, rule: NameRule) -> Faults {
@@ -45,6 +42,16 @@ fn common(faults: &mut Faults, metadata: &Value) {
     annotations(faults, &METADATA.field("annotations"), metadata);
     owners(faults, metadata);
     finalizers(faults, metadata);
+}
+
+/// The metadata of a template from which a controller creates objects: labels and annotations only.
+pub(super) fn template(faults: &mut Faults, path: &Path<'_>, template: &Value) {
+    let (path, metadata) = (path.field("metadata"), &template["metadata"]);
+    labels(faults, &path.field("labels"), metadata.get("labels"));
+    annotations(faults, &path.field("annotations"), metadata);
+    for (key, _) in fields(metadata).filter(|(key, _)| *key != "labels" && *key != "annotations") {
+        faults.forbidden(&path.field(key), "cannot be set");
+    }
 }
 
 /// A map of labels: keys and values.

@@ -19,7 +19,7 @@ pub(super) fn entries() -> Vec<Kind> {
             .needs_revision()
             .idle("write the objects anew")
             .columns(&[("Name", "string", 0), ("Resource", "string", 0)])
-            .status()
+            .status_ignoring(&["metadata", "spec"])
             .rules(Rules {
                 check,
                 check_change: |faults, new, old| {

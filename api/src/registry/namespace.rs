@@ -1,6 +1,6 @@
 //! Namespace.
 
-use super::access::{carry_over, child, existing, get, items, name_cell, text};
+use super::access::{carry_over, child, default_to, existing, get, items, name_cell, text};
 use super::age::age_cell;
 use super::builder::define;
 use super::fault::{Faults, Path};
@@ -39,6 +39,9 @@ struct NamespaceRules;
 
 impl Strategy for NamespaceRules {
     fn default(&self, object: &mut Value) {
+        if let Some(status) = existing(object, "status") {
+            default_to(status, "phase", "Active");
+        }
         let name = metadata_str(object, "name").to_owned();
         if name.is_empty() {
             return;

@@ -202,7 +202,7 @@ fn address() -> Kind {
 fn service_range() -> Kind {
     define::<ServiceCIDR>()
         .columns(&[("Name", "string", 0), ("CIDRs", "string", 0), ("Age", "string", 0)])
-        .status()
+        .status_ignoring(&["metadata", "spec"])
         .rules(Rules {
             check: |faults, object| {
                 let spec = spec(object);

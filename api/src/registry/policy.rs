@@ -41,7 +41,7 @@ pub(super) fn entries() -> Vec<Kind> {
     vec![
         policy(define::<v1::ValidatingAdmissionPolicy>())
             .columns(&validating)
-            .status()
+            .status_ignoring(&["metadata", "spec"])
             .build(PolicyRules { mutating: false }),
         policy(define::<v1::MutatingAdmissionPolicy>())
             .columns(&mutating)

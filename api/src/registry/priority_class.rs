@@ -83,11 +83,6 @@ fn not_of_the_system(name: &str, value: i64, default: bool) -> Option<String> {
 impl Strategy for PriorityClassRules {
     fn default(&self, object: &mut Value) {
         default_to(object, "preemptionPolicy", "PreemptLowerPriority");
-        if get(object, "value").is_none()
-            && let Some(map) = object.as_object_mut()
-        {
-            map.insert("value".into(), 0.into());
-        }
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {

@@ -1,9 +1,10 @@
 //! ResourceQuota.
 
-use super::access::{carry_over, child, fields, get, items, name_cell, same_field, text};
+use super::access::{carry_over, fields, get, items, name_cell, text};
 use super::age::age_cell;
 use super::builder::define;
 use super::fault::{Faults, Path};
+use super::rules::spec;
 use super::{Kind, Strategy, Target, metadata, names};
 use crate::error::FieldError;
 use crate::quantity::Quantity;
@@ -12,6 +13,7 @@ use crate::selector::qualified_name_fault;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ResourceQuota;
 use serde_json::{Map, Value};
+use std::collections::HashSet;
 
 const SPEC: Path<'static> = Path::root("spec");
 const SCOPES: [&str; 7] = [
@@ -194,7 +196,8 @@ impl Strategy for QuotaRules {
             return faults.0;
         }
         Self::body(&mut faults, new);
-        if !same_field(&new["spec"], &old["spec"], "scopes") {
+        let scopes = |quota| items(spec(quota), "scopes").map(|(_, s)| s).collect::<HashSet<_>>();
+        if scopes(new) != scopes(old) {
             faults.invalid(
                 &SPEC.field("scopes"),
                 new["spec"]["scopes"].clone(),
@@ -222,10 +225,6 @@ impl Strategy for QuotaRules {
 
     fn validate_name(&self, name: &str) -> Option<String> {
         names::first(names::dns_subdomain(name))
-    }
-
-    fn default(&self, object: &mut Value) {
-        child(object, "spec");
     }
 }
 

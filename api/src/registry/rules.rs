@@ -2,9 +2,8 @@
 
 use super::access::{carry_over, get, text};
 use super::age::age_cell;
-use super::fault::Faults;
-use super::metadata::{self, NameRule};
-use super::{Column, Strategy, Target, access, index, names};
+use super::fault::{Faults, NameRule};
+use super::{Column, Strategy, Target, access, index, metadata, names};
 use crate::error::FieldError;
 use crate::meta::metadata_str;
 use jiff::Timestamp;
@@ -27,6 +26,8 @@ pub(super) struct Rules {
     pub identify: fn(&mut Value),
     /// The same for a change of the object itself.
     pub update: fn(&mut Value, &Value),
+    /// The same for a change of the status.
+    pub update_status: fn(&mut Value, &Value),
     /// The faults of an object, those of its metadata left out.
     pub check: fn(&mut Faults, &Value),
     /// The faults of a change of the object itself: new, then old. `check` runs before.
@@ -54,6 +55,7 @@ impl Default for Rules {
             create: |_| {},
             identify: |_| {},
             update: |_, _| {},
+            update_status: |_, _| {},
             check: |_, _| {},
             check_change: |_, _, _| {},
             check_status: |_, _, _| {},
@@ -111,15 +113,8 @@ impl Strategy for Applied {
 
     fn prepare_update(&self, target: Target, new: &mut Value, old: &Value) {
         if target == Target::Status {
-            let keys: Vec<String> = access::fields(new)
-                .chain(access::fields(old))
-                .map(|(key, _)| key.clone())
-                .filter(|k| !matches!(k.as_str(), "apiVersion" | "kind" | "metadata" | "status"))
-                .collect();
-            for key in keys {
-                carry_over(new, old, &key);
-            }
-            return;
+            keep_all_but_status(new, old);
+            return (self.rules.update_status)(new, old);
         }
         if self.has_status {
             carry_over(new, old, "status");
@@ -172,6 +167,18 @@ impl Strategy for Applied {
 
     fn validate_name(&self, name: &str) -> Option<String> {
         names::first((self.rules.name)(name))
+    }
+}
+
+/// Restores everything that a write to `/status` does not change, except for the metadata.
+pub(super) fn keep_all_but_status(new: &mut Value, old: &Value) {
+    let keys: Vec<String> = access::fields(new)
+        .chain(access::fields(old))
+        .map(|(key, _)| key.clone())
+        .filter(|key| !matches!(key.as_str(), "apiVersion" | "kind" | "metadata" | "status"))
+        .collect();
+    for key in keys {
+        carry_over(new, old, &key);
     }
 }
 

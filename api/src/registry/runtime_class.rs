@@ -45,5 +45,6 @@ fn check(faults: &mut Faults, object: &Value) {
         let labels = get(scheduling, "nodeSelector");
         metadata::labels(faults, &path.field("nodeSelector"), labels);
         pod::tolerations(faults, &path.field("tolerations"), scheduling);
+        faults.unique_items(&path.field("tolerations"), scheduling, "tolerations");
     }
 }

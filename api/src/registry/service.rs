@@ -99,13 +99,13 @@ impl Strategy for ServiceRules {
         }
         if has_cluster_ip(spec) {
             default_to(spec, "internalTrafficPolicy", "Cluster");
-            addresses(spec);
         }
     }
 
     fn prepare_create(&self, object: &mut Value) {
         object["status"] = json!({"loadBalancer": {}});
         if let Some(spec) = existing(object, "spec") {
+            addresses(spec);
             family_policy(spec);
         }
     }
@@ -116,10 +116,16 @@ impl Strategy for ServiceRules {
             _ => {
                 carry_over(new, old, "status");
                 if let (Some(spec), Some(old)) = (existing(new, "spec"), old.get("spec")) {
+                    addresses(spec);
                     keep_allocated(spec, old);
                     drop_unneeded(spec, old);
                     release_secondary(spec, old);
                     family_policy(spec);
+                }
+                if new["spec"]["type"] != "LoadBalancer"
+                    && let Some(status) = child(new, "status")
+                {
+                    status["loadBalancer"] = Map::new().into();
                 }
             }
         }
@@ -157,6 +163,15 @@ impl Strategy for ServiceRules {
                     "may not change once set",
                 );
             }
+        }
+        let both = |holds: fn(&Value) -> bool| holds(now) && holds(before);
+        let class = &now["loadBalancerClass"];
+        if both(|spec| spec["type"] == "LoadBalancer") && *class != before["loadBalancerClass"] {
+            faults.invalid(
+                &SPEC.field("loadBalancerClass"),
+                class.clone(),
+                "may not change once set",
+            );
         }
         body(&mut faults, new);
         faults.0
@@ -220,6 +235,10 @@ fn canonical(address: &mut Value) {
 
 /// `clusterIP` and the first of `clusterIPs` are one.
 fn addresses(spec: &mut Value) {
+    if !has_cluster_ip(spec) {
+        remove(spec, "internalTrafficPolicy");
+        return;
+    }
     spec.get_mut("clusterIP").into_iter().for_each(canonical);
     spec.get_mut("clusterIPs")
         .and_then(Value::as_array_mut)
@@ -316,7 +335,10 @@ fn keep_node_ports(spec: &mut Value, old: &Value) {
 /// A change of type drops what only the old type had, unless it was changed with it.
 fn drop_unneeded(spec: &mut Value, old: &Value) {
     let same = |spec: &Value, key: &str| spec.get(key) == old.get(key);
-    if has_cluster_ip(old) && !has_cluster_ip(spec) && same(spec, "clusterIP") {
+    if has_cluster_ip(old)
+        && !has_cluster_ip(spec)
+        && (same(spec, "clusterIP") || unset(spec, "clusterIP"))
+    {
         for key in ["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
             remove(spec, key);
         }
@@ -500,10 +522,18 @@ fn outside(faults: &mut Faults, spec: &Value) {
         }
         faults.each(&list.index(index), ip, wrong);
     }
-    let list = SPEC.field("loadBalancerSourceRanges");
-    if len(spec, "loadBalancerSourceRanges") > 0 && text(spec, "type") != "LoadBalancer" {
-        faults.forbidden(&list, "may only be used when `type` is 'LoadBalancer'");
+    if text(spec, "type") != "LoadBalancer" {
+        let keys =
+            ["loadBalancerSourceRanges", "allocateLoadBalancerNodePorts", "loadBalancerClass"];
+        faults.forbidden_fields(
+            &SPEC,
+            spec,
+            &keys,
+            "may only be used when `type` is 'LoadBalancer'",
+        );
     }
+    faults.optional_name(&SPEC, spec, "loadBalancerClass", names::label_key);
+    let list = SPEC.field("loadBalancerSourceRanges");
     for (index, range) in items(spec, "loadBalancerSourceRanges") {
         let range = range.as_str().unwrap_or("");
         faults.each(&list.index(index), range, names::cidr(range.trim()));
@@ -574,6 +604,15 @@ fn load_balancer_status(faults: &mut Faults, object: &Value, old: &Value) {
         if !ip.is_empty() {
             faults.each(&path.field("ip"), ip, names::ip(ip));
         }
+        if ip.is_empty() {
+            faults.forbidden_fields(
+                &path,
+                entry,
+                &["ipMode"],
+                "may not be specified when `ip` is not set",
+            );
+        }
+        faults.optional_enum(&path, entry, "ipMode", &["Proxy", "VIP"]);
         if host.parse::<IpAddr>().is_ok() {
             let detail = "must be a DNS name, not an IP address";
             faults.invalid(&path.field("hostname"), host, detail);

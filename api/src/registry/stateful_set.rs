@@ -2,6 +2,7 @@
 
 use super::access::{
     carry_over, child, default_to, equivalent, existing, get, int, items, items_mut, len, text,
+    unset,
 };
 use super::builder::define;
 use super::fault::{Faults, Path};
@@ -11,7 +12,7 @@ use super::workload::{
     count_or_percent, default_template, named_template_warnings, replica_bounds, selects_template,
     status_faults,
 };
-use super::{Kind, metadata, pod, volume};
+use super::{Kind, metadata, names, pod, volume};
 use crate::meta::metadata_str;
 use crate::percent;
 use crate::selector::LabelSelector;
@@ -80,9 +81,13 @@ fn default(object: &mut Value) {
     let Some(spec) = child(object, "spec") else { return };
     default_to(spec, "podManagementPolicy", "OrderedReady");
     if let Some(strategy) = child(spec, "updateStrategy") {
-        default_to(strategy, "type", "RollingUpdate");
+        // An explicit type gets no `rollingUpdate`, which would block a later change to OnDelete.
+        if unset(strategy, "type") {
+            strategy["type"] = "RollingUpdate".into();
+            child(strategy, "rollingUpdate");
+        }
         if text(strategy, "type") == "RollingUpdate"
-            && let Some(rolling) = child(strategy, "rollingUpdate")
+            && let Some(rolling) = existing(strategy, "rollingUpdate")
         {
             default_to(rolling, "partition", 0);
         }
@@ -95,8 +100,8 @@ fn default(object: &mut Value) {
     default_to(spec, "revisionHistoryLimit", 10);
     default_template(spec);
     for claim in items_mut(spec, "volumeClaimTemplates") {
-        default_to(claim, "apiVersion", "v1");
-        default_to(claim, "kind", "PersistentVolumeClaim");
+        claim["apiVersion"] = "v1".into();
+        claim["kind"] = "PersistentVolumeClaim".into();
         if let Some(spec) = child(claim, "spec") {
             volume::default_claim_spec(spec);
         }
@@ -128,6 +133,13 @@ fn check(faults: &mut Faults, object: &Value) {
     }
     for key in ["replicas", "minReadySeconds", "revisionHistoryLimit"] {
         faults.non_negative(&SPEC.field(key), int(spec, key));
+    }
+    faults.optional_name(&SPEC, spec, "serviceName", names::dns_label);
+    let list = SPEC.field("volumeClaimTemplates");
+    for (index, claim) in items(spec, "volumeClaimTemplates") {
+        let path = list.index(index);
+        faults.required_fields(&path.field("metadata"), &claim["metadata"], &["name"]);
+        volume::validate_claim_spec(faults, &path.field("spec"), &claim["spec"]);
     }
     let ordinals = SPEC.field("ordinals");
     let start = get(spec, "ordinals").and_then(|o| int(o, "start"));

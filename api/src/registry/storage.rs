@@ -1,7 +1,7 @@
 //! StorageClass, VolumeAttributesClass, the CSI kinds and VolumeAttachment.
 
 use super::access::{
-    child, default_to, equivalent, fields, flag, get, items, len, same_field, text,
+    child, default_to, equivalent, fields, flag, get, int, items, len, same_field, text,
 };
 use super::builder::define;
 use super::fault::{Faults, Path};
@@ -135,9 +135,11 @@ fn parameters(faults: &mut Faults, class: &Value, may_be_empty: bool) {
 
 fn topologies(faults: &mut Faults, class: &Value) {
     let list = Path::root("allowedTopologies");
+    faults.unique_items(&list, class, "allowedTopologies");
     for (index, term) in items(class, "allowedTopologies") {
         let path = list.index(index);
         let expressions = path.field("matchLabelExpressions");
+        faults.required_fields(&path, term, &["matchLabelExpressions"]);
         let mut seen = Vec::new();
         for (at, requirement) in items(term, "matchLabelExpressions") {
             let path = expressions.index(at);
@@ -145,6 +147,7 @@ fn topologies(faults: &mut Faults, class: &Value) {
             if len(requirement, "values") == 0 {
                 faults.required(&path.field("values"), "");
             }
+            faults.unique_items(&path.field("values"), requirement, "values");
             faults.each(&path.field("key"), key, names::label_key(key));
             if seen.contains(&key) {
                 faults.duplicate(&path.field("key"), key);
@@ -164,9 +167,11 @@ fn attributes_class() -> Kind {
                 parameters(faults, class, false);
             },
             check_change: |faults, new, old| {
-                for key in ["driverName", "parameters"] {
-                    let path = Path::root(key);
-                    faults.immutable(&path, get(new, key), get(old, key));
+                for key in ["driverName", "parameters"]
+                    .into_iter()
+                    .filter(|key| !same_field(new, old, key))
+                {
+                    faults.invalid(&Path::root(key), new[key].clone(), "field is immutable");
                 }
             },
             cells: |class, _| vec![text(class, "driverName").into()],
@@ -192,7 +197,7 @@ fn csi_driver() -> Kind {
             default: default_driver,
             check: check_driver,
             check_change: |faults, new, old| {
-                for key in ["attachRequired", "fsGroupPolicy", "volumeLifecycleModes"] {
+                for key in ["attachRequired", "volumeLifecycleModes"] {
                     let (new, old) = (get(spec(new), key), get(spec(old), key));
                     faults.immutable(&SPEC.field(key), new, old);
                 }
@@ -261,6 +266,10 @@ fn check_driver(faults: &mut Faults, object: &Value) {
             }
         }
     }
+    if let Some(seconds) = int(spec, "nodeAllocatableUpdatePeriodSeconds").filter(|s| *s < 10) {
+        let path = SPEC.field("nodeAllocatableUpdatePeriodSeconds");
+        faults.invalid(&path, seconds, "must be greater than or equal to 10 seconds");
+    }
     let list = SPEC.field("volumeLifecycleModes");
     for (_, mode) in items(spec, "volumeLifecycleModes") {
         let mode = mode.as_str().unwrap_or("");
@@ -310,8 +319,11 @@ fn csi_node() -> Kind {
                 for (_, before) in items(spec(old), "drivers") {
                     let name = text(before, "name");
                     let now = items(spec(new), "drivers").find(|(_, d)| text(d, "name") == name);
+                    // The number of volumes that a node can attach may change.
                     if let Some((index, now)) = now
-                        && !equivalent(now, before)
+                        && !["nodeID", "topologyKeys"]
+                            .iter()
+                            .all(|key| same_field(now, before, key))
                     {
                         faults.immutable(&list.index(index), Some(now), Some(before));
                     }
@@ -340,6 +352,7 @@ fn check_node(faults: &mut Faults, object: &Value) {
         let allocatable = path.field("allocatable");
         faults.non_negative(&allocatable.field("count"), count);
         let keys = path.field("topologyKeys");
+        faults.unique_items(&keys, driver, "topologyKeys");
         for (_, key) in items(driver, "topologyKeys") {
             let key = key.as_str().unwrap_or("");
             faults.each(&keys, key, names::label_key(key));
@@ -392,7 +405,7 @@ fn volume_attachment() -> Kind {
             ("Attached", "boolean", 0),
             ("Age", "string", 0),
         ])
-        .status()
+        .status_ignoring(&["metadata", "spec"])
         .rules(Rules {
             status: |_| json!({"attached": false}),
             check: |faults, object| {

@@ -1,8 +1,8 @@
 //! PersistentVolume and PersistentVolumeClaim.
 
 use super::access::{
-    carry_over, child, default_to, equivalent, existing, fields, get, items, len, remove,
-    same_field, text,
+    carry_over, child, default_to, equivalent, existing, fields, get, items, len, remove, text,
+    unset,
 };
 use super::builder::define;
 use super::fault::{Faults, Path};
@@ -57,6 +57,14 @@ fn volume() -> Kind {
                     status["lastPhaseTransitionTime"] = created.into();
                 }
             },
+            update_status: |new, old| {
+                let status = &mut new["status"];
+                if status["phase"] == old["status"]["phase"]
+                    && unset(status, "lastPhaseTransitionTime")
+                {
+                    carry_over(status, &old["status"], "lastPhaseTransitionTime");
+                }
+            },
             check: check_volume,
             check_change: |faults, new, old| {
                 let source = |volume: &Value| -> Value {
@@ -85,7 +93,14 @@ fn volume() -> Kind {
         })
 }
 
+fn default_phase(object: &mut Value) {
+    if let Some(status) = child(object, "status") {
+        default_to(status, "phase", "Pending");
+    }
+}
+
 fn default_volume(volume: &mut Value) {
+    default_phase(volume);
     let Some(spec) = child(volume, "spec") else { return };
     default_to(spec, "persistentVolumeReclaimPolicy", "Retain");
     default_to(spec, "volumeMode", "Filesystem");
@@ -135,6 +150,15 @@ fn check_volume(faults: &mut Faults, volume: &Value) {
     }
     if sources == 0 {
         faults.required(&SPEC, "must specify a volume type");
+    }
+    if let Some(csi) = get(spec, "csi") {
+        let path = SPEC.field("csi");
+        faults.required_fields(&path, csi, &["volumeHandle"]);
+        for (key, secret) in fields(csi)
+            .filter(|(key, _)| key.ends_with("SecretRef") && *key != "nodeStageSecretRef")
+        {
+            faults.required_fields(&path.field(key), secret, &["name", "namespace"]);
+        }
     }
     let path = SPEC.field("nodeAffinity");
     match get(spec, "nodeAffinity").map(|affinity| get(affinity, "required")) {
@@ -264,6 +288,7 @@ fn claim() -> Kind {
         .status()
         .rules(Rules {
             default: |claim| {
+                default_phase(claim);
                 if let Some(spec) = child(claim, "spec") {
                     default_claim_spec(spec);
                 }
@@ -275,11 +300,9 @@ fn claim() -> Kind {
                 }
             },
             update: |new, old| {
-                if let (Some(new), Some(old)) = (existing(new, "spec"), old.get("spec"))
-                    && get(old, "dataSourceRef").is_none()
-                    && same_field(new, old, "dataSource")
-                {
-                    carry_over(new, old, "dataSourceRef");
+                // A manifest that sets one of the two fields can be applied again.
+                if get(spec(old), "dataSourceRef").is_some() {
+                    same_sources(&mut new["spec"]);
                 }
             },
             check: |faults, claim| validate_claim_spec(faults, &SPEC, spec(claim)),
@@ -297,6 +320,10 @@ pub(super) fn default_claim_spec(spec: &mut Value) {
 
 /// `dataSource` is the old name of `dataSourceRef`, as far as it can say the same.
 fn same_sources(spec: &mut Value) {
+    // Charts render `dataSource: {}` for no source.
+    if unset(&spec["dataSource"], "kind") && unset(&spec["dataSource"], "name") {
+        remove(spec, "dataSource");
+    }
     match (get(spec, "dataSource").cloned(), get(spec, "dataSourceRef").cloned()) {
         (Some(source), None) => spec["dataSourceRef"] = source,
         (None, Some(mut source)) if text(&source, "namespace").is_empty() => {
@@ -323,6 +350,24 @@ pub(super) fn validate_claim_spec(faults: &mut Faults, path: &Path<'_>, spec: &V
         Some(amount) => positive(faults, &resources.key("storage"), amount),
     }
     class_and_mode(faults, path, spec);
+    data_sources(faults, path, spec);
+}
+
+fn data_sources(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
+    for key in ["dataSource", "dataSourceRef"] {
+        let Some(source) = get(spec, key) else { continue };
+        let (path, kind) = (path.field(key), text(source, "kind"));
+        faults.required_fields(&path, source, &["name", "kind"]);
+        if unset(source, "apiGroup") && kind != "PersistentVolumeClaim" {
+            let detail = "must be 'PersistentVolumeClaim' when referencing the default apiGroup";
+            faults.invalid(&path, kind, detail);
+        }
+    }
+    if let (Some(old), Some(new)) = (get(spec, "dataSource"), get(spec, "dataSourceRef"))
+        && !equivalent(old, new)
+    {
+        faults.invalid(&path.field("dataSource"), old.clone(), "must match dataSourceRef");
+    }
 }
 
 fn changed_claim(faults: &mut Faults, new: &Value, old: &Value) {

@@ -50,7 +50,7 @@ fn deployment() -> Kind {
         ])
         .generation()
         .scale()
-        .status()
+        .status_ignoring(&["metadata.labels", "spec"])
         .build(DeploymentRules)
 }
 

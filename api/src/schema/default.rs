@@ -1,26 +1,58 @@
-//! Defaults that the table states: they depend on nothing but the field itself.
+//! Values of absent fields: the defaults that the table states, and Go's zero values.
 
-use super::{FieldType, Schema, TypeDef, TypeId};
+use super::{Field, FieldType, Schema, TypeId};
 use crate::quantity::Quantity;
 use serde_json::Value;
 
-/// Fills absent fields that have a static default, in every structure that the value holds.
+/// Sets absent fields that have a static default, and those that upstream always serializes, such
+/// as `resources: {}`. Webhooks' JSON patches and CEL expressions rely on them.
 pub fn apply_defaults(schema: &Schema, id: TypeId, value: &mut Value) {
-    let Value::Object(map) = value else { return };
-    let def: &TypeDef = schema.get(id);
-    for (name, value) in map.iter_mut().filter(|(_, v)| v.is_object() || v.is_array()) {
-        match def.fields.get(name) {
-            Some(field) if field.milli => round_up(value),
-            Some(field) => descend(schema, &field.ty, value),
-            None => {}
-        }
-    }
-    for (name, field) in def.fields.iter() {
-        if let Some(default) = &field.default
+    for_each_struct(schema, &FieldType::Struct(id), value, &|name, field, map| {
+        let implicit = || field.implicit().filter(|value| !value.is_null());
+        if let Some(default) = field.default.as_ref().or_else(implicit)
             && map.get(name).is_none_or(Value::is_null)
         {
             map.insert(name.to_string(), default.clone());
         }
+        if field.milli {
+            map.get_mut(name).into_iter().for_each(round_up);
+        }
+    });
+}
+
+/// Converts a stored object to the JSON that upstream applies a patch to.
+pub fn make_explicit(schema: &Schema, id: TypeId, value: &mut Value) {
+    for_each_struct(schema, &FieldType::Struct(id), value, &|name, field, map| {
+        if let Some(implicit) = field.implicit().filter(|_| !map.contains_key(name)) {
+            map.insert(name.to_string(), implicit.clone());
+        }
+    });
+}
+
+/// Calls `visit` for every field of every struct in a value, parents first.
+fn for_each_struct(
+    schema: &Schema,
+    ty: &FieldType,
+    value: &mut Value,
+    visit: &impl Fn(&str, &Field, &mut serde_json::Map<String, Value>),
+) {
+    match (ty, value) {
+        (FieldType::Struct(id), Value::Object(map)) => {
+            let fields = &schema.get(*id).fields;
+            fields.iter().for_each(|(name, field)| visit(name, field, map));
+            for (name, value) in map.iter_mut().filter(|(_, v)| v.is_object() || v.is_array()) {
+                if let Some(field) = fields.get(name) {
+                    for_each_struct(schema, &field.ty, value, visit);
+                }
+            }
+        }
+        (FieldType::List { item, .. }, Value::Array(items)) if has_structs(item) => {
+            items.iter_mut().for_each(|v| for_each_struct(schema, item, v, visit));
+        }
+        (FieldType::Map { value: item, .. }, Value::Object(map)) if has_structs(item) => {
+            map.values_mut().for_each(|v| for_each_struct(schema, item, v, visit));
+        }
+        _ => {}
     }
 }
 
@@ -32,19 +64,6 @@ fn round_up(amounts: &mut Value) {
         {
             *amount = exact.rounded_to_milli().to_string().into();
         }
-    }
-}
-
-fn descend(schema: &Schema, ty: &FieldType, value: &mut Value) {
-    match (ty, value) {
-        (FieldType::Struct(id), value) => apply_defaults(schema, *id, value),
-        (FieldType::List { item, .. }, Value::Array(items)) if has_structs(item) => {
-            items.iter_mut().for_each(|v| descend(schema, item, v));
-        }
-        (FieldType::Map { value: item, .. }, Value::Object(map)) if has_structs(item) => {
-            map.values_mut().for_each(|v| descend(schema, item, v));
-        }
-        _ => {}
     }
 }
 
@@ -74,7 +93,8 @@ mod tests {
             pod["spec"]["containers"][0]["ports"],
             json!([{"containerPort": 1, "protocol": "TCP"}, {"containerPort": 2, "protocol": "UDP"}])
         );
-        assert_eq!(pod.as_object().unwrap().len(), 1, "no structure appears from nothing");
+        assert_eq!(pod["spec"]["containers"][0]["resources"], json!({}), "a struct in Go");
+        assert_eq!(pod["spec"].get("affinity"), None, "a pointer in Go");
     }
 
     #[test]

@@ -17,11 +17,11 @@ pub mod validate;
 mod wire;
 
 pub use decode::{Decoded, FieldValidation, Misfit, check, decode, decode_yaml, fit, read_any};
-pub use default::apply_defaults;
+pub use default::{apply_defaults, make_explicit};
 pub use transcode::transcode;
 pub use validate::validate;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
@@ -90,6 +90,10 @@ pub struct Field {
     pub patch_merge: bool,
     /// `x-kubernetes-patch-strategy` contains `retainKeys`.
     pub patch_retain_keys: bool,
+    /// `x-kubernetes-patch-strategy` is `replace`.
+    pub patch_replace: bool,
+    /// For apply, whether the value has parts, where that differs from what its type says.
+    pub granular: Option<bool>,
     /// `x-kubernetes-patch-merge-key`.
     pub patch_merge_key: Option<String>,
     /// A default that depends on nothing else.
@@ -286,6 +290,29 @@ impl Field {
             _ => false,
         };
         has_zero && !self.pointer
+    }
+
+    /// The value that Go serializes for this field if nothing sets it. None if Go omits the field.
+    pub(crate) fn implicit(&self) -> Option<&'static Value> {
+        static VALUES: LazyLock<[Value; 5]> =
+            LazyLock::new(|| [json!({}), json!(""), json!(0), json!(false), json!("0")]);
+        let [structure, text, number, flag, quantity] = &*VALUES;
+        Some(match self.ty {
+            // A `divisor` in a pod template that was stored without one would start a rollout.
+            _ if self.pointer || matches!(&*self.name, "divisor" | "creationTimestamp") => {
+                return None;
+            }
+            // `omitempty` has no effect on the types that are structs in Go.
+            FieldType::Struct(_) => structure,
+            FieldType::Scalar(Scalar::Quantity) => quantity,
+            FieldType::Scalar(Scalar::IntOrString) => number,
+            FieldType::Scalar(Scalar::Time | Scalar::MicroTime) | FieldType::Any => &Value::Null,
+            _ if !self.keep_zero => return None,
+            FieldType::Scalar(Scalar::String) => text,
+            FieldType::Scalar(Scalar::Int32 | Scalar::Int64 | Scalar::Double) => number,
+            FieldType::Scalar(Scalar::Bool) => flag,
+            _ => &Value::Null,
+        })
     }
 
     /// Null is a value of its own: Go's zero time, where it isn't left out.

@@ -146,6 +146,8 @@ fn parse_field(line: &str, names: &HashMap<String, TypeId>) -> Result<RawField, 
         pointer: false,
         patch_merge: false,
         patch_retain_keys: false,
+        patch_replace: false,
+        granular: None,
         patch_merge_key: None,
         default,
         milli: false,
@@ -170,10 +172,12 @@ fn apply_attribute(field: &mut Field, word: &str) -> Result<(), String> {
             *kind = ListKind::Map(argument.split(',').map(str::to_string).collect());
         }
         ("atomic", FieldType::Map { atomic, .. }) => *atomic = true,
+        ("atomic", FieldType::Any) => field.granular = Some(false),
+        ("granular", FieldType::Struct(_)) => field.granular = Some(true),
         ("milli", FieldType::Map { .. }) => field.milli = true,
         ("merge", _) => field.patch_merge = true,
         ("retainKeys", _) => field.patch_retain_keys = true,
-        ("replace", _) => {}
+        ("replace", _) => field.patch_replace = true,
         ("key", _) => field.patch_merge_key = Some(argument.to_string()),
         ("go", _) => field.go_name = Some(argument.into()),
         _ => return Err(format!("attribute {word:?} of {}", field.name)),

@@ -35,7 +35,7 @@ impl Plugin for ServiceAccount {
     }
 }
 
-/// Tolerates for a while that a new pod's node is gone.
+/// Tolerates for a while that a pod's node is gone.
 pub struct DefaultTolerationSeconds;
 
 impl Plugin for DefaultTolerationSeconds {
@@ -44,7 +44,7 @@ impl Plugin for DefaultTolerationSeconds {
     }
 
     fn handles(&self, a: &Attributes<'_>) -> bool {
-        a.operation == Operation::Create && a.is_main("", "pods")
+        matches!(a.operation, Operation::Create | Operation::Update) && a.is_main("", "pods")
     }
 
     fn admit_now(&self, api: &Arc<Core>, a: &mut Attributes<'_>) -> Result<(), ApiError> {

@@ -166,7 +166,10 @@ fn carry_metadata(binding: &Value, pod: &mut Value) -> bool {
 
 /// Sets the condition `PodScheduled`.
 fn set_scheduled(pod: &mut Value, time: &str) {
-    let condition = json!({"type": "PodScheduled", "status": "True", "lastProbeTime": null, "lastTransitionTime": time});
+    let mut condition = json!({"type": "PodScheduled", "status": "True", "lastProbeTime": null, "lastTransitionTime": time});
+    if let Some(generation) = pod["metadata"].get("generation") {
+        condition["observedGeneration"] = generation.clone();
+    }
     if !pod["status"].is_object() {
         pod["status"] = json!({"phase": "Pending"});
     }

@@ -53,6 +53,12 @@ pub async fn create(
     let value = decode_object(cx, kind, body, "CreateOptions")?;
     cx.audit.name(metadata::name(&value));
     if value["metadata"]["resourceVersion"].as_str().is_some_and(|text| !text.is_empty()) {
+        // As in upstream, a denial by admission takes precedence.
+        if let Err(error) = create_value(api, cx, kind, value, true, false).await
+            && error.reason != rkube_api::Reason::AlreadyExists
+        {
+            return Err(error);
+        }
         return Err(ApiError::bad_request(
             "resourceVersion should not be set on objects to be created",
         ));
@@ -260,17 +266,17 @@ impl Failed {
     }
 }
 
-/// Writes down who the fields belong to. A status that a creation begins with is the server's.
+/// Records the creator as the manager of the object's fields.
 fn track(cx: &Cx, kind: &Kind, id: TypeId, value: &mut Value) {
     let (manager, api_version) = (cx.field_manager(), kind.api_version());
-    let writer =
-        Writer { manager: &manager, api_version: &api_version, subresource: "", now: cx.now };
-    let object = value.as_object_mut().filter(|_| kind.has_status);
-    let status = object.and_then(|o| o.remove("status"));
+    let writer = Writer {
+        manager: &manager,
+        api_version: &api_version,
+        subresource: "",
+        ignored: kind.ignored_fields(Target::Main),
+        now: cx.now,
+    };
     track_update(kind.schema(), id, None, value, &writer);
-    if let Some(status) = status {
-        value["status"] = status;
-    }
 }
 
 fn generate_name(value: &mut Value) {

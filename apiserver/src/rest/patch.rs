@@ -216,6 +216,7 @@ pub fn patched(schema: &Schema, id: TypeId, patch: &Patch, old: Value) -> Result
             // It may point into the fields.
             let mut old = old;
             managed::unpack(&mut old);
+            schema::make_explicit(schema, id, &mut old);
             json::apply(old, operations)
         }
         Patch::Merge { value: patch, .. } => {
@@ -303,16 +304,27 @@ async fn apply_patch(
     let manager = field_manager(cx)?;
     let force = cx.query.flag("force").unwrap_or(false);
     let api_version = kind.api_version();
-    let writer =
-        Writer { manager, api_version: &api_version, subresource: change.subresource, now: cx.now };
+    let writer = Writer {
+        manager,
+        api_version: &api_version,
+        subresource: change.subresource,
+        ignored: kind.ignored_fields(change.target),
+        now: cx.now,
+    };
     let id = codec::type_of(kind.schema(), kind)?;
-    let config = checked_config(cx, kind, id, change.target, config)?;
+    check_config(cx, kind, id, config)?;
     check_twice(cx, twice)?;
+    let applied = |live: Option<&Value>| {
+        let merged = apply::apply(kind.schema(), id, live, config, &writer, force)?;
+        let decoded = schema::check(kind.schema(), id, merged, FieldValidation::Warn)?;
+        cx.warn(decoded.warnings);
+        Ok::<_, ApiError>(decoded.value)
+    };
     for _ in 0..5 {
         let key = key_of(kind, &cx.info.namespace, &cx.info.name);
         if api.storage.view().get(&key).is_some() {
             let changed = modify_value(api, cx, kind, change, |old| {
-                let new = apply::apply(kind.schema(), id, Some(old), &config, &writer, force)?;
+                let new = applied(Some(old))?;
                 check_names(cx, &new)?;
                 Ok(new)
             });
@@ -326,8 +338,8 @@ async fn apply_patch(
         if change.target != Target::Main {
             return Err(ApiError::not_found(&kind.group, &kind.plural, &cx.info.name));
         }
-        check_absent(cx, kind, &config)?;
-        let value = apply::apply(kind.schema(), id, None, &config, &writer, force)?;
+        check_absent(cx, kind, config)?;
+        let value = applied(None)?;
         authorize_create(api, cx).await?;
         let created = create_value(api, cx, kind, value, change.dry, true).await;
         return match created {
@@ -373,30 +385,14 @@ pub fn check_twice(cx: &Cx, twice: Option<&str>) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// A configuration of the kind, its types checked, in canonical form, without what the other
-/// endpoint writes.
-fn checked_config(
-    cx: &Cx,
-    kind: &Kind,
-    id: TypeId,
-    target: Target,
-    config: &Value,
-) -> Result<Value, ApiError> {
+/// Checks the version, the types and the name of a configuration.
+fn check_config(cx: &Cx, kind: &Kind, id: TypeId, config: &Value) -> Result<(), ApiError> {
     apply::check_version(&kind.api_version(), config)?;
     apply::check_types(kind.schema(), id, &kind.kind, config)?;
-    let name = metadata::name(config);
-    if name != cx.info.name && !name.is_empty() {
-        return Err(update::other_name(cx, name));
+    match metadata::name(config) {
+        name if name == cx.info.name || name.is_empty() => Ok(()),
+        name => Err(update::other_name(cx, name)),
     }
-    let mut config = config.clone();
-    if let Some(map) = config.as_object_mut() {
-        match target {
-            Target::Main if kind.has_status => map.remove("status"),
-            Target::Status => map.remove("spec"),
-            _ => None,
-        };
-    }
-    Ok(schema::check(kind.schema(), id, config, FieldValidation::Ignore)?.value)
 }
 
 /// What a configuration may not say of an object that is not there yet.

@@ -110,10 +110,17 @@ async fn apply_patch(
         set_replicas(kind, &mut part, replicas);
     }
     let workload = codec::type_of(kind.schema(), kind)?;
-    let writer = Writer { manager, api_version: &api_version, subresource: "scale", now: cx.now };
+    let writer = Writer {
+        manager,
+        api_version: &api_version,
+        subresource: "scale",
+        ignored: &[],
+        now: cx.now,
+    };
     let change = Change { managed: true, ..Change::plain(Target::Main, "scale", dry) };
     let changed = modify_value(api, cx, kind, &change, |old| {
-        apply::apply(kind.schema(), workload, Some(old), &part, &writer, force)
+        let merged = apply::apply(kind.schema(), workload, Some(old), &part, &writer, force)?;
+        Ok(schema::check(kind.schema(), workload, merged, FieldValidation::Ignore)?.value)
     });
     respond_changed(cx, kind, changed.await?)
 }

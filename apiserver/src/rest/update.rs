@@ -14,7 +14,7 @@ use crate::storage::Settled;
 use crate::{authz, codec, versions};
 use bytes::Bytes;
 use http::{Response, StatusCode};
-use rkube_api::patch::{Writer, managed, track_update};
+use rkube_api::patch::{Writer, ignore_new_times, managed, track_update};
 use rkube_api::registry::{Kind, Target, bump_generation};
 use rkube_api::{ApiError, FieldError, GroupVersionKind, Reason, schema};
 use rkube_store::{Key, Object, Precondition, View, Write};
@@ -71,7 +71,7 @@ pub async fn put(
     let value = decode_object(cx, kind, body, "UpdateOptions")?;
     check_names(cx, &value)?;
     let change = Change::plain(target, target.subresource(), dry);
-    let named = !rkube_api::meta::metadata_str(&value, "resourceVersion").is_empty();
+    let named = !matches!(rkube_api::meta::metadata_str(&value, "resourceVersion"), "" | "0");
     let conditional = kind.needs_revision && !named;
     let changed = modify_value(api, cx, kind, &change, |_| match conditional {
         true => Err(no_revision(kind, &cx.info.name)),
@@ -335,6 +335,7 @@ fn check_lock(kind: &Kind, key: &Key, current: &Object, new: &Value) -> Result<(
     let asked = new["metadata"]["resourceVersion"].as_str().unwrap_or("");
     match asked.parse::<u64>() {
         _ if asked.is_empty() => Ok(()),
+        Ok(0) => Ok(()),
         Ok(revision) if revision == current.revision => Ok(()),
         Ok(_) => Err(ApiError::modified(&kind.group, &kind.plural, &key.name)),
         Err(_) => Err(ApiError::bad_request(format!(
@@ -369,11 +370,17 @@ async fn prepare(
     cx.warn(metadata::drop_twin_owners(&mut new));
     let own = |new: &mut Value| {
         metadata::prepare_update(new, old);
+        kind.restore_ignored_metadata(change.target, new, old);
         kind.strategy.prepare_update(change.target, new, old);
         bump_generation(kind, change.target, new, old);
     };
-    own(&mut new);
+    // A manager owns what it sent, not what the server carries over. These two subresources take
+    // only a part of the spec, so the rest must be restored first.
+    if matches!(change.target, Target::Resize | Target::EphemeralContainers) && !change.managed {
+        own(&mut new);
+    }
     track(cx, kind, change, &mut new, old)?;
+    own(&mut new);
     let shown = Shown::of(change, kind, old);
     let object = shown.take(kind, &mut new);
     let operation = (Operation::Update, change.subresource);
@@ -389,7 +396,7 @@ async fn prepare(
     admission::guard_update(api, cx, kind, change.target, (&new, old))?;
     let view = api.storage.view();
     let wanted = admission::allocate(&api.config, &view, kind, &mut new, Some(old), attempt)?;
-    let faults = kind.strategy.validate_update(change.target, &new, old);
+    let faults = kind.validate_update(change.target, &new, old);
     if !faults.is_empty() {
         let name = metadata::name(&new);
         return Err(ApiError::invalid(&kind.group, &kind.kind, name, &faults));
@@ -398,6 +405,7 @@ async fn prepare(
     admitted.object = shown.take(kind, &mut new);
     api.admission.validate(api, &admitted).await?;
     shown.put(kind, &mut new, &mut admitted.object);
+    ignore_new_times(&mut new, old);
     Ok(Prepared { value: new, wanted })
 }
 
@@ -464,6 +472,7 @@ fn track(
         manager: &manager,
         api_version: &api_version,
         subresource: change.subresource,
+        ignored: kind.ignored_fields(change.target),
         now: cx.now,
     };
     track_update(kind.schema(), codec::type_of(kind.schema(), kind)?, Some(old), new, &writer);

@@ -39,6 +39,11 @@ pub(super) fn check(faults: &mut Faults, object: &Value) {
     }
     let target = get(spec, "scaleTargetRef").unwrap_or(&Value::Null);
     reference(faults, &SPEC.field("scaleTargetRef"), target);
+    let version = text(target, "apiVersion");
+    if !version.contains('/') && target["kind"] != "ReplicationController" {
+        let path = SPEC.field("scaleTargetRef");
+        faults.invalid(&path.field("apiVersion"), version, "apiVersion must specify API group");
+    }
     let list = SPEC.field("metrics");
     for (index, metric) in items(spec, "metrics") {
         self::metric(faults, &list.index(index), metric);
@@ -180,6 +185,10 @@ fn target(faults: &mut Faults, path: &Path<'_>, key: &str, target: &Value) {
         "pods" if !average => {
             let detail = "must specify a positive target averageValue";
             faults.required(&path.field("averageValue"), detail);
+        }
+        "external" if get(target, "value").is_some() && average => {
+            let detail = "may not set both a target value for metric and a per-pod target";
+            faults.forbidden(&path.field("value"), detail);
         }
         "object" | "external" if get(target, "value").is_none() && !average => {
             let detail = "must set either a target value for metric or a per-pod target";

@@ -12,7 +12,7 @@ mod tests;
 
 pub use names::{Names, accepted, condition, conditions_of, established, set_condition};
 
-use super::access::{carry_over, child, default_to, existing, items, items_mut, name_cell, text};
+use super::access::{carry_over, child, default_to, existing, items, name_cell, text};
 use super::builder::define;
 use super::fault::Path;
 use super::{Kind, Strategy, Target};
@@ -37,7 +37,7 @@ pub(super) fn entries() -> Vec<Kind> {
         .categories(&["api-extensions"])
         .columns(&[("Name", "string", 0), ("Created At", "date", 0)])
         .generation()
-        .status()
+        .status_ignoring(&["metadata", "spec"])
         .build(Rules);
     vec![definition]
 }
@@ -87,11 +87,6 @@ impl Strategy for Rules {
                 default_to(names, "listKind", format!("{kind}List"));
             }
         }
-        for version in items_mut(spec, "versions") {
-            // Both are no pointers in Go: they are written whatever they are.
-            default_to(version, "served", false);
-            default_to(version, "storage", false);
-        }
         let Some(conversion) = child(spec, "conversion") else { return };
         default_to(conversion, "strategy", "None");
         let service = existing(conversion, "webhook")
@@ -110,7 +105,9 @@ impl Strategy for Rules {
     fn prepare_update(&self, target: Target, new: &mut Value, old: &Value) {
         if target == Target::Status {
             carry_over(new, old, "spec");
-            keep_metadata(new, old);
+            if new.pointer("/status/storedVersions").is_none() {
+                note_storage_version(new);
+            }
         } else {
             carry_over(new, old, "status");
             note_storage_version(new);
@@ -128,18 +125,6 @@ impl Strategy for Rules {
     fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         vec![name_cell(object), metadata_str(object, "creationTimestamp").into()]
     }
-}
-
-/// A write of the status changes nothing of the metadata but its bookkeeping.
-pub(super) fn keep_metadata(new: &mut Value, old: &Value) {
-    let managed = new.get_mut("metadata").and_then(|m| m.get_mut("managedFields")).map(Value::take);
-    carry_over(new, old, "metadata");
-    let Some(metadata) = existing(new, "metadata").and_then(Value::as_object_mut) else { return };
-    metadata.remove("resourceVersion");
-    match managed {
-        Some(managed) => metadata.insert("managedFields".into(), managed),
-        None => metadata.remove("managedFields"),
-    };
 }
 
 /// `spec`

@@ -101,6 +101,8 @@ impl Shared<'_> {
             selectable_fields,
             subresources: below,
             has_status,
+            main_ignores: if has_status { &["status"] } else { &[] },
+            status_ignores: &["metadata", "spec"],
             has_generation: true,
             stored_as: None,
             orphans: false,

@@ -2,7 +2,7 @@
 
 use super::super::access::{carry_over, fields, get, items, name_cell, remove, text};
 use super::super::age::{age_cell, since};
-use super::super::crd::keep_metadata;
+use super::super::rules::keep_all_but_status;
 use super::super::{Column, Strategy, Target, metadata, names};
 use crate::cel;
 use crate::error::FieldError;
@@ -132,25 +132,19 @@ impl Strategy for Rules {
     fn prepare_create(&self, object: &mut Value) {
         if self.has_status {
             remove(object, "status");
+            // The schema's default applies, not what the client sent.
+            structural::apply_defaults(&self.node, object);
         }
     }
 
     fn prepare_update(&self, target: Target, new: &mut Value, old: &Value) {
         if target == Target::Status {
-            let status = remove(new, "status");
-            let mut kept = old.clone();
-            let managed = get(new, "metadata").cloned();
-            if let Some(metadata) = managed {
-                kept["metadata"] = metadata;
-                keep_metadata(&mut kept, old);
-            }
-            match status {
-                Some(status) => kept["status"] = status,
-                None => drop(remove(&mut kept, "status")),
-            }
-            *new = kept;
+            keep_all_but_status(new, old);
         } else if self.has_status {
             carry_over(new, old, "status");
+            if get(new, "status").is_none() {
+                structural::apply_defaults(&self.node, new);
+            }
         }
     }
 

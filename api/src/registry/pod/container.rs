@@ -1,7 +1,7 @@
 //! Faults of containers: names, images, ports, environment, mounts, probes, resources.
 
 use super::volume::Volumes;
-use crate::quantity::Quantity;
+use super::{resources, restart, security};
 use crate::registry::access::{fields, flag, get, int, items, len, text};
 use crate::registry::fault::{Faults, Path};
 use crate::registry::names;
@@ -40,6 +40,8 @@ const NOT_EPHEMERAL: &[&str] = &[
     "restartPolicyRules",
     "startupProbe",
 ];
+const BYTE_DIVISORS: &[&str] =
+    &["1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei"];
 const ONE_HANDLER: &str = "may not specify more than 1 handler type";
 const ONE_SOURCE: &str = "may not have more than one field specified at a time";
 
@@ -47,8 +49,8 @@ const ONE_SOURCE: &str = "may not have more than one field specified at a time";
 pub(super) struct Context<'a> {
     /// The names that mounts may use.
     pub volumes: &'a Volumes<'a>,
-    /// Ports of containers are ports of the node.
-    pub host_network: bool,
+    /// The spec of the pod.
+    pub spec: &'a Value,
     /// Not a template: those keep host ports unset.
     pub is_pod: bool,
 }
@@ -71,17 +73,7 @@ pub(super) fn main_containers(
         if !name.is_empty() && !names.insert(name) {
             faults.duplicate(&path.field("name"), name);
         }
-        handlers(faults, &path, container);
-        if let Some(policy) = get(container, "restartPolicy")
-            && !matches!(policy.as_str(), Some("Always" | "OnFailure" | "Never"))
-        {
-            let policy = policy.as_str().unwrap_or("");
-            faults.not_supported(
-                &path.field("restartPolicy"),
-                policy,
-                &["Always", "OnFailure", "Never"],
-            );
-        }
+        handlers(faults, context, &path, container);
     }
     host_port_conflicts(faults, path, items(spec, "containers"));
 }
@@ -105,7 +97,7 @@ pub(super) fn init_containers(
         // They run one after the other, so each may have the ports of another.
         host_port_conflicts(faults, list, std::iter::once((index, container)));
         if text(container, "restartPolicy") == "Always" {
-            handlers(faults, &path, container);
+            handlers(faults, context, &path, container);
         } else {
             init_only(faults, &path, container);
         }
@@ -180,7 +172,7 @@ fn common(
     } else {
         faults.each(&path.field("name"), name, names::dns_label(name));
     }
-    image(faults, &path.field("image"), text(container, "image"));
+    image(faults, context, &path.field("image"), text(container, "image"));
     let policy = text(container, "terminationMessagePolicy");
     if policy != "File" && policy != "FallbackToLogsOnError" {
         let path = path.field("terminationMessagePolicy");
@@ -190,7 +182,7 @@ fn common(
     if with_ports {
         ports(faults, context, &path.field("ports"), container);
     }
-    env(faults, &path.field("env"), container);
+    env(faults, context, &path.field("env"), container);
     env_from(faults, &path.field("envFrom"), container);
     mounts(faults, context, path, container);
     faults.one_of(
@@ -199,17 +191,18 @@ fn common(
         PULL_POLICIES,
     );
     if let Some(resources) = get(container, "resources") {
-        self::resources(faults, &path.field("resources"), resources);
+        resources::resources(faults, &path.field("resources"), resources);
     }
     if let Some(security) = get(container, "securityContext") {
-        security_context(faults, &path.field("securityContext"), security);
+        security::container(faults, &path.field("securityContext"), security, context.spec);
     }
+    restart::check(faults, path, container, context.spec);
 }
 
-fn image(faults: &mut Faults, path: &Path<'_>, image: &str) {
+fn image(faults: &mut Faults, context: &Context<'_>, path: &Path<'_>, image: &str) {
     if image.is_empty() {
         faults.required(path, "");
-    } else if image.trim() != image {
+    } else if context.is_pod && image.trim() != image {
         faults.invalid(path, image, "must not have leading or trailing whitespace");
     }
 }
@@ -236,7 +229,7 @@ fn ports(faults: &mut Faults, context: &Context<'_>, path: &Path<'_>, container:
         if host != 0 {
             faults.within(&path.field("hostPort"), host, 1, 65535);
         }
-        if context.host_network && host != number && (context.is_pod || host != 0) {
+        if flag(context.spec, "hostNetwork") && host != number && (context.is_pod || host != 0) {
             let detail = "must match `containerPort` when `hostNetwork` is true";
             faults.invalid(&path.field("hostPort"), host, detail);
         }
@@ -273,7 +266,7 @@ fn host_port_conflicts<'a>(
     }
 }
 
-fn env(faults: &mut Faults, path: &Path<'_>, container: &Value) {
+fn env(faults: &mut Faults, context: &Context<'_>, path: &Path<'_>, container: &Value) {
     for (index, variable) in items(container, "env") {
         let path = path.index(index);
         let name = text(variable, "name");
@@ -283,7 +276,11 @@ fn env(faults: &mut Faults, path: &Path<'_>, container: &Value) {
             faults.each(&path.field("name"), name, names::env_name(name));
         }
         if let Some(source) = get(variable, "valueFrom") {
-            value_from(faults, &path.field("valueFrom"), source, text(variable, "value"));
+            let path = path.field("valueFrom");
+            value_from(faults, &path, source, text(variable, "value"));
+            if let Some(file) = get(source, "fileKeyRef") {
+                file_key_ref(faults, context, &path.field("fileKeyRef"), file);
+            }
         }
     }
 }
@@ -366,6 +363,17 @@ pub(super) fn resource_ref(faults: &mut Faults, path: &Path<'_>, field: &Value, 
     } else if !RESOURCE_FIELDS.contains(&resource) && !resource.contains(".hugepages-") {
         faults.not_supported(&path.field("resource"), resource, RESOURCE_FIELDS);
     }
+    let divisor = text(field, "divisor");
+    let (valid, detail): (&[&str], _) = match resource.ends_with(".cpu") {
+        true => (&["1m"], "only divisor's values 1m and 1 are supported with the cpu resource"),
+        false => (
+            BYTE_DIVISORS,
+            "only divisor's values 1, 1k, 1M, 1G, 1T, 1P, 1E, 1Ki, 1Mi, 1Gi, 1Ti, 1Pi, 1Ei are supported with this resource",
+        ),
+    };
+    if !matches!(divisor, "" | "0" | "1") && !valid.contains(&divisor) {
+        faults.invalid(&path.field("divisor"), divisor, detail);
+    }
 }
 
 fn key_ref(faults: &mut Faults, path: &Path<'_>, reference: &Value) {
@@ -375,6 +383,20 @@ fn key_ref(faults: &mut Faults, path: &Path<'_>, reference: &Value) {
         faults.required(&path.field("key"), "");
     } else {
         faults.each(&path.field("key"), key, names::config_key(key));
+    }
+}
+
+fn file_key_ref(faults: &mut Faults, context: &Context<'_>, path: &Path<'_>, file: &Value) {
+    faults.required_name(path, file, "key", names::env_name);
+    faults.required_fields(path, file, &["path"]);
+    super::volume::no_way_up(faults, &path.field("path"), text(file, "path"));
+    let (path, name) = (path.field("volumeName"), text(file, "volumeName"));
+    match context.volumes.get(name) {
+        None => faults.not_found(&path, name),
+        Some(volume) if get(volume, "emptyDir").is_none() => {
+            faults.invalid(&path, name, "referenced volume must be of type emptyDir");
+        }
+        Some(_) => {}
     }
 }
 
@@ -410,7 +432,7 @@ fn mounts(faults: &mut Faults, context: &Context<'_>, path: &Path<'_>, container
         let (name, at) = (text(mount, "name"), text(mount, "mountPath"));
         if name.is_empty() {
             faults.required(&path.field("name"), "");
-        } else if !context.volumes.contains(name) {
+        } else if !context.volumes.contains_key(name) {
             faults.not_found(&path.field("name"), name);
         }
         if at.is_empty() {
@@ -431,20 +453,48 @@ fn mounts(faults: &mut Faults, context: &Context<'_>, path: &Path<'_>, container
             super::volume::local_path(faults, &list.field(key), value);
         }
         propagation(faults, &path.field("mountPropagation"), mount, container);
+        recursive_read_only(faults, &path, mount);
     }
     let list = path.field("volumeDevices");
+    let mut used: HashSet<&str> =
+        items(container, "volumeMounts").map(|(_, m)| text(m, "name")).collect();
     for (index, device) in items(container, "volumeDevices") {
         let path = list.index(index);
         let (name, at) = (text(device, "name"), text(device, "devicePath"));
-        if name.is_empty() {
-            faults.required(&path.field("name"), "");
-        } else if !context.volumes.contains(name) {
-            faults.not_found(&path.field("name"), name);
+        let is_claim = |v| get(v, "persistentVolumeClaim").or(get(v, "ephemeral")).is_some();
+        match context.volumes.get(name) {
+            _ if name.is_empty() => faults.required(&path.field("name"), ""),
+            None => faults.not_found(&path.field("name"), name),
+            Some(volume) if !is_claim(volume) => {
+                let detail = "can only use volume source type of PersistentVolumeClaim or Ephemeral for block mode";
+                faults.invalid(&path.field("name"), name, detail);
+            }
+            Some(_) if !used.insert(name) => {
+                faults.invalid(&path.field("name"), name, "must not already exist in volumeMounts");
+            }
+            Some(_) => {}
+        }
+        if context.spec["hostUsers"] == false {
+            faults.forbidden(&list, "when `hostUsers` is false");
         }
         if at.is_empty() {
             faults.required(&path.field("devicePath"), "");
         } else if !taken.insert(at) {
             faults.invalid(&path.field("devicePath"), at, "must not already exist in volumeMounts");
+        }
+    }
+}
+
+fn recursive_read_only(faults: &mut Faults, path: &Path<'_>, mount: &Value) {
+    const KEY: &str = "recursiveReadOnly";
+    faults.optional_enum(path, mount, KEY, &["Disabled", "Enabled", "IfPossible"]);
+    if matches!(text(mount, KEY), "Enabled" | "IfPossible") {
+        if !flag(mount, "readOnly") {
+            faults.forbidden(&path.field(KEY), "may only be specified when readOnly is true");
+        }
+        if !matches!(text(mount, "mountPropagation"), "" | "None") {
+            let detail = "may only be specified when mountPropagation is None or not specified";
+            faults.forbidden(&path.field(KEY), detail);
         }
     }
 }
@@ -468,12 +518,21 @@ fn propagation(faults: &mut Faults, path: &Path<'_>, mount: &Value, container: &
     }
 }
 
-fn handlers(faults: &mut Faults, path: &Path<'_>, container: &Value) {
+fn handlers(faults: &mut Faults, context: &Context<'_>, path: &Path<'_>, container: &Value) {
     if let Some(lifecycle) = get(container, "lifecycle") {
         let path = path.field("lifecycle");
         for hook in ["postStart", "preStop"] {
             if let Some(one) = get(lifecycle, hook) {
                 handler(faults, &path.field(hook), one, &["exec", "httpGet", "tcpSocket", "sleep"]);
+                let grace = int(context.spec, "terminationGracePeriodSeconds").unwrap_or(i64::MAX);
+                if let Some(seconds) =
+                    int(&one["sleep"], "seconds").filter(|s| !(0..=grace).contains(s))
+                {
+                    let detail = format!(
+                        "must be non-negative and less than terminationGracePeriodSeconds ({grace})"
+                    );
+                    faults.invalid(&path.field(hook).field("sleep"), seconds, detail);
+                }
             }
         }
     }
@@ -529,9 +588,6 @@ fn handler(faults: &mut Faults, path: &Path<'_>, handler: &Value, kinds: &[&str]
             "grpc" => {
                 faults.within(&path.field("port"), int(action, "port").unwrap_or(0), 1, 65535);
             }
-            "sleep" => {
-                faults.non_negative(&path.field("seconds"), int(action, "seconds"));
-            }
             _ => {}
         }
     }
@@ -566,101 +622,5 @@ pub(in crate::registry) fn port(faults: &mut Faults, path: &Path<'_>, port: Opti
             }
         }
         None => faults.within(path, 0, 1, 65535),
-    }
-}
-
-/// Requests and limits: names, signs, and requests within limits.
-pub(super) fn resources(faults: &mut Faults, path: &Path<'_>, resources: &Value) {
-    let none = Value::Null;
-    let limits = get(resources, "limits").unwrap_or(&none);
-    for (side, amounts) in
-        [("limits", limits), ("requests", get(resources, "requests").unwrap_or(&none))]
-    {
-        let side_path = path.field(side);
-        for (name, amount) in fields(amounts) {
-            amount_faults(faults, &side_path.key(name), name, amount);
-        }
-    }
-    let names =
-        || [limits, get(resources, "requests").unwrap_or(&none)].into_iter().flat_map(fields);
-    let any = |wanted: fn(&str) -> bool| names().any(|(name, _)| wanted(name));
-    if any(|name| name.starts_with("hugepages-")) && !any(|name| matches!(name, "cpu" | "memory")) {
-        faults.forbidden(path, "HugePages require cpu or memory");
-    }
-    let requests_path = path.field("requests");
-    for (name, request) in get(resources, "requests").into_iter().flat_map(fields) {
-        let limit = limits.get(name);
-        let fixed = name.contains('/') || name.starts_with("hugepages-");
-        match (quantity(request), limit.and_then(quantity)) {
-            (Some(wanted), Some(limit)) if fixed && wanted != limit => {
-                let detail = format!("must be equal to {name} limit of {limit}");
-                faults.invalid(&requests_path, wanted.to_string(), detail);
-            }
-            (Some(wanted), Some(limit)) if wanted > limit => {
-                let detail = format!("must be less than or equal to {name} limit of {limit}");
-                faults.invalid(&requests_path, wanted.to_string(), detail);
-            }
-            (Some(_), None) if fixed => {
-                faults.required(
-                    &path.field("limits"),
-                    "Limit must be set for non overcommitable resources",
-                );
-            }
-            _ => {}
-        }
-    }
-}
-
-fn amount_faults(faults: &mut Faults, path: &Path<'_>, name: &str, amount: &Value) {
-    faults.each(path, name, names::label_key(name));
-    let standard = matches!(name, "cpu" | "memory" | "ephemeral-storage" | "storage")
-        || name.starts_with("hugepages-");
-    if !name.contains('/') && !standard {
-        faults.invalid(path, name, "must be a standard resource type or fully qualified");
-        faults.invalid(path, name, "must be a standard resource for containers");
-    }
-    let Some(parsed) = quantity(amount) else { return };
-    if parsed.is_negative() {
-        faults.invalid(path, parsed.to_string(), "must be greater than or equal to 0");
-    }
-    if name.contains('/') && !parsed.is_integer() {
-        faults.invalid(path, parsed.to_string(), "must be an integer");
-    }
-}
-
-/// A quantity as it stands in JSON; what is none was refused by the schema already.
-pub(in crate::registry) fn quantity(value: &Value) -> Option<Quantity> {
-    Quantity::from_value(value).ok()
-}
-
-fn security_context(faults: &mut Faults, path: &Path<'_>, security: &Value) {
-    for key in ["runAsUser", "runAsGroup"] {
-        id(faults, &path.field(key), int(security, key));
-    }
-    if let Some(kind) = get(security, "procMount").and_then(Value::as_str)
-        && !matches!(kind, "Default" | "Unmasked")
-    {
-        faults.not_supported(&path.field("procMount"), kind, &["Default", "Unmasked"]);
-    }
-    if get(security, "allowPrivilegeEscalation") == Some(&Value::Bool(false)) {
-        if flag(security, "privileged") {
-            let detail = "cannot set `allowPrivilegeEscalation` to false and `privileged` to true";
-            faults.invalid(path, security.clone(), detail);
-        }
-        let added = get(security, "capabilities").into_iter().flat_map(|c| items(c, "add"));
-        if added.into_iter().any(|(_, c)| c == "CAP_SYS_ADMIN") {
-            let detail = "cannot set `allowPrivilegeEscalation` to false and `capabilities.Add` CAP_SYS_ADMIN";
-            faults.invalid(path, security.clone(), detail);
-        }
-    }
-    if let Some(profile) = get(security, "seccompProfile") {
-        super::validate::seccomp(faults, &path.field("seccompProfile"), profile);
-    }
-}
-
-/// A user's or group's number.
-pub(super) fn id(faults: &mut Faults, path: &Path<'_>, id: Option<i64>) {
-    if let Some(id) = id.filter(|id| !(0..=2_147_483_647).contains(id)) {
-        faults.invalid(path, id, "must be between 0 and 2147483647, inclusive");
     }
 }

@@ -1,5 +1,7 @@
 //! What a pod's or pod template's unset fields become.
 
+use crate::amounts::amounts;
+use crate::quota::container_total;
 use crate::registry::access::{
     child, default_to, existing, fields, flag, get, int, items, items_mut, text, unset,
 };
@@ -28,6 +30,17 @@ pub(super) fn pod(spec: &mut Value) {
             }
         }
     }
+    pod_level_requests(spec);
+}
+
+/// A pod with limits requests what its containers request, or else its limits.
+fn pod_level_requests(spec: &mut Value) {
+    let Some(limits) = get(&spec["resources"], "limits").cloned() else { return };
+    let totals = container_total(spec, "requests");
+    let totals = totals.iter().filter(|(name, _)| matches!(name.as_str(), "cpu" | "memory"));
+    let Some(requests) = child(&mut spec["resources"], "requests") else { return };
+    totals.for_each(|(name, total)| default_to(requests, name, total.to_string()));
+    fields(&limits).for_each(|(name, limit)| default_to(requests, name, limit.clone()));
 }
 
 /// Fills the spec of a pod or of a pod template.
@@ -67,7 +80,6 @@ fn container(container: &mut Value) {
         Some(_) => "IfNotPresent",
     };
     default_to(container, "imagePullPolicy", policy);
-    default_to(container, "resources", Map::new());
     default_to(container, "terminationMessagePath", "/dev/termination-log");
     default_to(container, "terminationMessagePolicy", "File");
     for port in items_mut(container, "ports") {
@@ -88,13 +100,11 @@ fn container(container: &mut Value) {
     }
 }
 
-/// An image's tag or digest; `latest` if it has neither.
+/// An image's tag. None if the image means `latest` implicitly; empty if it is empty or has only a digest.
 fn tag(image: &str) -> Option<&str> {
-    let name = image.rsplit('/').next().unwrap_or(image);
-    if name.contains('@') {
-        return Some("");
-    }
-    name.split_once(':').map(|(_, tag)| tag)
+    let (name, digest) = image.split_once('@').map_or((image, false), |(name, _)| (name, true));
+    let tag = name.rsplit('/').next()?.split_once(':').map(|(_, tag)| tag);
+    tag.or((digest || image.is_empty()).then_some(""))
 }
 
 fn probe(probe: &mut Value) {
@@ -194,11 +204,9 @@ fn volume(volume: &mut Value) {
     }
     if let Some(claim) =
         existing(volume, "ephemeral").and_then(|e| existing(e, "volumeClaimTemplate"))
+        && let Some(spec) = child(claim, "spec")
     {
-        default_to(claim, "metadata", Map::new());
-        if let Some(spec) = child(claim, "spec") {
-            default_to(spec, "volumeMode", "Filesystem");
-        }
+        default_to(spec, "volumeMode", "Filesystem");
     }
 }
 
@@ -219,22 +227,22 @@ fn projection(source: &mut Value) {
     }
 }
 
-/// The quality of service class that follows from the containers' requests and limits.
+/// The QoS class. It follows from the pod's own requests and limits, or else from the containers'.
 pub(super) fn qos_class(spec: &Value) -> &'static str {
-    let mut any = false;
-    let mut guaranteed = true;
-    let zero = |amount: &Value| matches!(amount, Value::String(s) if s == "0") || amount == 0;
-    for list in ["containers", "initContainers"] {
-        for (_, container) in items(spec, list) {
-            let resources = get(container, "resources").unwrap_or(&Value::Null);
-            let amount = |side: &str, name: &str| {
-                get(resources, side).and_then(|s| s.get(name)).filter(|a| !zero(a))
-            };
-            for name in ["cpu", "memory"] {
-                let (request, limit) = (amount("requests", name), amount("limits", name));
-                any |= request.is_some() || limit.is_some();
-                guaranteed &= limit.is_some() && request.is_none_or(|r| Some(r) == limit);
-            }
+    let own = &spec["resources"];
+    let containers = items(spec, "containers").chain(items(spec, "initContainers"));
+    let all: Vec<&Value> = match get(own, "requests").or(get(own, "limits")) {
+        Some(_) => vec![own],
+        None => containers.map(|(_, container)| &container["resources"]).collect(),
+    };
+    let (mut any, mut guaranteed) = (false, true);
+    for resources in all {
+        let sides = ["requests", "limits"].map(|side| amounts(&resources[side]));
+        for name in ["cpu", "memory"] {
+            let [request, limit] =
+                sides.each_ref().map(|side| side.get(name).filter(|q| !q.is_zero()));
+            any |= request.is_some() || limit.is_some();
+            guaranteed &= limit.is_some() && request == limit;
         }
     }
     match (any, guaranteed) {

@@ -5,17 +5,22 @@ mod default;
 mod print;
 mod resize;
 mod resource_claims;
+mod resources;
+mod restart;
 mod schedule;
+mod security;
+mod status;
 mod update;
 mod validate;
 mod volume;
 
-pub(in crate::registry) use container::{port, quantity};
+pub(in crate::registry) use container::port;
 pub(in crate::registry) use default::template as default_template;
+pub(in crate::registry) use resources::quantity;
 pub(in crate::registry) use schedule::{node_selector, taints, tolerations};
 pub(in crate::registry) use volume::one_source as validate_volume_source;
 
-use super::access::{carry_over, child, default_to, existing, flag, text};
+use super::access::{carry_over, child, default_to, existing, flag, len, text};
 use super::builder::define;
 use super::fault::{Faults, Path};
 use super::{Kind, Strategy, Target, metadata, names};
@@ -68,7 +73,7 @@ pub(super) fn entries() -> Vec<Kind> {
             ("", "v1", "PodProxyOptions"),
         )
         .subresource("resize", &["get", "patch", "update"])
-        .status()
+        .status_ignoring(&["metadata.ownerReferences", "spec"])
         .build(PodRules);
     vec![pod]
 }
@@ -80,11 +85,23 @@ impl Strategy for PodRules {
         if let Some(spec) = child(object, "spec") {
             default::pod(spec);
         }
+        if let Some(status) = existing(object, "status") {
+            status::sync_pod_ips(status);
+        }
     }
 
     fn prepare_create(&self, object: &mut Value) {
         let class = default::qos_class(object.get("spec").unwrap_or(&Value::Null));
         object["status"] = json!({"phase": "Pending", "qosClass": class});
+        if len(&object["spec"], "schedulingGates") > 0 {
+            object["status"]["conditions"] = json!([{
+                "type": "PodScheduled",
+                "status": "False",
+                "reason": "SchedulingGated",
+                "message": "Scheduling is blocked due to non-empty scheduling gates",
+                "lastTransitionTime": object["metadata"]["creationTimestamp"],
+            }]);
+        }
         if let Some(spec) = existing(object, "spec") {
             // What admission leaves unset: no priority class, and the namespace's own account.
             default_to(spec, "preemptionPolicy", "PreemptLowerPriority");
@@ -99,7 +116,7 @@ impl Strategy for PodRules {
         match target {
             Target::EphemeralContainers => {
                 let added = new.pointer("/spec/ephemeralContainers").cloned();
-                for half in ["metadata", "spec", "status"] {
+                for half in ["spec", "status"] {
                     carry_over(new, old, half);
                 }
                 if let (Some(spec), Some(added)) = (existing(new, "spec"), added) {
@@ -112,16 +129,17 @@ impl Strategy for PodRules {
                 if let (Some(spec), Some(old)) = (existing(new, "spec"), old.get("spec")) {
                     // Containers are added to a running pod by their own subresource only.
                     carry_over(spec, old, "ephemeralContainers");
+                    // Admission set these at creation, and they cannot change.
+                    for key in ["priority", "preemptionPolicy"] {
+                        if spec.get(key).is_none() {
+                            carry_over(spec, old, key);
+                        }
+                    }
                 }
             }
             Target::Status => {
                 carry_over(new, old, "spec");
-                let class = old.get("status").map_or("", |s| text(s, "qosClass")).to_owned();
-                if let Some(status) = existing(new, "status")
-                    && !class.is_empty()
-                {
-                    status["qosClass"] = class.into();
-                }
+                status::keep_server_fields(&mut new["status"], &old["status"]);
             }
         }
     }
@@ -131,7 +149,7 @@ impl Strategy for PodRules {
         let spec = object.get("spec").unwrap_or(&Value::Null);
         validate::spec(&mut faults, &Path::root("spec"), spec, true);
         validate::pod_only(&mut faults, object);
-        if super::access::len(spec, "ephemeralContainers") > 0 {
+        if len(spec, "ephemeralContainers") > 0 {
             let path = Path::root("spec");
             faults.forbidden(&path.field("ephemeralContainers"), "cannot be set on create");
         }
@@ -143,7 +161,7 @@ impl Strategy for PodRules {
         let none = Value::Null;
         let (now, before) = (new.get("spec").unwrap_or(&none), old.get("spec").unwrap_or(&none));
         match target {
-            Target::Status => update::status(&mut faults, new, old),
+            Target::Status => status::check(&mut faults, new, old),
             Target::EphemeralContainers => {
                 update::ephemeral(&mut faults, now, before);
                 validate::spec(&mut faults, &Path::root("spec"), now, true);
@@ -264,7 +282,7 @@ pub(super) fn validate_any_template(faults: &mut Faults, path: &Path<'_>, templa
     let spec = template.get("spec").unwrap_or(&none);
     let spec_path = path.field("spec");
     validate::spec(faults, &spec_path, spec, false);
-    if super::access::len(spec, "ephemeralContainers") > 0 {
+    if len(spec, "ephemeralContainers") > 0 {
         let detail = "ephemeral containers not allowed in pod template";
         faults.forbidden(&spec_path.field("ephemeralContainers"), detail);
     }

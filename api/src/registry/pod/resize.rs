@@ -13,27 +13,35 @@ const LISTS: [&str; 2] = ["containers", "initContainers"];
 /// The resources that can be changed.
 const CHANGEABLE: [&str; 2] = ["cpu", "memory"];
 
-/// Makes `new` the old pod with nothing but the new resources of its containers.
+/// Makes `new` the old pod with nothing but the new resources of its containers. A list with other
+/// containers or another order is kept as it was sent, so that validation rejects it.
 pub(super) fn prepare(new: &mut Value, old: &Value) {
     let wanted = new.get("spec").cloned().unwrap_or_default();
-    for half in ["metadata", "spec", "status"] {
+    for half in ["spec", "status"] {
         carry_over(new, old, half);
     }
     let Some(spec) = existing(new, "spec") else { return };
     for list in LISTS {
-        for container in items_mut(spec, list) {
-            let name = text(container, "name").to_owned();
-            let found = items(&wanted, list).find(|(_, c)| text(c, "name") == name);
-            if let Some((_, wanted)) = found {
-                carry_over(container, wanted, "resources");
-                carry_over(container, wanted, "resizePolicy");
-            }
+        if !names(spec, list).eq(names(&wanted, list)) {
+            carry_over(spec, &wanted, list);
+        }
+        for (container, (_, wanted)) in items_mut(spec, list).zip(items(&wanted, list)) {
+            carry_over(container, wanted, "resources");
+            carry_over(container, wanted, "resizePolicy");
         }
     }
 }
 
+fn names<'a>(spec: &'a Value, list: &str) -> impl Iterator<Item = &'a str> {
+    items(spec, list).map(|(_, container)| text(container, "name"))
+}
+
 /// The faults of a change of resources.
 pub(super) fn faults(faults: &mut Faults, new: &Value, old: &Value) {
+    if let Some(list) = LISTS.into_iter().find(|list| !names(new, list).eq(names(old, list))) {
+        let detail = "containers may not be added, removed, renamed or reordered on resize";
+        return faults.forbidden(&SPEC.field(list), detail);
+    }
     if qos_class(new) != qos_class(old) {
         let detail = "Pod QOS Class may not change as a result of resizing";
         faults.invalid(&SPEC, qos_class(new), detail);

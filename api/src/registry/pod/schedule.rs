@@ -78,6 +78,13 @@ fn node_requirement(faults: &mut Faults, path: &Path<'_>, requirement: &Value, o
         faults.invalid(&path.field("key"), key, "not a valid field selector key");
     }
     match text(requirement, "operator") {
+        "In" | "NotIn" if on_field && values != 1 => faults.required(
+            &path.field("values"),
+            "must be only one value when `operator` is 'In' or 'NotIn' for node field selector",
+        ),
+        other @ ("Exists" | "DoesNotExist" | "Gt" | "Lt") if on_field => {
+            faults.invalid(&path.field("operator"), other, "not a valid selector operator");
+        }
         "In" | "NotIn" if values == 0 => faults.required(
             &path.field("values"),
             "must be specified when `operator` is 'In' or 'NotIn'",
@@ -95,6 +102,10 @@ fn node_requirement(faults: &mut Faults, path: &Path<'_>, requirement: &Value, o
     }
     if !on_field {
         faults.each(&path.field("key"), key, names::label_key(key));
+    }
+    for (index, value) in items(requirement, "values").filter(|_| on_field) {
+        let name = value.as_str().unwrap_or("");
+        faults.each(&path.field("values").index(index), name, names::dns_subdomain(name));
     }
 }
 
@@ -187,8 +198,6 @@ pub(super) fn topology_spread(faults: &mut Faults, path: &Path<'_>, spec: &Value
         let key = text(constraint, "topologyKey");
         if key.is_empty() {
             faults.required(&path.field("topologyKey"), "can not be empty");
-        } else {
-            faults.each(&path.field("topologyKey"), key, names::label_key(key));
         }
         let action = text(constraint, "whenUnsatisfiable");
         let actions = &["DoNotSchedule", "ScheduleAnyway"];

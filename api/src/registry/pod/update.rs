@@ -2,7 +2,7 @@
 
 use super::default::CONTAINER_LISTS;
 use crate::registry::access::{
-    equivalent, fields, get, int, items, items_mut, len, remove, same_field, text,
+    child, equivalent, fields, int, items, items_mut, len, remove, same_field, text,
 };
 use crate::registry::fault::{Faults, Path};
 use serde_json::Value;
@@ -66,13 +66,34 @@ fn gated(faults: &mut Faults, mut new: Value, mut old: Value) {
             break;
         }
     }
+    required_node_affinity(faults, &new, &old);
     for spec in [&mut new, &mut old] {
         remove(spec, "nodeSelector");
-        remove(spec, "affinity");
+        if let Some(affinity) = child(spec, "affinity") {
+            remove(affinity, "nodeAffinity");
+        }
     }
     if !equivalent(&new, &old) {
         let detail = format!("{OTHER_FIELDS}\n{}", difference(&new, &old));
         faults.forbidden(&SPEC, detail);
+    }
+}
+
+/// The existing terms of a gated pod may only get more requirements.
+fn required_node_affinity(faults: &mut Faults, new: &Value, old: &Value) {
+    const TERMS: &str =
+        "/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms";
+    fn list(value: Option<&Value>) -> &[Value] {
+        value.and_then(Value::as_array).map_or(&[], Vec::as_slice)
+    }
+    let (now, before) = (list(new.pointer(TERMS)), list(old.pointer(TERMS)));
+    let extends = |(now, before): (&Value, &Value)| {
+        let keys = ["matchExpressions", "matchFields"];
+        keys.iter().all(|key| list(now.get(key)).starts_with(list(before.get(key))))
+    };
+    if !before.is_empty() && (now.len() != before.len() || !now.iter().zip(before).all(extends)) {
+        let detail = "only additions to the existing node selector terms are allowed";
+        faults.invalid(&SPEC.field("affinity").field("nodeAffinity"), now, detail);
     }
 }
 
@@ -152,34 +173,6 @@ pub(super) fn ephemeral(faults: &mut Faults, new: &Value, old: &Value) {
                 faults.forbidden(&path, detail);
             }
             Some(_) => {}
-        }
-    }
-}
-
-/// The faults of a change of a pod's status.
-pub(super) fn status(faults: &mut Faults, new: &Value, old: &Value) {
-    let none = Value::Null;
-    let policy = old.get("spec").map_or("", |s| text(s, "restartPolicy"));
-    let new = new.get("status").unwrap_or(&none);
-    let old = old.get("status").unwrap_or(&none);
-    if policy == "Always" {
-        return;
-    }
-    let root = Path::root("status");
-    let list = root.field("containerStatuses");
-    for (index, before) in items(old, "containerStatuses") {
-        let Some(ended) = get(before, "state").and_then(|s| get(s, "terminated")) else { continue };
-        if int(ended, "exitCode").unwrap_or(0) != 0 && policy == "OnFailure" {
-            continue;
-        }
-        let revived = items(new, "containerStatuses").any(|(_, now)| {
-            text(now, "name") == text(before, "name")
-                && get(now, "state").and_then(|s| get(s, "terminated")).is_none()
-        });
-        if revived {
-            let path = list.index(index);
-            let detail = "may not be transitioned to non-terminated state";
-            faults.forbidden(&path.field("state"), detail);
         }
     }
 }

@@ -1,10 +1,10 @@
 //! Faults of a pod's spec.
 
-use super::container::{Context, ephemeral_containers, id, init_containers, main_containers};
+use super::container::{Context, ephemeral_containers, init_containers, main_containers};
 use super::volume::volumes;
-use super::{resource_claims, schedule};
-use crate::registry::access::{fields, flag, get, int, items, len, text};
-use crate::registry::fault::{Faults, Path};
+use super::{resource_claims, resources, schedule, security};
+use crate::registry::access::{flag, get, int, items, len, text};
+use crate::registry::fault::{Faults, NameRule, Path};
 use crate::registry::{metadata, names};
 use serde_json::Value;
 
@@ -15,25 +15,26 @@ const RESTART_POLICIES: &[&str] = &["Always", "OnFailure", "Never"];
 const MAX_NAMESERVERS: usize = 3;
 const MAX_SEARCH_PATHS: usize = 32;
 const MAX_SEARCH_BYTES: usize = 2048;
+/// The limit of the kernel.
+const MAX_HOSTNAME_BYTES: usize = 64;
 
 /// Everything that may be wrong with the spec of a pod or of a pod template.
 pub(super) fn spec(faults: &mut Faults, path: &Path<'_>, spec: &Value, is_pod: bool) {
-    let sound = volumes(faults, &path.field("volumes"), spec);
-    let context = Context { volumes: &sound, host_network: flag(spec, "hostNetwork"), is_pod };
+    let sound = volumes(faults, &path.field("volumes"), spec, is_pod);
+    let context = Context { volumes: &sound, spec, is_pod };
     main_containers(faults, &context, &path.field("containers"), spec);
     init_containers(faults, &context, &path.field("initContainers"), spec);
     ephemeral_containers(faults, &context, &path.field("ephemeralContainers"), spec);
     faults.one_of(&path.field("restartPolicy"), text(spec, "restartPolicy"), RESTART_POLICIES);
     faults.one_of(&path.field("dnsPolicy"), text(spec, "dnsPolicy"), DNS_POLICIES);
     metadata::labels(faults, &path.field("nodeSelector"), spec.get("nodeSelector"));
-    if let Some(security) = get(spec, "securityContext") {
-        security_context(faults, &path.field("securityContext"), security);
-    }
+    security::pod(faults, path, spec);
+    resources::pod_level(faults, path, spec);
     if let Some(affinity) = get(spec, "affinity") {
         schedule::affinity(faults, &path.field("affinity"), affinity);
     }
     dns_config(faults, &path.field("dnsConfig"), spec);
-    namespaces_of_host(faults, path, spec);
+    hostname_override(faults, path, spec);
     gates(faults, path, spec);
     resource_claims::check(faults, path, spec);
     names_of_others(faults, path, spec);
@@ -47,42 +48,32 @@ pub(super) fn spec(faults: &mut Faults, path: &Path<'_>, spec: &Value, is_pod: b
         let known = &["Never", "PreemptLowerPriority"];
         faults.one_of(&path.field("preemptionPolicy"), policy, known);
     }
-    os(faults, &path.field("os"), spec);
 }
 
 fn names_of_others(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
-    let rules: [(&str, metadata::NameRule); 7] = [
+    let rules: [(&str, NameRule); 6] = [
         ("serviceAccountName", names::dns_subdomain),
         ("nodeName", names::dns_subdomain),
         ("hostname", names::dns_label),
         ("subdomain", names::dns_label),
         ("priorityClassName", names::dns_subdomain),
         ("runtimeClassName", names::dns_subdomain),
-        ("schedulerName", names::label_key),
     ];
     for (key, rule) in rules {
-        let name = text(spec, key);
-        if !name.is_empty() {
-            faults.each(&path.field(key), name, rule(name));
-        }
+        faults.optional_name(path, spec, key, rule);
     }
 }
 
-/// Which of the node's namespaces go together.
-fn namespaces_of_host(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
-    if flag(spec, "shareProcessNamespace") && flag(spec, "hostPID") {
-        let path = path.field("securityContext");
-        let detail = "ShareProcessNamespace and HostPID cannot both be enabled";
-        faults.invalid(&path.field("shareProcessNamespace"), true, detail);
+fn hostname_override(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
+    let Some(name) = get(spec, "hostnameOverride").and_then(Value::as_str) else { return };
+    let path = path.field("hostnameOverride");
+    for key in ["setHostnameAsFQDN", "hostNetwork"].into_iter().filter(|key| flag(spec, key)) {
+        faults.forbidden(&path, format!("may not be specified when {key} is true"));
     }
-    if spec.get("hostUsers") != Some(&Value::Bool(false)) {
-        return;
+    if name.len() > MAX_HOSTNAME_BYTES {
+        faults.too_long(&path, MAX_HOSTNAME_BYTES);
     }
-    for key in ["hostNetwork", "hostPID", "hostIPC"] {
-        if flag(spec, key) {
-            faults.forbidden(&path.field(key), "when `pod.Spec.HostUsers` is false");
-        }
-    }
+    faults.each(&path, name, names::dns_subdomain(name));
 }
 
 fn gates(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
@@ -101,85 +92,6 @@ fn gates(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
             faults.duplicate(&path, name);
         }
         seen.push(name);
-    }
-    if !seen.is_empty() && !text(spec, "nodeName").is_empty() {
-        let detail = "cannot be set until all schedulingGates have been cleared";
-        faults.forbidden(&path.field("nodeName"), detail);
-    }
-}
-
-fn os(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
-    if let Some(os) = get(spec, "os") {
-        faults.one_of(&path.field("name"), text(os, "name"), &["linux", "windows"]);
-    }
-}
-
-fn security_context(faults: &mut Faults, path: &Path<'_>, security: &Value) {
-    for key in ["runAsUser", "runAsGroup", "fsGroup"] {
-        id(faults, &path.field(key), int(security, key));
-    }
-    let list = path.field("supplementalGroups");
-    for (index, group) in items(security, "supplementalGroups") {
-        id(faults, &list.index(index), group.as_i64());
-    }
-    let list = path.field("sysctls");
-    for (index, sysctl) in items(security, "sysctls") {
-        let (path, name) = (list.index(index), text(sysctl, "name"));
-        if name.is_empty() {
-            faults.required(&path.field("name"), "");
-        } else if !sysctl_name(name) {
-            let detail = "must have at most 253 characters and match regex ([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\\./])*[a-z0-9]([-_a-z0-9]*[a-z0-9])?";
-            faults.invalid(&path.field("name"), name, detail);
-        }
-    }
-    if let Some(policy) = get(security, "fsGroupChangePolicy").and_then(Value::as_str)
-        && !matches!(policy, "Always" | "OnRootMismatch")
-    {
-        faults.not_supported(
-            &path.field("fsGroupChangePolicy"),
-            policy,
-            &["Always", "OnRootMismatch"],
-        );
-    }
-    if let Some(profile) = get(security, "seccompProfile") {
-        seccomp(faults, &path.field("seccompProfile"), profile);
-    }
-}
-
-fn sysctl_name(name: &str) -> bool {
-    let edge = |b: &u8| b.is_ascii_lowercase() || b.is_ascii_digit();
-    let segment = |s: &str| {
-        let bytes = s.as_bytes();
-        bytes.first().is_some_and(edge)
-            && bytes.last().is_some_and(edge)
-            && bytes.iter().all(|b| edge(b) || matches!(b, b'-' | b'_'))
-    };
-    name.len() <= 253 && name.split(['.', '/']).all(segment)
-}
-
-/// A seccomp profile and its file.
-pub(super) fn seccomp(faults: &mut Faults, path: &Path<'_>, profile: &Value) {
-    let kind = text(profile, "type");
-    let file = get(profile, "localhostProfile").and_then(Value::as_str);
-    let known = &["Localhost", "RuntimeDefault", "Unconfined"];
-    match (kind, file) {
-        ("Localhost", None) => {
-            let detail = "must be set when seccomp type is Localhost";
-            faults.required(&path.field("localhostProfile"), detail);
-        }
-        ("Localhost", Some(file)) => {
-            super::volume::local_path(faults, &path.field("localhostProfile"), file);
-        }
-        (_, Some(file)) => {
-            let detail = "can only be set when seccomp type is Localhost";
-            faults.invalid(&path.field("localhostProfile"), file, detail);
-        }
-        _ => {}
-    }
-    if kind.is_empty() {
-        faults.required(&path.field("type"), "type is required when seccompProfile is set");
-    } else if !known.contains(&kind) {
-        faults.not_supported(&path.field("type"), kind, known);
     }
 }
 
@@ -233,8 +145,10 @@ fn searches(faults: &mut Faults, path: &Path<'_>, config: &Value) {
         let search = search.as_str().unwrap_or("");
         let plain = search.strip_suffix('.').unwrap_or(search);
         if search != "." {
-            // Underscores stand in the names of some directories' records.
-            let wrong = names::dns_subdomain(&plain.replace('_', "-"));
+            // A label may start with an underscore and contain more, as in `_ldap._tcp`.
+            let labels = plain.split('.').map(|label| label.strip_prefix('_').unwrap_or(label));
+            let wrong =
+                names::dns_subdomain(&labels.collect::<Vec<_>>().join(".").replace('_', "-"));
             faults.each(&path.index(index), search, wrong);
         }
     }
@@ -270,24 +184,8 @@ pub(super) fn pod_only(faults: &mut Faults, object: &Value) {
             "must set spec.nodeName if mirror pod annotation is set",
         );
     }
-    single_huge_page_size(faults, spec);
-}
-
-fn single_huge_page_size(faults: &mut Faults, spec: &Value) {
-    let mut first = None;
-    for (_, container) in items(spec, "containers").chain(items(spec, "initContainers")) {
-        for side in ["requests", "limits"] {
-            let amounts = get(container, "resources").and_then(|r| get(r, side));
-            for (name, _) in amounts.into_iter().flat_map(fields) {
-                if !name.starts_with("hugepages-") {
-                    continue;
-                }
-                if first.is_some_and(|f| f != name) {
-                    let detail = "must use a single hugepage size in a pod spec";
-                    return faults.invalid(&Path::root("spec"), name.as_str(), detail);
-                }
-                first = Some(name);
-            }
-        }
+    if len(spec, "schedulingGates") > 0 && !text(spec, "nodeName").is_empty() {
+        let detail = "cannot be set until all schedulingGates have been cleared";
+        faults.forbidden(&Path::root("spec").field("nodeName"), detail);
     }
 }

@@ -3,12 +3,13 @@
 use super::container::{field_ref, resource_ref};
 use crate::registry::access::{fields, get, int, items, text};
 use crate::registry::fault::{Faults, Path};
-use crate::registry::names;
+use crate::registry::volume::validate_claim_spec;
+use crate::registry::{metadata, names};
 use serde_json::Value;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
-/// The names of the sound volumes of a pod: what a mount may name.
-pub(super) type Volumes<'a> = HashSet<&'a str>;
+/// The valid volumes of a pod by name.
+pub(super) type Volumes<'a> = HashMap<&'a str, &'a Value>;
 
 const FILE_FIELDS: &[&str] = &[
     "metadata.annotations",
@@ -16,6 +17,31 @@ const FILE_FIELDS: &[&str] = &[
     "metadata.name",
     "metadata.namespace",
     "metadata.uid",
+];
+/// The fields that each type of volume needs. rkube cannot mount most of these types, and checks no
+/// more of them than this.
+const REQUIRED_FIELDS: &[(&str, &[&str])] = &[
+    ("awsElasticBlockStore", &["volumeID"]),
+    ("azureDisk", &["diskName", "diskURI"]),
+    ("azureFile", &["secretName", "shareName"]),
+    ("cephfs", &["monitors"]),
+    ("cinder", &["volumeID"]),
+    ("csi", &["driver"]),
+    ("flexVolume", &["driver"]),
+    ("gcePersistentDisk", &["pdName"]),
+    ("gitRepo", &["repository"]),
+    ("glusterfs", &["endpoints", "path"]),
+    ("iscsi", &["targetPortal", "iqn"]),
+    ("local", &["path"]),
+    ("nfs", &["server", "path"]),
+    ("persistentVolumeClaim", &["claimName"]),
+    ("photonPersistentDisk", &["pdID"]),
+    ("portworxVolume", &["volumeID"]),
+    ("quobyte", &["registry", "volume"]),
+    ("rbd", &["monitors", "image"]),
+    ("scaleIO", &["gateway", "system", "volumeName"]),
+    ("storageos", &["volumeName"]),
+    ("vsphereVolume", &["volumePath"]),
 ];
 const MODE: &str = "must be a number between 0 and 0777 (octal), both inclusive";
 const HOST_PATH_TYPES: &[&str] = &[
@@ -30,23 +56,31 @@ const HOST_PATH_TYPES: &[&str] = &[
 ];
 
 /// Checks a pod's volumes and gives the names of those that have no fault.
-pub(super) fn volumes<'a>(faults: &mut Faults, path: &Path<'_>, spec: &'a Value) -> Volumes<'a> {
+pub(super) fn volumes<'a>(
+    faults: &mut Faults,
+    path: &Path<'_>,
+    spec: &'a Value,
+    is_pod: bool,
+) -> Volumes<'a> {
     let mut sound = Volumes::new();
     for (index, volume) in items(spec, "volumes") {
         let path = path.index(index);
         let before = faults.0.len();
         source(faults, &path, volume);
+        if let Some(image) = get(volume, "image").filter(|_| is_pod) {
+            faults.required_fields(&path.field("image"), image, &["reference"]);
+        }
         let name = text(volume, "name");
         if name.is_empty() {
             faults.required(&path.field("name"), "");
         } else {
             faults.each(&path.field("name"), name, names::dns_label(name));
         }
-        if sound.contains(name) {
+        if sound.contains_key(name) {
             faults.duplicate(&path.field("name"), name);
         }
         if faults.0.len() == before {
-            sound.insert(name);
+            sound.insert(name, volume);
         }
     }
     sound
@@ -83,6 +117,8 @@ pub(in crate::registry) fn one_source(
     kind: &str,
     source: &Value,
 ) {
+    let required = REQUIRED_FIELDS.iter().find(|(name, _)| *name == kind);
+    faults.required_fields(path, source, required.map_or(&[], |(_, keys)| keys));
     match kind {
         "emptyDir" => empty_dir(faults, path, source),
         "hostPath" => host_path(faults, path, source),
@@ -93,16 +129,30 @@ pub(in crate::registry) fn one_source(
             downward(faults, path, source);
         }
         "projected" => projected(faults, path, source),
-        "persistentVolumeClaim" if text(source, "claimName").is_empty() => {
-            faults.required(&path.field("claimName"), "");
+        "local" => no_way_up(faults, &path.field("path"), text(source, "path")),
+        "nfs" if !matches!(text(source, "path").chars().next(), None | Some('/')) => {
+            faults.invalid(&path.field("path"), text(source, "path"), "must be an absolute path");
         }
-        "local" => {
-            needed(faults, path, source, &["path"]);
-            no_way_up(faults, &path.field("path"), text(source, "path"));
+        "csi" => {
+            if let Some(secret) = get(source, "nodePublishSecretRef") {
+                faults.required_fields(&path.field("nodePublishSecretRef"), secret, &["name"]);
+            }
         }
-        "nfs" => needed(faults, path, source, &["server", "path"]),
-        "csi" => needed(faults, path, source, &["driver"]),
-        "iscsi" => needed(faults, path, source, &["targetPortal", "iqn"]),
+        "ephemeral" => {
+            let path = path.field("volumeClaimTemplate");
+            let Some(template) = get(source, "volumeClaimTemplate") else {
+                return faults.required(&path, "");
+            };
+            metadata::template(faults, &path, template);
+            validate_claim_spec(faults, &path.field("spec"), &template["spec"]);
+        }
+        "fc" if get(source, "targetWWNs").is_some() == get(source, "wwids").is_some() => {
+            let detail = "must specify either targetWWNs or wwids, but not both";
+            faults.required(&path.field("targetWWNs"), detail);
+        }
+        "flocker" if fields(source).count() != 1 => {
+            faults.required(path, "one of datasetName and datasetUUID is required");
+        }
         "image" => faults.one_of(
             &path.field("pullPolicy"),
             text(source, "pullPolicy"),
@@ -112,16 +162,8 @@ pub(in crate::registry) fn one_source(
     }
 }
 
-fn needed(faults: &mut Faults, path: &Path<'_>, source: &Value, keys: &[&str]) {
-    for key in keys {
-        if text(source, key).is_empty() {
-            faults.required(&path.field(key), "");
-        }
-    }
-}
-
 fn empty_dir(faults: &mut Faults, path: &Path<'_>, source: &Value) {
-    let limit = get(source, "sizeLimit").and_then(super::container::quantity);
+    let limit = get(source, "sizeLimit").and_then(super::resources::quantity);
     if limit.is_some_and(|l| l.is_negative()) {
         faults.forbidden(
             &path.field("sizeLimit"),
@@ -146,7 +188,8 @@ fn host_path(faults: &mut Faults, path: &Path<'_>, source: &Value) {
     }
 }
 
-fn no_way_up(faults: &mut Faults, path: &Path<'_>, at: &str) {
+/// A path without `..` components.
+pub(super) fn no_way_up(faults: &mut Faults, path: &Path<'_>, at: &str) {
     if at.split('/').any(|step| step == "..") {
         faults.invalid(path, at, "must not contain '..'");
     }
@@ -212,7 +255,7 @@ fn downward(faults: &mut Faults, path: &Path<'_>, source: &Value) {
 
 fn projected(faults: &mut Faults, path: &Path<'_>, source: &Value) {
     mode(faults, &path.field("defaultMode"), int(source, "defaultMode"));
-    let list = path.field("sources");
+    let (list, mut files) = (path.field("sources"), HashSet::new());
     for (index, one) in items(source, "sources") {
         let path = list.index(index);
         let mut seen = 0;
@@ -223,18 +266,20 @@ fn projected(faults: &mut Faults, path: &Path<'_>, source: &Value) {
                 faults.forbidden(&path, "may not specify more than 1 volume type");
                 continue;
             }
+            for (_, item) in items(projection, "items") {
+                if !files.insert(text(item, "path")) {
+                    faults.invalid(&path, text(item, "path"), "conflicting duplicate paths");
+                }
+            }
             match kind.as_str() {
                 "configMap" | "secret" => {
-                    needed(faults, &path, projection, &["name"]);
+                    faults.required_fields(&path, projection, &["name"]);
                     key_paths(faults, &path, projection);
                 }
                 "downwardAPI" => downward(faults, &path, projection),
                 "serviceAccountToken" => token(faults, &path, projection),
                 _ => {}
             }
-        }
-        if seen == 0 {
-            faults.required(&path, "no supported sources found");
         }
     }
 }

@@ -145,6 +145,8 @@ fn field(name: &str, ty: FieldType, required: bool, node: &Node) -> Field {
         pointer: true,
         patch_merge: false,
         patch_retain_keys: false,
+        patch_replace: false,
+        granular: None,
         patch_merge_key: None,
         default: node.default.clone(),
         milli: false,

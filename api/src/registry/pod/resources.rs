@@ -1,0 +1,121 @@
+//! Validation of the requests and limits of containers and of whole pods.
+
+use crate::amounts::amounts;
+use crate::quantity::Quantity;
+use crate::quota::container_total;
+use crate::registry::access::{fields, get, items};
+use crate::registry::fault::{Faults, Path};
+use crate::registry::names;
+use serde_json::Value;
+
+/// Whether `spec.resources` of a pod may have a resource.
+pub(super) fn is_pod_level(name: &str) -> bool {
+    matches!(name, "cpu" | "memory") || name.starts_with("hugepages-")
+}
+
+/// `spec.resources`, which must cover the resources of the containers.
+pub(super) fn pod_level(faults: &mut Faults, spec_path: &Path<'_>, spec: &Value) {
+    let Some(own) = get(spec, "resources") else { return };
+    let path = spec_path.field("resources");
+    faults.forbidden_fields(
+        &path,
+        own,
+        &["claims"],
+        "claims may not be set for Resources at pod-level",
+    );
+    for side in ["limits", "requests"] {
+        for (name, _) in fields(&own[side]).filter(|(name, _)| !is_pod_level(name)) {
+            faults.not_supported(
+                &path.field(side).key(name),
+                name,
+                &["cpu", "hugepages-", "memory"],
+            );
+        }
+    }
+    resources(faults, &path, own);
+    let (requests, limits) = (amounts(&own["requests"]), amounts(&own["limits"]));
+    for (name, total) in container_total(spec, "requests") {
+        if let Some(request) = requests.get(&name).filter(|request| **request < total) {
+            let detail =
+                format!("must be greater than or equal to aggregate container requests of {total}");
+            faults.invalid(&path.field("requests").key(&name), request.to_string(), detail);
+        }
+    }
+    for (index, container) in items(spec, "containers") {
+        for (name, limit) in amounts(&container["resources"]["limits"]) {
+            if let Some(max) = limits.get(&name).filter(|max| **max < limit) {
+                let detail = format!("must be less than or equal to pod limits of {max}");
+                let list = path.field("containers");
+                faults.invalid(
+                    &list.index(index).key(&name).field("limits"),
+                    limit.to_string(),
+                    detail,
+                );
+            }
+        }
+    }
+}
+
+/// Requests and limits: names, signs, and requests within limits.
+pub(super) fn resources(faults: &mut Faults, path: &Path<'_>, resources: &Value) {
+    let none = Value::Null;
+    let limits = get(resources, "limits").unwrap_or(&none);
+    for (side, amounts) in
+        [("limits", limits), ("requests", get(resources, "requests").unwrap_or(&none))]
+    {
+        let side_path = path.field(side);
+        for (name, amount) in fields(amounts) {
+            amount_faults(faults, &side_path.key(name), name, amount);
+        }
+    }
+    let names =
+        || [limits, get(resources, "requests").unwrap_or(&none)].into_iter().flat_map(fields);
+    let any = |wanted: fn(&str) -> bool| names().any(|(name, _)| wanted(name));
+    if any(|name| name.starts_with("hugepages-")) && !any(|name| matches!(name, "cpu" | "memory")) {
+        faults.forbidden(path, "HugePages require cpu or memory");
+    }
+    let requests_path = path.field("requests");
+    for (name, request) in get(resources, "requests").into_iter().flat_map(fields) {
+        let limit = limits.get(name);
+        let fixed = name.contains('/') || name.starts_with("hugepages-");
+        match (quantity(request), limit.and_then(quantity)) {
+            (Some(wanted), Some(limit)) if fixed && wanted != limit => {
+                let detail = format!("must be equal to {name} limit of {limit}");
+                faults.invalid(&requests_path, wanted.to_string(), detail);
+            }
+            (Some(wanted), Some(limit)) if wanted > limit => {
+                let detail = format!("must be less than or equal to {name} limit of {limit}");
+                faults.invalid(&requests_path, wanted.to_string(), detail);
+            }
+            (Some(_), None) if fixed => {
+                faults.required(
+                    &path.field("limits"),
+                    "Limit must be set for non overcommitable resources",
+                );
+            }
+            _ => {}
+        }
+    }
+}
+
+fn amount_faults(faults: &mut Faults, path: &Path<'_>, name: &str, amount: &Value) {
+    faults.each(path, name, names::label_key(name));
+    let standard = matches!(name, "cpu" | "memory" | "ephemeral-storage" | "storage")
+        || name.starts_with("hugepages-");
+    if !name.contains('/') && !standard {
+        faults.invalid(path, name, "must be a standard resource type or fully qualified");
+        faults.invalid(path, name, "must be a standard resource for containers");
+    }
+    let Some(parsed) = quantity(amount) else { return };
+    if parsed.is_negative() {
+        faults.invalid(path, parsed.to_string(), "must be greater than or equal to 0");
+    }
+    if name.contains('/') && !parsed.is_integer() {
+        faults.invalid(path, parsed.to_string(), "must be an integer");
+    }
+}
+
+/// A quantity as it stands in JSON; what is none was refused by the schema already.
+pub(in crate::registry) fn quantity(value: &Value) -> Option<Quantity> {
+    Quantity::from_value(value).ok()
+}
