@@ -15,8 +15,8 @@ TEST_NEEDED := chromium-headless-shell:chromium-headless-shell certutil:libnss3-
 BENCH_NEEDED := etcd:etcd-server haproxy:haproxy wrk:wrk
 
 .PHONY: up build packages images clients test lane-e2e lane-beside lint audit newest e2e soak soak-control soak-members \
-	soak-nodes soak-shop vm package vms test-vms test-node vms-image test-s3 test-upgrade properties mutants \
-	cargo-mutants fuzz bench clean
+	soak-nodes soak-shop vm package vms test-vms test-node vms-image test-s3 test-upgrade test-upstream \
+	properties mutants cargo-mutants fuzz bench clean
 
 ## A cluster of three nodes on this machine, until Ctrl-C
 up: packages build images
@@ -173,6 +173,20 @@ target/earlier/%/rkube:
 	mkdir -p $(@D)/tree && git archive $* | tar --extract -C $(@D)/tree
 	cd $(@D)/tree && CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false cargo build --locked --bin rkube
 	mv $(@D)/tree/target/debug/rkube $@ && rm -r $(@D)/tree
+
+UPSTREAM_DIR ?= target/upstream
+
+## The same seeded writes to rkube and to kube-apiserver, with the responses compared: see CONTRIBUTING.md
+test-upstream: OPTIMIZED := $(foreach crate,api apiserver upstream,--config profile.dev.package.rkube-$(crate).opt-level=2)
+test-upstream: $(UPSTREAM_DIR)/bin/kube-apiserver
+	cargo test $(OPTIMIZED) -p rkube-upstream --no-run
+	UPSTREAM_DIR=$(abspath $(UPSTREAM_DIR)) MANIFESTS=$(abspath $(MANIFESTS)) \
+		unshare --net --pid --fork --kill-child sh -c \
+		'ip link set lo up && TMPDIR=/dev/shm cargo test $(OPTIMIZED) -p rkube-upstream -- --ignored --nocapture'
+
+$(UPSTREAM_DIR)/bin/kube-apiserver:
+	@command -v micromamba >/dev/null || { echo "Install micromamba, or put kube-apiserver 1.34 and etcd into $(@D)." >&2; exit 1; }
+	micromamba create --yes --prefix $(abspath $(UPSTREAM_DIR)) --override-channels --channel conda-forge kubernetes-server=1.34 etcd
 
 ## Backups in a bucket of `rclone serve s3`, which rclone has from 1.65 on (Debian 12's is older)
 test-s3:

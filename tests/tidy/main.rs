@@ -18,6 +18,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     ("rkube-etcd-api", &[]),
     ("rkube-sim", &[]),
     ("rkube-tidy", &[]),
+    ("rkube-upstream", &[]),
     ("rkube-workspace-hack", &[]),
     ("rkube-streaming", &[]),
     ("rkube-net", &["rkube-api", "rkube-process"]),
