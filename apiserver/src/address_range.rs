@@ -2,7 +2,11 @@
 
 use ipnet::IpNet;
 use rkube_api::family::nth;
+use rkube_store::{Key, Scope, View};
+use serde_json::Value;
 use std::net::IpAddr;
+
+const SERVICE_CIDRS: &str = "servicecidrs.networking.k8s.io";
 
 /// The Services' addresses of one family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +32,17 @@ impl Range {
         let reserved = (size / 16).clamp(16, 256).min(size / 2);
         reserved.max(1)..size - 1
     }
+}
+
+/// The ranges of the ServiceCIDRs that are not being deleted, each with the key of its object.
+pub fn service_cidrs(view: &View) -> impl Iterator<Item = (Key, Range)> {
+    let mut ranges = Vec::new();
+    for object in view.range(&Scope::all(SERVICE_CIDRS), None).filter(|o| !o.header.terminating) {
+        let mut value: Value = serde_json::from_slice(&object.json()).unwrap_or_default();
+        let cidrs = serde_json::from_value::<Vec<IpNet>>(value["spec"]["cidrs"].take());
+        ranges.extend(cidrs.into_iter().flatten().map(|cidr| (object.key.clone(), Range(cidr))));
+    }
+    ranges.into_iter()
 }
 
 #[cfg(test)]

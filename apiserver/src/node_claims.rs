@@ -4,7 +4,7 @@
 //! Nobody gets those of Services. Those of members and of other nodes are for who may do as the control
 //! plane does anyway, and for whom an administrator has named in the token.
 
-use crate::address_range::Range;
+use crate::address_range::{Range, service_cidrs};
 use crate::config::ApiServerConfig;
 use crate::heartbeats::{LEASE_NAMESPACE, LEASES, renewed_at};
 use crate::pki::server_sans;
@@ -115,6 +115,11 @@ fn host(authority: &str) -> Option<String> {
 /// # Errors
 /// What is whose.
 pub fn check_addresses(claim: Claim<'_>, view: &View) -> Result<(), ApiError> {
+    for (key, range) in service_cidrs(view) {
+        if let Some(ip) = claim.addresses.iter().find(|ip| range.contains(ip.to_canonical())) {
+            return Err(refusal(format!("{ip} belongs to ServiceCIDR {:?}", key.name)));
+        }
+    }
     let name = claim.name;
     for object in view.range(&Scope::all("nodes"), None).filter(|o| &*o.key.name != name) {
         let node: Value = serde_json::from_slice(&object.json()).unwrap_or_default();

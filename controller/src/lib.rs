@@ -39,6 +39,7 @@ mod resourceclaim;
 mod resources;
 pub mod rootca;
 mod run;
+mod service_cidr;
 pub mod serviceaccount;
 pub mod statefulset;
 #[cfg(test)]

@@ -4,7 +4,7 @@ use crate::{
     ControllersConfig, aggregation, attach, autoscaler, balancer, certificates, context::Context,
     cronjob, daemonset, deployment, disruption, endpoints, endpointslice, garbage, gateway,
     ingress, job, mirroring, namespace, node, podgc, policy, protection, quota, replicaset,
-    resourceclaim, rootca, serviceaccount, statefulset, tokens, volume,
+    resourceclaim, rootca, service_cidr, serviceaccount, statefulset, tokens, volume,
 };
 use futures::future::BoxFuture;
 use rkube_api::authority::Authority;
@@ -61,6 +61,7 @@ const CONTROLLERS: &[(&str, Start)] = &[
     ("horizontal-pod-autoscaler", Plain(|ctx| Box::pin(autoscaler::start(ctx)))),
     ("stale-pod-disruption", Plain(|ctx| Box::pin(disruption::start_stale(ctx)))),
     (SERVICE_LB, Plain(|ctx| Box::pin(balancer::start(ctx)))),
+    ("service-cidr", Plain(|ctx| Box::pin(service_cidr::start(ctx)))),
     ("endpoints", Plain(|ctx| Box::pin(endpoints::start(ctx)))),
     ("endpointslice", Plain(|ctx| Box::pin(endpointslice::start(ctx)))),
     ("endpointslice-mirroring", Plain(|ctx| Box::pin(mirroring::start(ctx)))),

@@ -41,7 +41,7 @@ pub fn programmed() -> Vec<Figure> {
         hear(&mut known);
         let wanted = rules(&known, &Here::default(), proxy.family());
         let writing = Instant::now();
-        block_on(proxy.sync(wanted)).expect("rules");
+        block_on(proxy.sync(wanted, &Default::default())).expect("rules");
         (began.elapsed().as_secs_f64() * 1e3, writing.elapsed().as_secs_f64() * 1e3)
     };
     let all = Vec::from_iter((0..SERVICES).map(|n| service(ranges, n)));

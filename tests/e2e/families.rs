@@ -123,9 +123,39 @@ fn reach(cluster: &Cluster, second: &[&str]) {
     }
 }
 
+/// A Service of a further ServiceCIDR is reachable from pods and nodes, and leaves no route behind.
+fn further_range(cluster: &Cluster) {
+    cluster.apply(
+        "apiVersion: networking.k8s.io/v1
+kind: ServiceCIDR
+metadata: {name: more}
+spec: {cidrs: [10.77.0.0/24, 'fd00:77::/112']}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: more}
+spec: {ipFamilyPolicy: RequireDualStack, clusterIPs: [10.77.0.9, 'fd00:77::9'], selector: {app: web},
+  ports: [{port: 81, targetPort: 8080}]}
+",
+    );
+    for place in ["10.77.0.9:81", "[fd00:77::9]:81"] {
+        until_page(place, HELLO, || ask(cluster, "client", place));
+        until_page(place, HELLO, || on_node(cluster, "node-1", || page(place)));
+    }
+    let closed =
+        exec(cluster, NS, "client", "timeout 5 wget -qO- http://10.77.0.9:82/ 2>&1 || true");
+    assert!(closed.contains("refused"), "{closed}");
+    cluster.rkubectl(&["delete", "service/more", "servicecidr/more"]).ok();
+    until_page("the routes", "none", || {
+        let routes = on_node(cluster, "node-1", || run("ip", &["route", "show", "10.77.0.9"]).ok());
+        if routes.is_empty() { "none".into() } else { routes }
+    });
+}
+
 fn both(_: &Cluster) {
     with_cluster(&[("RKUBE_IP_FAMILY", "dual")], |cluster| {
         reach(cluster, &["10.99.0.12", "fd00:10:99::c"]);
+        further_range(cluster);
         many_endpoints(cluster);
         own_addresses(cluster);
         policy(cluster);

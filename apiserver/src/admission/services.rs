@@ -5,13 +5,14 @@
 //! can't both win; the loser chooses again.
 
 use super::service_families;
-use crate::address_range::Range;
+use crate::address_range::{Range, service_cidrs};
 use crate::config::ApiServerConfig;
-use rkube_api::family::Family;
+use rkube_api::family::{Family, OfFamily};
 use rkube_api::meta::metadata_str;
 use rkube_api::{ApiError, FieldError};
 use rkube_store::{Key, Object, Precondition, View};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 /// IPAddresses in the store's keys.
@@ -104,16 +105,24 @@ fn addresses(
     let mut all = Vec::new();
     for (index, (_, range)) in families.zip(config.service_cidr).enumerate() {
         let asked = spec["clusterIPs"][index].as_str().unwrap_or("");
+        let primary = Range(range);
+        let further = || service_cidrs(view).filter(|(_, r)| r.0.family() == range.family());
+        let ranges = || std::iter::once(primary).chain(further().map(|(_, range)| range));
         let address = match asked {
-            "" => draw_address(Range(range), view, attempt)?,
+            "" => ranges().find_map(|range| draw_address(range, view, attempt)).ok_or_else(full)?,
             asked if old["clusterIPs"][index] == asked => {
                 all.push(asked.to_owned());
                 continue;
             }
-            asked => check_address(Range(range), view, asked)?,
+            asked => check_address(ranges, view, asked)?,
         };
+        if !primary.contains(address) {
+            // The ServiceCIDR must not begin to terminate before the Service is stored.
+            let source = further().find(|(_, range)| range.contains(address));
+            wanted.extend(source.map(|(key, _)| Precondition::Live(key)));
+        }
         wanted.push(none_has(format!("clusterIP={address}")));
-        all.push(address);
+        all.push(address.to_string());
     }
     spec["clusterIP"] = json!(all.first());
     spec["clusterIPs"] = all.into();
@@ -137,31 +146,40 @@ fn address_fault(asked: &str, why: String) -> FieldError {
     }
 }
 
-/// The address that was asked for, in the one spelling by which it is found.
-fn check_address(range: Range, view: &View, asked: &str) -> Result<String, FieldError> {
-    let Some(address) = asked.parse::<IpAddr>().ok().filter(|ip| range.contains(*ip)) else {
+/// Checks that a requested address is free and lies in one of the ranges.
+fn check_address<R: Iterator<Item = Range>>(
+    ranges: impl Fn() -> R,
+    view: &View,
+    asked: &str,
+) -> Result<IpAddr, FieldError> {
+    let Some(address) = asked.parse().ok().filter(|ip| ranges().any(|range| range.contains(*ip)))
+    else {
+        let valid: BTreeSet<String> = ranges().map(|range| range.0.to_string()).collect();
         let why = format!(
             "the provided IP ({asked}) is not in the valid range. The range of valid IPs is {}",
-            range.0
+            Vec::from_iter(valid).join(", ")
         );
         return Err(address_fault(asked, why));
     };
-    let address = address.to_string();
-    match free_address(view, &address) {
+    match free_address(view, &address.to_string()) {
         true => Ok(address),
         false => Err(address_fault(asked, "provided IP is already allocated".into())),
     }
 }
 
-fn draw_address(range: Range, view: &View, attempt: usize) -> Result<String, FieldError> {
-    use rand::Rng;
-    let full = || FieldError::Invalid {
+fn full() -> FieldError {
+    FieldError::Invalid {
         path: "spec.clusterIPs".into(),
         value: Value::Null,
         detail: "failed to allocate a serviceIP: range is full".into(),
-    };
+    }
+}
+
+/// A free address of the range, if it has one.
+fn draw_address(range: Range, view: &View, attempt: usize) -> Option<IpAddr> {
+    use rand::Rng;
     if range.dynamic_band().is_empty() {
-        return Err(full());
+        return None;
     }
     let is_free = |offset: &u32| free_address(view, &range.at(*offset).to_string());
     let mut rng = rand::rng();
@@ -170,7 +188,7 @@ fn draw_address(range: Range, view: &View, attempt: usize) -> Result<String, Fie
     let offset = allocated
         .or_else(|| range.dynamic_band().find(is_free))
         .or_else(|| (1..range.dynamic_band().start).find(is_free));
-    offset.map(|o| range.at(o).to_string()).ok_or_else(full)
+    offset.map(|offset| range.at(offset))
 }
 
 fn node_ports(

@@ -116,3 +116,40 @@ async fn the_second_family_comes_and_goes_with_the_policy() {
     change(&admin, json!({"clusterIP": "10.43.0.6"}), "may not change once set").await;
     admin.post(SERVICES, &service("heir", json!({"clusterIP": both[1]}))).await.expect(201);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_further_service_cidr_stays_while_a_service_uses_it() {
+    let h = Harness::with_controllers(&["service-cidr"]).await;
+    let (admin, cidrs) = (h.admin(), "/apis/networking.k8s.io/v1/servicecidrs");
+    let create =
+        async |name, ip: &str| admin.post(SERVICES, &service(name, json!({"clusterIP": ip}))).await;
+    let ready = |all: &[Value]| {
+        Vec::from_iter(all.iter().map(|cidr| cidr["status"]["conditions"][0]["status"].clone()))
+    };
+    create("a", "10.77.0.9").await.refused(422, "Invalid");
+    let more = json!({"metadata": {"name": "more"}, "spec": {"cidrs": ["10.77.0.0/24"]}});
+    admin.post(cidrs, &more).await.expect(201);
+    admin.until(cidrs, |all| ready(all) == ["True", "True"]).await;
+    create("a", "10.77.0.9").await.expect(201);
+
+    admin.delete(&format!("{cidrs}/more")).await.expect(200);
+    admin.until(cidrs, |all| ready(all) == ["True", "False"]).await;
+    create("b", "10.77.0.10").await.refused(422, "Invalid");
+    admin.get(&format!("{cidrs}/more")).await.expect(200);
+    admin.delete(&format!("{SERVICES}/a")).await.expect(200);
+    admin.until(cidrs, |all| all.len() == 1).await;
+}
+
+#[tokio::test]
+async fn a_full_range_continues_in_a_further_service_cidr() {
+    let h = cluster("10.43.0.0/28").await;
+    let more = json!({"metadata": {"name": "more"}, "spec": {"cidrs": ["10.77.0.0/28"]}});
+    h.admin().post("/apis/networking.k8s.io/v1/servicecidrs", &more).await.expect(201);
+    let mut outcomes = Vec::new();
+    while outcomes.last().is_none_or(|outcome| outcome != "[IPv4 10.7]") {
+        let service = service(&format!("s{}", outcomes.len()), json!({}));
+        outcomes.push(outcome(h.admin().post(SERVICES, &service).await));
+        assert!(outcomes.len() <= 14, "{outcomes:?}");
+    }
+    assert!(outcomes.len() >= 13, "{outcomes:?}");
+}

@@ -15,7 +15,7 @@ use rkube_net::route_notices::RouteNotices;
 use rkube_net::services::fronts::Fronts;
 use rkube_net::services::proxy::{self, Proxy, Ranges};
 use rkube_net::services::ways::{balanced, ways};
-use rkube_net::services::{Here, Name, Services, rules};
+use rkube_net::services::{Here, Name, Services, Target, rules};
 use rkube_net::{NetError, conntrack, listeners, routes};
 use rkube_runtime::EventType;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,7 +29,8 @@ const LOOK: Duration = Duration::from_secs(10);
 pub struct Serving {
     ips: Dual<IpAddr>,
     service_cidrs: Dual<IpNet>,
-    has_route: bool,
+    /// For each family, the addresses from further ServiceCIDRs that have a route. None if routes may be missing.
+    routed: Option<Vec<BTreeSet<IpAddr>>>,
     /// One for each family.
     proxies: Vec<Proxy>,
     fronts: Fronts,
@@ -54,7 +55,7 @@ impl Serving {
         Serving {
             ips,
             service_cidrs,
-            has_route: false,
+            routed: None,
             proxies: service_cidrs.zip(membership.cluster_cidr).map(proxy).collect(),
             fronts: Fronts::default(),
             loopback: Loopback::default(),
@@ -79,22 +80,25 @@ impl Serving {
         here: &Here,
         host_ports: &Led,
     ) -> Result<Duration, NetError> {
-        let (rules, fronts, ways, ports, health) = {
+        let (rules, further, fronts, ways, ports, health) = {
             let services = services.read();
             let fronts = Fronts::new(&services, here, host_ports);
             let ways = joined(to_pods(host_ports), ways(&services, here));
             let rules: Vec<_> =
                 self.proxies.iter().map(|proxy| rules(&services, here, proxy.family())).collect();
-            (rules, fronts, ways, balanced(&services, here), health(&services))
+            let further =
+                Vec::from_iter(self.service_cidrs.iter().map(|range| outside(&services, range)));
+            (rules, further, fronts, ways, balanced(&services, here), health(&services))
         };
-        if !self.has_route {
-            for (range, ip) in self.service_cidrs.zip(self.ips) {
+        if self.routed.as_ref() != Some(&further) {
+            for ((range, ip), further) in self.service_cidrs.zip(self.ips).zip(&further) {
                 routes::to_services(range, ip).await?;
+                routes::to_service_addresses(further, ip).await?;
             }
-            self.has_route = true;
+            self.routed = Some(further.clone());
         }
-        for (proxy, rules) in self.proxies.iter_mut().zip(rules) {
-            proxy.sync(rules).await?;
+        for ((proxy, rules), further) in self.proxies.iter_mut().zip(rules).zip(&further) {
+            proxy.sync(rules, further).await?;
         }
         self.forget_clients(fronts, here).await;
         self.health.set(health);
@@ -110,7 +114,7 @@ impl Serving {
         tokio::select! {
             () = self.guards.proxy.lost() => self.proxies.iter_mut().for_each(Proxy::forget),
             () = self.guards.loopback.lost(), if self.loopback.has_table() => self.loopback.forget(),
-            () = self.guards.routes.next() => self.has_route = false,
+            () = self.guards.routes.next() => self.routed = None,
         }
     }
 
@@ -136,6 +140,18 @@ impl Serving {
             }
         }
     }
+}
+
+/// The addresses of Services that have the family of `range` but lie outside it.
+fn outside(services: &Services, range: IpNet) -> BTreeSet<IpAddr> {
+    let addresses = services.iter().filter_map(|(_, service)| match service.target {
+        Target::Address(addresses) => Some(addresses.iter()),
+        _ => None,
+    });
+    addresses
+        .flatten()
+        .filter(|ip| ip.is_ipv4() == range.addr().is_ipv4() && !range.contains(ip))
+        .collect()
 }
 
 /// Both; the first ones come first.

@@ -15,7 +15,7 @@ use k8s_openapi::{
             ReplicationController, ResourceQuota, Secret, Service, ServiceAccount,
         },
         discovery::v1::EndpointSlice,
-        networking::v1::{Ingress, IngressClass},
+        networking::v1::{Ingress, IngressClass, ServiceCIDR},
         policy::v1::PodDisruptionBudget,
         rbac::v1::ClusterRole,
         resource::v1::{
@@ -135,6 +135,7 @@ cached!(Job, namespaced);
 cached!(HorizontalPodAutoscaler, namespaced);
 cached!(Ingress, namespaced);
 cached!(IngressClass, cluster);
+cached!(ServiceCIDR, cluster);
 cached!(Lease, namespaced);
 cached!(Namespace, cluster);
 cached!(Node, cluster);

@@ -140,13 +140,36 @@ fn to_pods(route: &Value) -> Option<(IpNet, Hop)> {
 /// Gives connections to Services a way to begin, and this node as their sender: where they end is decided once
 /// they are under way. The default gateway must not see them, and there may be none.
 pub async fn to_services(services: IpNet, node_ip: IpAddr) -> Result<(), NetError> {
-    let device = match services {
-        IpNet::V4(_) => None,
-        // To IPv6 a route by the loopback device means that there is no way.
-        IpNet::V6(_) => devices::name_with(node_ip).await?,
+    ip_batch(&format!("route replace {services} {}\n", service_route(node_ip).await?)).await
+}
+
+/// Like [`to_services`], for the single addresses of one family that come from further ServiceCIDRs.
+/// A route to a whole ServiceCIDR could hide a network that the node is attached to.
+pub async fn to_service_addresses(
+    addresses: &BTreeSet<IpAddr>,
+    node_ip: IpAddr,
+) -> Result<(), NetError> {
+    let routes = existing().await?;
+    let single = routes.iter().filter(|route| to_pods(route).is_none());
+    let single = single.filter_map(|route| route["dst"].as_str()?.parse::<IpAddr>().ok());
+    let present: BTreeSet<IpAddr> = single.filter(|ip| ip.is_ipv4() == node_ip.is_ipv4()).collect();
+    if present == *addresses {
+        return Ok(());
+    }
+    let route = service_route(node_ip).await?;
+    let stale = present.difference(addresses).map(|ip| format!("route del {ip} proto {PROTO}\n"));
+    let missing = addresses.difference(&present).map(|ip| format!("route replace {ip} {route}\n"));
+    ip_batch(&stale.chain(missing).collect::<String>()).await
+}
+
+/// The arguments of a route to Services that follow its destination.
+async fn service_route(node_ip: IpAddr) -> Result<String, NetError> {
+    let device = match node_ip {
+        IpAddr::V4(_) => None,
+        // In IPv6, a route through the loopback device means unreachable.
+        IpAddr::V6(_) => devices::name_with(node_ip).await?,
     };
-    let device = device.as_deref().unwrap_or("lo");
-    ip_batch(&format!("route replace {services} dev {device} src {node_ip} proto {PROTO}\n")).await
+    Ok(format!("dev {} src {node_ip} proto {PROTO}", device.as_deref().unwrap_or("lo")))
 }
 
 /// Removes our routes, whoever made them; says how many led to other nodes' pods.

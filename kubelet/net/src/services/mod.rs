@@ -166,6 +166,8 @@ pub struct EndpointPort {
 pub struct Slice {
     /// That of its endpoints' addresses.
     pub family: Family,
+    /// It has the label `service.kubernetes.io/headless`, so it is used for DNS only.
+    pub is_headless: bool,
     /// The ports of all its endpoints.
     pub ports: Vec<EndpointPort>,
     /// Its endpoints.

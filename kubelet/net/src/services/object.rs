@@ -10,6 +10,7 @@ use std::str::FromStr;
 
 /// The label of Services that somebody else serves (KEP-2447).
 const PROXY_NAME: &str = "service.kubernetes.io/service-proxy-name";
+const HEADLESS: &str = "service.kubernetes.io/headless";
 /// How long a client stays with an endpoint if the Service doesn't say it, in seconds.
 const AFFINITY: u32 = 10_800;
 
@@ -97,6 +98,7 @@ pub(super) fn slice(object: &discovery::EndpointSlice, node: &str) -> Option<Sli
     };
     Some(Slice {
         family: Family::named(&object.address_type)?,
+        is_headless: object.metadata.labels.as_ref().is_some_and(|l| l.contains_key(HEADLESS)),
         ports: object.ports.iter().flatten().filter_map(port).collect(),
         endpoints: object.endpoints.iter().flatten().filter_map(endpoint).collect(),
     })

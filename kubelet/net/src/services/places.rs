@@ -19,8 +19,10 @@ pub(super) fn places(
     here: &Here,
     local: bool,
 ) -> Vec<Place> {
-    let of_port =
-        services.slices(service).filter(|slice| slice.family == family).flat_map(|slice| {
+    let of_port = services
+        .slices(service)
+        .filter(|slice| slice.family == family && !slice.is_headless)
+        .flat_map(|slice| {
             let fits = |p: &&EndpointPort| p.name == port.name && p.protocol == port.protocol;
             let port = slice.ports.iter().find(fits).map(|p| p.port);
             port.into_iter().flat_map(move |port| slice.endpoints.iter().map(move |e| (e, port)))
@@ -76,6 +78,25 @@ mod tests {
             .into_iter()
             .map(|(ip, _)| ip.to_string()["10.42.1.".len()..].parse().unwrap())
             .collect()
+    }
+
+    #[test]
+    fn a_headless_slice_is_not_proxied() {
+        let mut all = services(&[("web", spec(json!({"clusterIP": "10.43.0.7"})), &[])]);
+        let name = ("shop".to_owned(), "web".to_owned());
+        let port = all.get(&name).unwrap().ports[0].clone();
+        for (label, expected) in [("example.test/other", 1), ("service.kubernetes.io/headless", 0)]
+        {
+            let labels = json!({"kubernetes.io/service-name": "web", label: ""});
+            let slice = json!({"metadata": {"namespace": "shop", "name": "own", "labels": labels},
+                "addressType": "IPv4", "endpoints": [{"addresses": ["10.42.1.1"]}],
+                "ports": [{"name": port.name, "port": 80}]});
+            all.apply_slice(&serde_json::from_value(slice).unwrap(), "n1");
+            assert_eq!(
+                places(&all, &name, &port, Family::V4, &Here::default(), false).len(),
+                expected
+            );
+        }
     }
 
     #[test]

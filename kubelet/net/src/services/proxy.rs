@@ -15,6 +15,7 @@ use crate::command::{NetError, nft, run};
 use crate::family::Spelling;
 use ipnet::IpNet;
 use rkube_api::family::{Family, OfFamily};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 /// The tables' name.
@@ -26,7 +27,10 @@ fn base(Ranges { services: service_cidr, pods, dns }: Ranges) -> String {
     let (table, ip) = (family.table(NAME), family.word());
     let (address, loopback) = (family.addresses(), family.loopback());
     let but_dns = (dns.family() == family).then(|| format!("{ip} daddr != {dns} "));
-    let refuse = format!("{ip} daddr {service_cidr} {}reject", but_dns.unwrap_or_default());
+    let refuse = format!(
+        "{ip} daddr {service_cidr} {}reject\n    {ip} daddr @further reject",
+        but_dns.unwrap_or_default()
+    );
     format!(
         "table {table} {{ }}
 delete table {table}
@@ -35,6 +39,7 @@ table {table} {{
   map {NODE_PORTS} {{ type inet_proto . inet_service : verdict; }}
   map {BALANCERS} {{ type inet_proto . inet_service : verdict; }}
   set pods {{ type {address}; flags interval; elements = {{ {pods} }}; }}
+  set further {{ type {address}; }}
   chain services {{
     {ip} daddr . meta l4proto . th dport vmap @{ADDRESSES}
     {ip} daddr != {loopback} fib daddr type local meta l4proto . th dport vmap @{NODE_PORTS}
@@ -78,6 +83,8 @@ pub struct Proxy {
     ranges: Ranges,
     /// None if it isn't known what is there.
     made: Option<Ruleset>,
+    /// The elements of the set `further`: addresses of Services outside the primary range.
+    further: BTreeSet<IpAddr>,
     /// Whether the kernel can look up who listens; None if nobody has needed that yet.
     sees_listeners: Option<bool>,
 }
@@ -85,7 +92,7 @@ pub struct Proxy {
 impl Proxy {
     /// A proxy for Services with addresses in these ranges.
     pub fn new(ranges: Ranges) -> Self {
-        Proxy { ranges, made: None, sees_listeners: None }
+        Proxy { ranges, made: None, further: BTreeSet::new(), sees_listeners: None }
     }
 
     /// That of its Services' addresses.
@@ -93,21 +100,34 @@ impl Proxy {
         self.ranges.services.family()
     }
 
-    /// Makes these the kernel's rules, in one transaction.
+    /// Makes these the kernel's rules, in one transaction. `further` are the addresses of Services
+    /// outside the primary range.
     ///
     /// # Errors
     /// When `nft` refuses; the next call then writes the whole table anew.
-    pub async fn sync(&mut self, mut wanted: Ruleset) -> Result<(), NetError> {
+    pub async fn sync(
+        &mut self,
+        mut wanted: Ruleset,
+        further: &BTreeSet<IpAddr>,
+    ) -> Result<(), NetError> {
         if wanted.elements.keys().any(|(map, _)| *map == BALANCERS) && !self.sees_listeners().await
         {
             wanted.elements.retain(|(map, _), _| *map != BALANCERS);
             wanted.chains.retain(|_, rules| !rules.starts_with(UNLESS_TAKEN));
         }
         let table = self.family().table(NAME);
-        let script = match self.made.take() {
+        let mut script = match self.made.take() {
             Some(made) => wanted.script(&made, &table),
-            None => base(self.ranges) + &wanted.script(&Ruleset::default(), &table),
+            None => {
+                self.further.clear();
+                base(self.ranges) + &wanted.script(&Ruleset::default(), &table)
+            }
         };
+        for ip in self.further.symmetric_difference(further) {
+            let verb = if further.contains(ip) { "add" } else { "delete" };
+            script += &format!("{verb} element {table} further {{ {ip} }}\n");
+        }
+        self.further.clone_from(further);
         if !script.is_empty() {
             nft(&script).await?;
         }
