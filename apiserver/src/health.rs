@@ -96,6 +96,20 @@ pub fn report(root: &str, only: Option<&str>, query: &Query, checks: &[Check]) -
     response::text(code, format!("{lines}{root} check {verdict}\n"))
 }
 
+/// `/metrics/slis`: the current result of each check, as a gauge.
+pub fn metrics(checks: impl Fn(&str) -> Vec<Check>) -> Response<Body> {
+    let mut text = String::from(
+        "# HELP kubernetes_healthcheck Whether a health check passes.\n# TYPE kubernetes_healthcheck gauge\n",
+    );
+    for root in ["healthz", "livez", "readyz"] {
+        for Check { name, fault } in checks(root) {
+            let value = u8::from(fault.is_none());
+            text += &format!("kubernetes_healthcheck{{name=\"{name}\",type=\"{root}\"}} {value}\n");
+        }
+    }
+    response::bytes(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text)
+}
+
 fn line(check: &Check, counted: bool) -> String {
     match (&check.fault, counted) {
         (_, false) => format!("[+]{} excluded: ok\n", check.name),

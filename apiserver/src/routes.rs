@@ -20,6 +20,7 @@ use http::{Method, Request, Response, StatusCode, header};
 use jiff::Timestamp;
 use rkube_api::{ApiError, Reason, version};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Authorizes and routes.
 pub async fn route(
@@ -66,6 +67,10 @@ pub async fn route(
         return Box::pin(route_path(api, identity, &info, &query, request)).await;
     }
     let long = info.is_long_running();
+    let timeout = match query.get("timeout").filter(|_| !long).map_or(Ok(None), parse_timeout) {
+        Ok(asked) => asked.unwrap_or(Duration::MAX).min(api.config.request_timeout),
+        Err(error) => return plain_error(&error),
+    };
     let (parts, body) = request.into_parts();
     let accepted = accepted_or_plain(&parts.headers);
     let kind = api.served.resource_anywhere(&api.storage, &info).await;
@@ -82,7 +87,7 @@ pub async fn route(
     let result = if long {
         work.await
     } else {
-        match tokio::time::timeout(api.config.request_timeout, work).await {
+        match tokio::time::timeout(timeout, work).await {
             Ok(result) => result,
             Err(_) => Err(ApiError::new(
                 Reason::Timeout,
@@ -94,6 +99,15 @@ pub async fn route(
     response::add_warnings(&mut response, &cx.take_warnings());
     gzip::compress(&mut response, cx.header(header::ACCEPT_ENCODING));
     response
+}
+
+/// Parses the `timeout` parameter. None if it is empty or not positive.
+fn parse_timeout(text: &str) -> Result<Option<Duration>, ApiError> {
+    let nanoseconds = if text.is_empty() { Some(0) } else { rkube_api::duration::parse(text) };
+    let nanoseconds = nanoseconds.ok_or_else(|| {
+        ApiError::bad_request(format!("invalid timeout specified in the request URL: {text:?}"))
+    })?;
+    Ok(u64::try_from(nanoseconds).ok().filter(|n| *n > 0).map(Duration::from_nanos))
 }
 
 /// What everybody may ask.
@@ -162,6 +176,7 @@ async fn route_path(
             count_objects(api);
             api.metrics.response(&api.diagnostics)
         }
+        "/metrics/slis" if reads => health::metrics(|root| checks(api, root)),
         "/rkube/v1/tokens" if request.method() == Method::POST => {
             join::create_join_token(api, request).await
         }
@@ -208,6 +223,7 @@ fn other_paths(api: &Core) -> Vec<String> {
     let plain = [
         service_account::CONFIGURATION,
         "/metrics",
+        "/metrics/slis",
         "/openapi/v2",
         "/openapi/v3",
         service_account::KEYS,

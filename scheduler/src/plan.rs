@@ -85,10 +85,13 @@ impl Planner {
     ) -> Decision {
         candidates.clear();
         let plugins = Plugins::prepare(pod, snapshot);
-        if let Some(reason) = plugins.refuse(pod) {
+        let refuse_everywhere = |snapshot: &mut Snapshot, reason| {
             snapshot.withdraw(&pod.uid);
             let refusal = Refusal::everywhere(reason, snapshot.known());
-            return Decision::Refuse { pod: pod.clone(), refusal, evict: Vec::new() };
+            Decision::Refuse { pod: pod.clone(), refusal, evict: Vec::new() }
+        };
+        if let Some(reason) = plugins.refuse(pod) {
+            return refuse_everywhere(snapshot, reason);
         }
         let fits = |node: &NodeState, snapshot: &Snapshot| {
             preemption::fits_beside_nominated(pod, node, &plugins, snapshot)
@@ -128,6 +131,10 @@ impl Planner {
             if candidates.len() == wanted {
                 break;
             }
+        }
+        // A device selector may have failed on one of the nodes.
+        if !local && let Some(reason) = plugins.refuse(pod) {
+            return refuse_everywhere(snapshot, reason);
         }
         let best = best(candidates, &pod.profile).map(|i| nodes[i].name.clone());
         snapshot.next = if nodes.is_empty() { 0 } else { (start + seen) % snapshot.nodes().len() };

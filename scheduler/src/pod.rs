@@ -39,6 +39,8 @@ pub struct PodInfo {
     pub profile: Arc<Profile>,
     /// What tells it from an earlier pod of that name.
     pub uid: Arc<str>,
+    /// `metadata.generation`.
+    pub generation: Option<i64>,
     /// Higher goes first.
     pub priority: i32,
     /// It may take the place of pods of lower priority.
@@ -196,6 +198,7 @@ impl PodInfo {
             claims: claims_of(pod, &key.namespace),
             resource_claims: ClaimRef::all(pod, &key.namespace),
             refused: refused(pod),
+            generation: pod.metadata.generation,
             labels: labels.iter().map(|(key, value)| (key[..].into(), value[..].into())).collect(),
             profile: profile.clone(),
             key,
@@ -234,6 +237,7 @@ impl PodInfo {
             scheduling_gates: _,
             resource_claims: _,
             refused: _,
+            generation: _,
         } = self;
         Arc::ptr_eq(profile, &other.profile)
             && *priority == other.priority
@@ -400,10 +404,10 @@ fn claims_of(pod: &Pod, namespace: &str) -> Box<[PodClaim]> {
 fn refused(pod: &Pod) -> Option<(String, String)> {
     let conditions = pod.status.as_ref()?.conditions.as_ref()?;
     let condition = conditions.iter().find(|c| c.type_ == "PodScheduled" && c.status == "False")?;
-    Some((
-        condition.reason.clone().unwrap_or_default(),
-        condition.message.clone().unwrap_or_default(),
-    ))
+    // A message about an earlier generation has to be written again.
+    let is_current = condition.observed_generation == pod.metadata.generation;
+    let message = condition.message.clone().filter(|_| is_current);
+    Some((condition.reason.clone().unwrap_or_default(), message.unwrap_or_default()))
 }
 
 #[cfg(test)]

@@ -676,7 +676,12 @@ fn condition(pod: &PodInfo, reason: &str, message: &str, now: Timestamp) -> serd
     if pod.refused.is_none() {
         condition["lastTransitionTime"] = now.strftime("%Y-%m-%dT%H:%M:%SZ").to_string().into();
     }
-    json!({"metadata": {"uid": &*pod.uid}, "status": {"conditions": [condition]}})
+    let mut status = json!({"conditions": [condition]});
+    if let Some(generation) = pod.generation {
+        status["observedGeneration"] = generation.into();
+        status["conditions"][0]["observedGeneration"] = generation.into();
+    }
+    json!({"metadata": {"uid": &*pod.uid}, "status": status})
 }
 
 fn reference(pod: &PodInfo) -> ObjectReference {

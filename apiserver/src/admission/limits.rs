@@ -23,15 +23,20 @@ impl Plugin for LimitRanger {
 
     fn handles(&self, a: &Attributes<'_>) -> bool {
         match a.operation {
-            // A pod's resources are its own once it is there.
             Operation::Create => a.is_main("", "pods") || a.is_main("", "persistentvolumeclaims"),
-            Operation::Update => a.is_main("", "persistentvolumeclaims"),
+            // A pod's resources change only through `resize`.
+            Operation::Update => {
+                a.is_main("", "persistentvolumeclaims")
+                    || a.kind.group.is_empty()
+                        && a.kind.plural == "pods"
+                        && a.subresource == "resize"
+            }
             Operation::Delete | Operation::Connect => false,
         }
     }
 
     fn admit_now(&self, api: &Arc<Core>, a: &mut Attributes<'_>) -> Result<(), ApiError> {
-        if a.kind.plural == "pods" {
+        if a.is_main("", "pods") {
             for range in ranges(&api.storage.view(), &a.namespace) {
                 fill(&mut a.object, &range);
             }

@@ -7,6 +7,7 @@
 mod admin_access;
 mod attributes;
 mod chain;
+mod claim_status;
 mod classes;
 mod lifecycle;
 mod limits;
@@ -70,6 +71,7 @@ pub fn guard_update(
 ) -> Result<(), ApiError> {
     certificates::admit_update(api, cx, kind, target, new, old)?;
     certificates::admit_bundle(api, cx, kind, new, Some(old))?;
+    claim_status::authorize(api, cx, kind, target, (new, old))?;
     check_escalation(api, cx, kind, new, Some(old))
 }
 

@@ -188,6 +188,15 @@ async fn a_limit_range_fills_and_bounds() {
         message.ends_with("minimum cpu usage per Container is 50m, but request is 10m"),
         "{message}"
     );
+    let resize = async |cpu: &str| {
+        let container = json!({"name": "c", "resources": {"limits": {"cpu": cpu}}});
+        let patch = json!({"spec": {"containers": [container]}});
+        admin
+            .patch(&format!("{PODS}/p/resize"), "application/strategic-merge-patch+json", &patch)
+            .await
+    };
+    resize("400m").await.expect(200);
+    assert!(resize("64").await.refused(403, "Forbidden").ends_with("is 500m, but limit is 64"));
     admin.send(http::Method::DELETE, ranges, &[], "").await.expect(200);
     admin.post(PODS, &big).await.expect(201);
 }

@@ -141,3 +141,18 @@ async fn nodes_renew_their_certificates_alone() {
     node.delete(&format!("{PATH}/other")).await.refused(403, "Forbidden");
     h.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_timeout_parameter_must_be_a_duration() {
+    let h = Harness::start().await;
+    for (timeout, code) in [("32s", 200), ("0s", 200), ("", 200), ("soon", 400), ("5", 400)] {
+        h.admin().get(&format!("/api/v1/secrets?timeout={timeout}")).await.expect(code);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn health_checks_are_metrics() {
+    let h = Harness::start().await;
+    let text = h.admin().get("/metrics/slis").await.text();
+    assert!(text.contains("kubernetes_healthcheck{name=\"store\",type=\"livez\"} 1\n"), "{text}");
+}

@@ -108,3 +108,67 @@ async fn a_node_deletes_its_own_slices_alone() {
     let names = left["items"].as_array().unwrap().iter().map(|slice| &slice["metadata"]["name"]);
     assert_eq!(Vec::from_iter(names), ["n1-here", "n2-gone"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_driver_writes_only_the_status_of_its_own_devices() {
+    let h = Harness::start().await;
+    let (admin, driver, path) = (h.admin(), h.user("driver", None), format!("{CLAIMS}/c"));
+    admin.post(CLAIMS, &object("ResourceClaim", "c", one_device())).await.expect(201);
+    allocate(&admin, &path).await;
+    let grant = async |name: &str, subresource: &str, verb: &str, names: &[&str]| {
+        let rbac = "/apis/rbac.authorization.k8s.io/v1";
+        let rule = json!({"apiGroups": ["resource.k8s.io"], "verbs": [verb],
+            "resources": [format!("resourceclaims/{subresource}")], "resourceNames": names});
+        let role = json!({"metadata": {"name": name}, "rules": [rule]});
+        admin.post(&format!("{rbac}/clusterroles"), &role).await.expect(201);
+        let binding = json!({"metadata": {"name": name}, "roleRef": {"kind": "ClusterRole", "name": name},
+            "subjects": [{"kind": "User", "name": "driver"}]});
+        admin.post(&format!("{rbac}/clusterrolebindings"), &binding).await.expect(201);
+    };
+    let write = async |status: Value| {
+        driver.patch(&format!("{path}/status"), MERGE, &json!({"status": status})).await
+    };
+    let devices = json!({"devices": [{"driver": "a.example", "pool": "p", "device": "d"}]});
+    grant("status", "status", "patch", &[]).await;
+    grant("other-driver", "driver", "arbitrary-node:patch", &["b.example"]).await;
+    grant("own-node", "driver", "associated-node:patch", &[]).await;
+    assert!(write(devices.clone()).await.refused(422, "Invalid").contains("resourceclaims/driver"));
+    grant("own-driver", "driver", "arbitrary-node:patch", &["a.example"]).await;
+    write(devices).await.expect(200);
+    let deallocated = json!({"allocation": null, "devices": null});
+    assert!(write(deallocated).await.refused(422, "Invalid").contains("resourceclaims/binding"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_quota_limits_the_devices_of_a_class() {
+    let h = Harness::with_controllers(&["resourcequota"]).await;
+    let (admin, quotas) = (h.admin(), "/api/v1/namespaces/default/resourcequotas");
+    let hard = json!({"gpu.deviceclass.resource.k8s.io/devices": "5"});
+    admin
+        .post(quotas, &json!({"metadata": {"name": "q"}, "spec": {"hard": hard}}))
+        .await
+        .expect(201);
+    admin.until(quotas, |quotas| quotas[0]["status"]["used"].is_object()).await;
+    let create = async |name: &str, request: Value| {
+        admin
+            .post(
+                CLAIMS,
+                &object("ResourceClaim", name, json!({"devices": {"requests": [request]}})),
+            )
+            .await
+    };
+    let all = json!({"name": "r", "exactly": {"deviceClassName": "gpu", "allocationMode": "All"}});
+    assert!(create("all", all).await.refused(403, "Forbidden").contains("devices=32"));
+    let alternatives = [("a", 5), ("b", 2)]
+        .map(|(name, count)| json!({"name": name, "deviceClassName": "gpu", "count": count}));
+    create("five", json!({"name": "r", "firstAvailable": alternatives})).await.expect(201);
+    let one = one_device()["devices"]["requests"][0].take();
+    create("sixth", one.clone()).await.refused(403, "Forbidden");
+    admin.delete(&format!("{CLAIMS}/five")).await.expect(200);
+    admin
+        .until(quotas, |quotas| {
+            quotas[0]["status"]["used"]["gpu.deviceclass.resource.k8s.io/devices"] == "0"
+        })
+        .await;
+    create("sixth", one).await.expect(201);
+}

@@ -10,7 +10,7 @@ use crate::node::NodeState;
 use crate::pod::PodInfo;
 use rkube_api::cel::{Budget, EvalError, PER_CALL_LIMIT, RUNTIME_BUDGET};
 use rkube_runtime::ObjectKey;
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ptr;
 use std::sync::Arc;
@@ -33,6 +33,8 @@ pub(crate) struct Needs {
     /// What is left for searches and for selectors.
     steps: Cell<usize>,
     cost: Cell<u64>,
+    /// The first error of a selector, other than an exhausted budget. It keeps the pod off every node.
+    selector_error: OnceCell<NoDevices>,
     /// A node that is asked again answers the same, whatever is left by then.
     answers: RefCell<HashMap<Arc<str>, Answer>>,
     /// A device that thousands of nodes reach is looked at once. Neither moves while this lives.
@@ -56,6 +58,7 @@ impl Needs {
             unallocated: Vec::new(),
             steps: STEPS_PER_POD.into(),
             cost: RUNTIME_BUDGET.into(),
+            selector_error: OnceCell::new(),
             answers: RefCell::default(),
             selected: RefCell::default(),
         };
@@ -90,6 +93,11 @@ impl Needs {
             self.unallocated.push(read.map_err(|why| format!("can't be allocated: {why}"))?);
         }
         Ok(())
+    }
+
+    /// The error of a selector on one of the nodes that were examined so far.
+    pub fn selector_error(&self) -> Option<NoDevices> {
+        self.selector_error.get().cloned()
     }
 
     /// What each claim has or gets if the pod goes to the node.
@@ -138,8 +146,14 @@ impl Needs {
             let name = &alternative.name;
             let mut selected = Vec::new();
             for &device in &supply.devices {
-                let failed =
-                    |error| format!("a selector of {name} fails on {}: {error}", device.id);
+                let failed = |error| {
+                    let why = format!("a selector of {name} fails on {}: {error}", device.id);
+                    if self.cost.get() > 0 {
+                        let error = format!("resourceclaim {:?}: {why}", claim.name());
+                        self.selector_error.get_or_init(|| NoDevices::Claim(error.into()));
+                    }
+                    why
+                };
                 if self.selects(alternative, device).map_err(failed)? {
                     selected.push(device);
                 }

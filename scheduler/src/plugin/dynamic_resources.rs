@@ -33,7 +33,7 @@ impl Plugin for DynamicResources {
     }
 
     fn refuses(&self) -> Option<NoDevices> {
-        self.0.as_deref()?.as_ref().err().cloned()
+        self.0.as_deref()?.as_ref().map_or_else(|error| Some(error.clone()), Needs::selector_error)
     }
 
     #[inline]

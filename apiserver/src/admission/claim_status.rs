@@ -1,0 +1,106 @@
+//! Authorization of the parts of a ResourceClaim's status.
+//!
+//! Access to `resourceclaims/status` alone does not let a driver allocate devices or overwrite what
+//! another driver reports. Each needs a permission on a subresource that exists only in RBAC rules.
+
+use crate::authz::Attributes;
+use crate::context::Cx;
+use crate::core::Core;
+use rkube_api::registry::{Kind, Target};
+use rkube_api::{ApiError, FieldError};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+
+const GROUP: &str = "resource.k8s.io";
+const RESOURCE: &str = "resourceclaims";
+/// The key of the node in the identity of a pod's service account.
+const NODE_NAME: &str = "authentication.kubernetes.io/node-name";
+
+/// Checks that the user may make the changes of a status update.
+///
+/// # Errors
+/// 422 with the permissions that are missing, as in upstream.
+pub fn authorize(
+    api: &Core,
+    cx: &Cx,
+    kind: &Kind,
+    target: Target,
+    (new, old): (&Value, &Value),
+) -> Result<(), ApiError> {
+    if (kind.group.as_str(), kind.plural.as_str(), target) != (GROUP, RESOURCE, Target::Status) {
+        return Ok(());
+    }
+    let may = |verb: &str, subresource: &str, namespace: &str, name: &str| {
+        let asked = Attributes {
+            is_resource: true,
+            verb,
+            group: GROUP,
+            resource: RESOURCE,
+            subresource,
+            namespace,
+            name,
+            ..Attributes::default()
+        };
+        api.decide(&cx.identity, &asked).is_ok()
+    };
+    let forbidden = |path: &str, subresource: &str, verbs: &str| FieldError::Forbidden {
+        path: path.into(),
+        detail: format!(
+            "changing it requires resource=\"{RESOURCE}/{subresource}\", verb=\"{verbs}\" permission"
+        ),
+    };
+    let (now, before, verb) = (&new["status"], &old["status"], cx.info.verb);
+    let mut faults = Vec::new();
+    for key in ["allocation", "reservedFor"] {
+        if now[key] != before[key] && !may(verb, "binding", "", "") {
+            faults.push(forbidden(&format!("status.{key}"), "binding", verb));
+        }
+    }
+    let own_node = cx.identity.extra.get(NODE_NAME);
+    let is_local = own_node.is_some_and(|node| is_allocated_on(&now["allocation"], node));
+    let scopes = is_local.then_some("associated-node").into_iter().chain(["arbitrary-node"]);
+    let verbs: Vec<String> = scopes.map(|scope| format!("{scope}:{verb}")).collect();
+    // Whoever deallocates a claim also removes the status of its devices.
+    let is_deallocation = now["allocation"].is_null() && now["devices"].is_null();
+    for driver in changed_drivers(now, before).into_iter().filter(|_| !is_deallocation) {
+        if !verbs.iter().any(|verb| may(verb, "driver", &cx.info.namespace, driver)) {
+            faults.push(forbidden("status.devices", "driver", &format!("[{}]", verbs.join(" "))));
+        }
+    }
+    if faults.is_empty() {
+        Ok(())
+    } else {
+        Err(ApiError::invalid(GROUP, &kind.kind, &cx.info.name, &faults))
+    }
+}
+
+/// Whether an allocation selects exactly this node by name.
+fn is_allocated_on(allocation: &Value, node: &[String]) -> bool {
+    let field = json!({"key": "metadata.name", "operator": "In", "values": node});
+    allocation["nodeSelector"]["nodeSelectorTerms"] == json!([{"matchFields": [field]}])
+}
+
+/// The drivers whose entries in `devices` differ between two statuses.
+fn changed_drivers<'a>(one: &'a Value, other: &'a Value) -> BTreeSet<&'a str> {
+    let devices = |status: &'a Value| status["devices"].as_array().map_or(&[][..], Vec::as_slice);
+    let only_in =
+        |one, other| devices(one).iter().filter(move |device| !devices(other).contains(device));
+    let changed = only_in(one, other).chain(only_in(other, one));
+    changed.map(|device| device["driver"].as_str().unwrap_or("")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_selector_of_one_node_name_is_associated() {
+        let on = |values: &[&str]| {
+            let field = json!({"key": "metadata.name", "operator": "In", "values": values});
+            let allocation =
+                json!({"nodeSelector": {"nodeSelectorTerms": [{"matchFields": [field]}]}});
+            is_allocated_on(&allocation, &["n1".into()])
+        };
+        assert_eq!([on(&["n1"]), on(&["n2"]), on(&["n1", "n2"])], [true, false, false]);
+    }
+}
