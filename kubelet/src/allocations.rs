@@ -1,82 +1,144 @@
-//! What the node's pods have taken of its CPU and memory, so that a pod that wants more knows
-//! whether there is room.
+//! The CPU and memory that are allocated to the node's pods, and the resizes that wait for more.
 
-use crate::pod::resources::Amount;
+use crate::pod::resize::{Pending, admit};
+use crate::pod::resources::{Amount, pod_requests, qos_class};
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
 use parking_lot::Mutex;
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use tokio::sync::watch;
 
-/// Requests by the pod's uid.
+/// The allocations of one node.
+#[derive(Default)]
 pub struct Allocations {
-    taken: Mutex<BTreeMap<String, Amount>>,
+    state: Mutex<State>,
     changed: watch::Sender<()>,
 }
 
-impl Default for Allocations {
-    fn default() -> Self {
-        Self { taken: Mutex::default(), changed: watch::Sender::new(()) }
-    }
+#[derive(Default)]
+struct State {
+    /// Requests by pod UID.
+    allocated: BTreeMap<String, Amount>,
+    /// Resizes that did not fit, in the order in which they are served.
+    deferred: Vec<Deferred>,
+}
+
+struct Deferred {
+    uid: String,
+    amount: Amount,
+    /// Higher priority first, then Guaranteed pods. Equal ranks keep their order of arrival.
+    rank: Reverse<(i32, bool)>,
 }
 
 impl Allocations {
-    /// Allocates an amount to a pod if others leave room for it, in place of what it had; `fits` is
-    /// given what the others have.
-    pub fn allocate<E>(
-        &self,
-        uid: &str,
-        amount: Amount,
-        fits: impl FnOnce(Amount) -> Result<(), E>,
-    ) -> Result<(), E> {
-        let mut taken = self.taken.lock();
-        let others = taken.iter().filter(|(other, _)| *other != uid).map(|(_, amount)| amount);
-        let others = others.fold((0, 0), |(cpu, memory), amount| {
-            (cpu + amount.cpu_milli.unwrap_or(0), memory + amount.memory.unwrap_or(0))
-        });
-        fits(Amount { cpu_milli: Some(others.0), memory: Some(others.1) })?;
-        let before = taken.insert(uid.to_owned(), amount);
-        drop(taken);
+    /// Records what is already allocated to a pod.
+    pub fn record(&self, uid: &str, amount: Amount) {
+        let before = self.state.lock().allocated.insert(uid.to_owned(), amount);
         if before.is_some_and(|before| before != amount) {
             self.changed.send_replace(());
         }
+    }
+
+    /// Allocates the requests of `pod` in place of its previous ones.
+    ///
+    /// # Errors
+    /// They do not fit beside the other pods and the deferred resizes that rank higher. The resize
+    /// then keeps its place until it succeeds or is withdrawn.
+    pub fn resize(&self, pod: &Pod, capacity: Amount) -> Result<(), Pending> {
+        let (uid, amount) = (pod.uid().unwrap_or_default(), pod_requests(pod));
+        let priority = pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0);
+        let rank = Reverse((priority, qos_class(pod) == "Guaranteed"));
+        let mut state = self.state.lock();
+        match state.deferred.iter_mut().find(|resize| resize.uid == uid) {
+            Some(resize) if resize.amount == amount => {}
+            Some(resize) => {
+                resize.amount = amount;
+                self.changed.send_replace(());
+            }
+            None => {
+                let position = state.deferred.partition_point(|resize| resize.rank <= rank);
+                state.deferred.insert(position, Deferred { uid: uid.clone(), amount, rank });
+            }
+        }
+        let mut expected = state.allocated.clone();
+        for earlier in state.deferred.iter().take_while(|resize| resize.uid != uid) {
+            if admit(earlier.amount, capacity, sum_without(&expected, &earlier.uid)).is_ok() {
+                expected.insert(earlier.uid.clone(), earlier.amount);
+            }
+        }
+        admit(amount, capacity, sum_without(&expected, &uid))?;
+        state.deferred.retain(|resize| resize.uid != uid);
+        state.allocated.insert(uid, amount);
+        self.changed.send_replace(());
         Ok(())
     }
 
-    /// A pod needs nothing any more.
-    pub fn free(&self, uid: &str) {
-        if self.taken.lock().remove(uid).is_some() {
+    /// Removes the pod's deferred resize, if it has one.
+    pub fn withdraw(&self, uid: &str) {
+        let mut state = self.state.lock();
+        if let Some(position) = state.deferred.iter().position(|resize| resize.uid == uid) {
+            state.deferred.remove(position);
             self.changed.send_replace(());
         }
     }
 
-    /// Tells when somebody gives back.
+    /// Releases the allocation of a pod that has ended.
+    pub fn free(&self, uid: &str) {
+        self.withdraw(uid);
+        if self.state.lock().allocated.remove(uid).is_some() {
+            self.changed.send_replace(());
+        }
+    }
+
+    /// Signals each change after which a deferred resize may fit.
     pub fn watch(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
+    }
+}
+
+fn sum_without(amounts: &BTreeMap<String, Amount>, uid: &str) -> Amount {
+    let others = || amounts.iter().filter(|(other, _)| *other != uid).map(|(_, amount)| amount);
+    Amount {
+        cpu_milli: Some(others().filter_map(|amount| amount.cpu_milli).sum()),
+        memory: Some(others().filter_map(|amount| amount.memory).sum()),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
-    fn cpu(milli: i64) -> Amount {
-        Amount { cpu_milli: Some(milli), memory: None }
+    fn pod(uid: &str, priority: i32, list: &str, cpu: &str) -> Pod {
+        let container = json!({"name": "c", "resources": {list: {"cpu": cpu, "memory": "1Mi"}}});
+        let spec = json!({"priority": priority, "containers": [container]});
+        serde_json::from_value(json!({"metadata": {"uid": uid}, "spec": spec})).unwrap()
     }
 
     #[test]
-    fn a_pod_gets_what_the_others_leave() {
+    fn deferred_resizes_are_served_by_priority_then_qos_then_age() {
         let allocations = Allocations::default();
-        let room = |for_it: i64| {
-            move |others: Amount| match others.cpu_milli.unwrap() + for_it <= 3000 {
-                true => Ok(()),
-                false => Err(others.cpu_milli.unwrap()),
-            }
-        };
-        assert_eq!(allocations.allocate("a", cpu(2000), room(2000)), Ok(()));
-        assert_eq!(allocations.allocate("b", cpu(1000), room(1000)), Ok(()));
-        assert_eq!(allocations.allocate("b", cpu(1500), room(1500)), Err(2000));
-        let changes = allocations.watch();
-        allocations.free("a");
-        assert!(changes.has_changed().unwrap());
-        assert_eq!(allocations.allocate("b", cpu(1500), room(1500)), Ok(()));
+        let capacity = Amount { cpu_milli: Some(1000), memory: Some(1 << 30) };
+        let resize = |pod: &Pod| allocations.resize(pod, capacity).is_ok();
+        assert!(resize(&pod("full", 0, "requests", "1")));
+        let mut waiting = vec![
+            pod("old", 0, "requests", "1"),
+            pod("young", 0, "requests", "1"),
+            pod("guaranteed", 0, "limits", "1"),
+            pod("important", 1, "requests", "1"),
+            pod("infeasible", 2, "requests", "2"),
+        ];
+        assert!(!waiting.iter().any(resize));
+        waiting.swap(0, 1);
+        let mut previous = "full";
+        for expected in ["important", "guaranteed", "old", "young"] {
+            let changes = allocations.watch();
+            allocations.free(previous);
+            assert!(changes.has_changed().unwrap());
+            let served = waiting.remove(waiting.iter().position(resize).unwrap());
+            assert_eq!(served.uid().unwrap(), expected);
+            previous = expected;
+        }
     }
 }

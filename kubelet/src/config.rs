@@ -54,6 +54,9 @@ pub struct KubeletConfig {
     /// Confine containers that name no seccomp profile by the runtime's default one.
     #[arg(long, env = "RKUBE_SECCOMP_DEFAULT")]
     pub seccomp_default: bool,
+    /// Sysctls that new pods may set in addition to the safe ones, as names or as prefixes like net.core.*
+    #[arg(long, env = "RKUBE_ALLOWED_UNSAFE_SYSCTLS", value_delimiter = ',')]
+    pub allowed_unsafe_sysctls: Vec<rkube_api::sysctl::Pattern>,
     /// Cgroup under which every pod gets its own, `<root>/pod<uid>`; empty leaves it to the runtime.
     #[arg(long, env = "RKUBE_CGROUP_ROOT", default_value = "/rkube")]
     pub cgroup_root: String,
@@ -160,6 +163,7 @@ impl Default for KubeletConfig {
             max_pods: 110,
             pod_max_pids: None,
             seccomp_default: false,
+            allowed_unsafe_sysctls: Vec::new(),
             cgroup_root: "/rkube".into(),
             kubelet_port: 10250,
             kubelet_address: IpAddr::from([0, 0, 0, 0]),

@@ -343,6 +343,7 @@ impl Pods {
             let message = "Pod was rejected as the node is shutting down.".to_owned();
             return Err(Rejection { reason: "NodeShutdown".to_owned(), message });
         }
+        admission::check_support(pod, &self.context.config.allowed_unsafe_sysctls)?;
         let known = self.known.pods.read();
         let counts = |(other, pod): &(&String, &Arc<Pod>)| {
             *other != uid && !self.rejected.contains(*other) && !already_terminal(pod)

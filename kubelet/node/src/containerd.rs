@@ -313,8 +313,8 @@ fn nri(dir: &Path) -> String {
 
 /// The configuration file. Nothing is shared with another containerd on the machine.
 ///
-/// `restrict_oom_score_adj`: a machine that is itself a container may not lower a score. `ip_pref`: a pod's first
-/// address is of the cluster's first family.
+/// `restrict_oom_score_adj` keeps containers at or above containerd's own score, which is `oom_score` unless the
+/// node lacks CAP_SYS_RESOURCE. `ip_pref`: a pod's first address is of the cluster's first family.
 fn config(dir: &Path, selinux: bool) -> String {
     let d = dir.display();
     let pause = pause::IMAGE;
@@ -323,6 +323,7 @@ fn config(dir: &Path, selinux: bool) -> String {
         r#"version = 2
 root = "{d}/root"
 state = "{d}/run"
+oom_score = -999
 [grpc]
   address = "{d}/containerd.sock"
 [ttrpc]

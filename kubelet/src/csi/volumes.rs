@@ -53,10 +53,8 @@ impl Csi {
         let driver = self.driver_soon(&volume.driver).await?;
         let rules = self.rules(&volume.driver).await?;
         volume.check(&rules)?;
-        let context = match volume.is_inline || rules.attach_required == Some(false) {
-            true => Texts::new(),
-            false => self.await_attachment(wanted).await?,
-        };
+        let attaches = !volume.is_inline && rules.attach_required != Some(false);
+        let context = if attaches { self.await_attachment(wanted).await? } else { Texts::new() };
 
         let (id, uid) = (volume.id(), wanted.pod.uid().unwrap_or_default());
         let target = self.folders.target(volume, &uid);
@@ -68,6 +66,10 @@ impl Csi {
 
         let _turn = self.turns.take(&id).await;
         self.note(volume, |record| {
+            // An earlier attempt may have waited for an attachment before the CSIDriver existed.
+            let is_mounted =
+                record.staged.is_some() || record.published.values().any(Option::is_some);
+            record.is_attached &= attaches || is_mounted;
             record.staged = record.staged.take().or_else(|| staging.clone());
             let place = Place { volume: wanted.name.to_owned(), path: target.clone() };
             record.published.insert(uid, Some(place));

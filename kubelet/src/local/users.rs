@@ -12,9 +12,16 @@ pub fn is_used(home: &Path, pod_dir: &Path, processes: &[i32]) -> bool {
     let read = |process: &str| {
         fs::read_to_string(format!("/proc/{process}/mountinfo")).unwrap_or_default()
     };
-    let is_of_pod = |target: &str| Path::new(target).starts_with(pod_dir);
-    sign.is_in(&read("thread-self"), is_of_pod)
-        || processes.iter().any(|pid| sign.is_in(&read(&pid.to_string()), |_| true))
+    let on_node = read("thread-self");
+    // A recursive hostPath mount of a parent, such as `/`, repeats the node's mounts below another prefix.
+    let is_own = |target: &str| !sign.is_in(&on_node, |original| is_copy(target, original));
+    sign.is_in(&on_node, |target| Path::new(target).starts_with(pod_dir))
+        || processes.iter().any(|pid| sign.is_in(&read(&pid.to_string()), is_own))
+}
+
+/// Whether two mount points end in the same two components, such as `pvc-1/mount`.
+fn is_copy(target: &str, original: &str) -> bool {
+    target.rsplit('/').take(2).eq(original.rsplit('/').take(2))
 }
 
 /// By what a mount of the volume is known.

@@ -82,6 +82,8 @@ pub struct Job {
     pub context: Arc<Context>,
     pub pod: Arc<Pod>,
     pub sandbox: Option<Sandbox>,
+    /// See [`super::restarts::round`].
+    pub round: u32,
     /// Fires when the pod begins to terminate. It cancels queued starts and postStart hooks.
     pub terminating: CancellationToken,
     /// The status that the API has.
@@ -454,8 +456,8 @@ impl Job {
         }
         let place = self.place();
         let services = context.objects.services().await;
-        let env = environment(&self.pod, spec, &place, &services, &context.objects).await?;
         let dir = context.config.pod_dir(&self.uid());
+        let env = environment(&self.pod, spec, &place, &dir, &services, &context.objects).await?;
         let recursive = able.runtime.recursive_read_only;
         for volume in views::looked_into(&self.pod, spec) {
             volumes::nfs::check(&volumes::source_path(&dir, volume)).await?;
@@ -485,6 +487,9 @@ impl Job {
             let found = found.unwrap_or_default();
             verify_non_root(&self.pod, spec, &found)?;
             with_image_user(security, &found);
+        }
+        if self.round > 0 {
+            config.annotations.insert(super::labels::ROUND.into(), self.round.to_string());
         }
         let runtime = context.runtime.as_ref();
         context.devices.equip(&self.uid(), &spec.name, runtime, &mut config).await?;

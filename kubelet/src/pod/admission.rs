@@ -6,6 +6,7 @@
 use super::resources::{Amount, pod_requests};
 use k8s_openapi::api::core::v1::Pod;
 use rkube_api::host_port::HostPort;
+use rkube_api::sysctl;
 use std::sync::Arc;
 
 /// Why the node does not take a pod.
@@ -24,6 +25,29 @@ pub struct Room {
     pub capacity: Amount,
     /// How many pods it may run.
     pub pods: usize,
+}
+
+/// Rejects a pod for another operating system, or with a sysctl that the node does not allow.
+///
+/// # Errors
+/// Names the operating system or the sysctl.
+pub fn check_support(pod: &Pod, unsafe_sysctls: &[sysctl::Pattern]) -> Result<(), Rejection> {
+    let Some(spec) = &pod.spec else { return Ok(()) };
+    if let Some(os) = spec.os.as_ref().filter(|os| os.name != "linux") {
+        let message = format!("the pod requires {}, and this node runs Linux", os.name);
+        return Err(Rejection { reason: "PodOSNotSupported".into(), message });
+    }
+    let mut sysctls = spec.security_context.iter().flat_map(|s| s.sysctls.iter().flatten());
+    match sysctls.find(|wanted| !sysctl::is_allowed(&wanted.name, unsafe_sysctls)) {
+        Some(forbidden) => Err(Rejection {
+            reason: "SysctlForbidden".into(),
+            message: format!(
+                "forbidden sysctl: {:?} not allowlisted; see the node's --allowed-unsafe-sysctls",
+                forbidden.name
+            ),
+        }),
+        None => Ok(()),
+    }
 }
 
 /// Holds a pod against what the others have of the node.

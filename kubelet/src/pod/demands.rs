@@ -151,6 +151,7 @@ fn of_spec(spec: &PodSpec, found: &mut Found) {
     let mut never = |is_asked, field: &str, why| {
         found.note(is_asked, format!("spec.{field}"), Need::Never(why));
     };
+    // Admission rejects such a pod; this covers one that an earlier release accepted.
     let os = spec.os.as_ref().is_some_and(|os| os.name != "linux");
     never(os, "os.name", "this node runs Linux");
     let users = spec.host_users == Some(false);
@@ -171,16 +172,8 @@ fn of_spec(spec: &PodSpec, found: &mut Found) {
 pub fn of_container(pod: &Pod, list: &str, container: &Container) -> Vec<Demand> {
     let mut found = Found::default();
     let field = |name: &str| format!("spec.{list}{{{}}}.{name}", container.name);
-    let mut rules = container.restart_policy_rules.iter().flatten();
-    let other = rules.any(|rule| rule.action != "Restart");
-    let why = "rules restart nothing but their own container";
-    found.note(other, field("restartPolicyRules.action"), Need::Never(why));
     let signal = lifecycle::stop_signal(container).is_some_and(|name| name.is_err());
     found.note(signal, field("lifecycle.stopSignal"), Need::Never("Linux has no such signal"));
-    let sources = container.env.iter().flatten().filter_map(|env| env.value_from.as_ref());
-    let file = sources.into_iter().any(|source| source.file_key_ref.is_some());
-    let why = "variables are not read from files";
-    found.note(file, field("env.valueFrom.fileKeyRef"), Need::Never(why));
     for mount in container.volume_mounts.iter().flatten() {
         if let Some(need) = read_only(mount) {
             found.note(true, field("volumeMounts.recursiveReadOnly"), need);

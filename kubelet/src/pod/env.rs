@@ -6,8 +6,10 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
 use rkube_api::uri::authority;
 use std::collections::BTreeMap;
+use std::path::Path;
 
-use super::resources::{limits, milli, requests, whole};
+use super::env_file;
+use super::resources::{limits, milli, of_whole, requests, whole};
 
 /// Variables in the order of the spec; a later one of a name replaces an earlier one.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -57,6 +59,7 @@ pub async fn environment(
     pod: &Pod,
     container: &Container,
     place: &Place,
+    pod_dir: &Path,
     services: &[Service],
     objects: &Objects,
 ) -> Result<Env, String> {
@@ -68,6 +71,9 @@ pub async fn environment(
     from_objects(&mut env, pod, container, objects).await?;
     for variable in container.env.iter().flatten() {
         let value = match (&variable.value, &variable.value_from) {
+            (_, Some(EnvVarSource { file_key_ref: Some(from), .. })) => {
+                env_file::value(pod_dir, from)?
+            }
             (_, Some(source)) => value_from(pod, container, source, place, objects).await?,
             (value, None) => Some(expand(value.as_deref().unwrap_or_default(), &env)),
         };
@@ -232,12 +238,14 @@ pub fn resource_value(
             .map(|(found, _)| found)
             .ok_or_else(|| format!("container {name} not found"))?,
     };
-    let (limit, request) = (limits(container), requests(container));
+    let (own, request, (_, of_pod)) = (limits(container), requests(container), of_whole(pod));
+    let cpu_limit = own.cpu_milli.or(of_pod.cpu_milli).unwrap_or(place.node_cpu_milli);
+    let memory_limit = own.memory.or(of_pod.memory).unwrap_or(place.node_memory);
     let divisor = divisor.filter(|d| *d != "0" && !d.is_empty()).unwrap_or("1");
     let (value, unit) = match resource {
-        "limits.cpu" => (limit.cpu_milli.unwrap_or(place.node_cpu_milli), milli(divisor)),
+        "limits.cpu" => (cpu_limit, milli(divisor)),
         "requests.cpu" => (request.cpu_milli.unwrap_or(0), milli(divisor)),
-        "limits.memory" => (limit.memory.unwrap_or(place.node_memory), whole(divisor)),
+        "limits.memory" => (memory_limit, whole(divisor)),
         "requests.memory" => (request.memory.unwrap_or(0), whole(divisor)),
         "limits.ephemeral-storage" => {
             (storage(container).0.unwrap_or(place.node_storage), whole(divisor))
@@ -384,6 +392,18 @@ mod tests {
         let list = service_variables(&all, "team", true);
         assert!(list.contains(&("MY_DB_SERVICE_PORT_WEB_UI".into(), "80".into())));
         assert!(list.contains(&("MY_DB_PORT_80_TCP".into(), "tcp://10.43.0.7:80".into())));
+    }
+
+    #[test]
+    fn a_container_without_limits_has_those_of_its_pod() {
+        let spec = json!({"resources": {"limits": {"memory": "64Mi"}}, "containers": []});
+        let pod: Pod = serde_json::from_value(json!({"spec": spec})).unwrap();
+        let place = Place { node_cpu_milli: 2000, node_memory: 1 << 30, ..Place::default() };
+        let value = |name| resource_value(&pod, &Container::default(), None, name, None, &place);
+        assert_eq!(
+            [value("limits.memory"), value("limits.cpu")],
+            [Ok("67108864".into()), Ok("2".into())]
+        );
     }
 
     #[test]

@@ -18,3 +18,5 @@ pub const HASH: &str = "io.kubernetes.container.hash";
 pub const RESOURCES: &str = "rkube.io/resources";
 /// Annotation of a container: its volumes as its status tells of them, as JSON.
 pub const MOUNTS: &str = "rkube.io/volume-mounts";
+/// Annotation of a container: see [`super::restarts::round`].
+pub const ROUND: &str = "rkube.dev/restart-round";

@@ -24,6 +24,7 @@ pub mod volumes;
 pub mod worker;
 
 mod actions;
+mod env_file;
 mod inquiry;
 pub(crate) mod mounted;
 mod patch;

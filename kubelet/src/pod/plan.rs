@@ -5,8 +5,7 @@
 
 use super::probes::Kind;
 use super::resources::{PodLimits, pod_limits};
-use super::restarts::restarts_after;
-use super::state::{Ending, ImageState, State, Volumes, after, may_run};
+use super::state::{Ending, ImageState, State, Volumes, after, is_outdated, may_run};
 use super::status::{self, status};
 use super::{resize, volumes};
 use crate::pod::containers::{Role, ephemeral, find, specs};
@@ -286,6 +285,13 @@ impl Draft<'_> {
             return;
         }
         self.ephemerals();
+        if state.is_restarting_all() {
+            let is_stopping =
+                state.busy("start/") || state.running().any(|c| state.is_superseded(c));
+            if is_stopping || !self.is_due(state.round_due.unwrap_or(self.now)) {
+                return;
+            }
+        }
         let initialized = status::has_started_main(state);
         for (spec, role) in specs(&state.pod) {
             let current = state.current_here(&spec.name);
@@ -358,7 +364,8 @@ impl Draft<'_> {
                 let (container, grace, message) = stop;
                 let (name, id) = (container.name.clone(), container.id.clone());
                 let deadline = after(self.now, grace);
-                self.push(Action::Stop { container: name, id, deadline, hook: true, message });
+                let hook = !state.is_superseded(container);
+                self.push(Action::Stop { container: name, id, deadline, hook, message });
             }
         }
     }
@@ -369,6 +376,10 @@ impl Draft<'_> {
     ) -> Option<(&'c cri::Container, i64, String)> {
         let (spec, _) = find(&self.state.pod, &container.name)?;
         let name = &container.name;
+        if self.state.is_superseded(container) {
+            let message = format!("Container {name} will be restarted with all other containers");
+            return Some((container, 0, message));
+        }
         if container.state == ContainerState::Unknown {
             // It may run: another one must not start beside it.
             let message =
@@ -381,8 +392,7 @@ impl Draft<'_> {
             let message = "Pod sandbox changed, it will be killed and re-created.".into();
             return Some((container, self.grace(), message));
         }
-        let hash = container.annotations.get(super::labels::HASH);
-        if hash.is_some_and(|hash| *hash != super::start::hash(spec)) {
+        if is_outdated(container, spec) {
             let message = format!("Container {name} definition changed, will be restarted");
             return Some((container, self.grace(), message));
         }
@@ -586,6 +596,6 @@ pub fn restarts(state: &State, container: &cri::Container, role: Role) -> bool {
         ContainerState::Running | ContainerState::Unknown => false,
         // Made but never started: a former process of ours ended in between.
         ContainerState::Created => !state.busy(&format!("start/{}", container.name)),
-        ContainerState::Exited => restarts_after(&state.pod, role, container),
+        ContainerState::Exited => state.restarts_after(role, container),
     }
 }

@@ -1,6 +1,6 @@
 //! Asks what probes and hooks ask: over HTTP, TCP or gRPC from the node, or by a command inside.
 
-use super::probes::Failure;
+use super::probes::{Failure, Success};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper_util::rt::TokioIo;
@@ -17,6 +17,8 @@ use tokio::net::TcpStream;
 
 /// No more of an answer than this is read or shown.
 const MAX_BODY_BYTES: usize = 10 << 10;
+/// As in upstream, an HTTP probe fails at its tenth redirect.
+const MAX_REQUESTS: usize = 10;
 
 /// Asks, from this node.
 #[derive(Clone)]
@@ -45,9 +47,9 @@ impl Prober {
         id: &str,
         command: &[String],
         timeout: Duration,
-    ) -> Result<String, Failure> {
+    ) -> Result<(), Failure> {
         match self.runtime.exec_sync(id, command, timeout).await {
-            Ok(output) if output.exit_code == 0 => Ok(shown(&output.stdout)),
+            Ok(output) if output.exit_code == 0 => Ok(()),
             Ok(output) => Err(Failure::Failed(shown(&[output.stdout, output.stderr].concat()))),
             Err(error) if error.code == Code::DeadlineExceeded => Err(Failure::Failed(format!(
                 "command timed out: {command:?} timed out after {}s",
@@ -58,55 +60,117 @@ impl Prober {
         }
     }
 
-    /// Gets a URL; fails unless the answer is from 200 to 399.
+    /// Whether the runtime responds to a request about the container within `timeout`.
+    pub async fn runtime_responds(&self, id: &str, timeout: Duration) -> bool {
+        let response = tokio::time::timeout(timeout, self.runtime.container_status(id)).await;
+        response.is_ok_and(|status| !status.is_err_and(|error| error.is_unanswered()))
+    }
+
+    /// Gets a URL and follows redirects on the same host. Fails unless the last status code is from
+    /// 200 to 399.
     pub async fn http_get(
+        &self,
+        host: &str,
+        mut port: u16,
+        mut https: bool,
+        path: &str,
+        headers: &[(String, String)],
+    ) -> Result<Success, String> {
+        let (mut path, mut headers, mut requests) = (path.to_owned(), headers.to_vec(), 0);
+        loop {
+            let scheme = if https { "https" } else { "http" };
+            let url = format!("{scheme}://{}{path}", authority(host, port));
+            let failed = |error: String| format!("Get \"{url}\": {error}");
+            if requests == MAX_REQUESTS {
+                return Err(failed(format!("stopped after {MAX_REQUESTS} redirects")));
+            }
+            requests += 1;
+            let response = self.get(host, port, https, &path, &headers).await.map_err(failed)?;
+            let location = response.headers().get(http::header::LOCATION);
+            let location = match (response.status().as_u16(), location) {
+                (301..=303 | 307 | 308, Some(location)) => shown(location.as_bytes()),
+                (200..=399, _) => return Ok(Success::default()),
+                (code, _) => return Err(format!("HTTP probe failed with statuscode: {code}")),
+            };
+            let next = resolve(scheme, &path, &location)
+                .map_err(|error| failed(format!("invalid Location {location:?}: {error}")))?;
+            if let Some(other) = next.host() {
+                if !other.trim_matches(['[', ']']).eq_ignore_ascii_case(host) {
+                    let warning = format!("Probe terminated redirects at another host: {next}");
+                    return Ok(Success { warning: Some(warning) });
+                }
+                https = next.scheme_str() == Some("https");
+                port = next.port_u16().unwrap_or(if https { 443 } else { 80 });
+                // The probe's own Host header applies only to relative redirects.
+                headers.retain(|(name, _)| !name.eq_ignore_ascii_case("host"));
+            }
+            let query = next.query().map(|query| format!("?{query}")).unwrap_or_default();
+            path = format!("{}{query}", without_dot_segments(next.path()));
+        }
+    }
+
+    async fn get(
         &self,
         host: &str,
         port: u16,
         https: bool,
         path: &str,
         headers: &[(String, String)],
-    ) -> Result<String, String> {
-        let url =
-            format!("{}://{}{path}", if https { "https" } else { "http" }, authority(host, port));
-        let failed = |error: String| format!("Get \"{url}\": {error}");
-        let request = get_request(host, port, path, headers).map_err(failed)?;
-        let stream = dial(host, port).await.map_err(failed)?;
-        let (status, body) = if https {
-            let name = ServerName::try_from(host.to_owned()).map_err(|e| failed(e.to_string()))?;
-            let connector = tokio_rustls::TlsConnector::from(self.tls.clone());
-            let stream =
-                connector.connect(name, stream).await.map_err(|e| failed(e.to_string()))?;
-            exchange(stream, request).await.map_err(failed)?
-        } else {
-            exchange(stream, request).await.map_err(failed)?
-        };
-        match status {
-            200..=399 => Ok(shown(&body)),
-            _ => Err(format!("HTTP probe failed with statuscode: {status}")),
+    ) -> Result<http::Response<()>, String> {
+        let request = get_request(host, port, path, headers)?;
+        let stream = dial(host, port).await?;
+        if !https {
+            return exchange(stream, request).await;
         }
+        let name = ServerName::try_from(host.to_owned()).map_err(|e| e.to_string())?;
+        let connector = tokio_rustls::TlsConnector::from(self.tls.clone());
+        exchange(connector.connect(name, stream).await.map_err(|e| e.to_string())?, request).await
     }
 
     /// Opens a connection and closes it.
-    pub async fn connect(&self, host: &str, port: u16) -> Result<String, String> {
-        dial(host, port).await.map(|_| String::new())
+    pub async fn connect(&self, host: &str, port: u16) -> Result<(), String> {
+        dial(host, port).await.map(drop)
     }
 
     /// Asks `grpc.health.v1.Health/Check` whether a service is serving.
-    pub async fn grpc_health(
-        &self,
-        host: &str,
-        port: u16,
-        service: &str,
-    ) -> Result<String, String> {
+    pub async fn grpc_health(&self, host: &str, port: u16, service: &str) -> Result<(), String> {
         let stream = dial(host, port).await?;
         let answer = grpc_check(stream, &authority(host, port), service).await?;
         // HealthCheckResponse { status = 1 } with SERVING = 1.
         match answer.get(5..) {
-            Some([0x08, 0x01, ..]) => Ok("service is serving".to_owned()),
+            Some([0x08, 0x01, ..]) => Ok(()),
             _ => Err("service unhealthy (responded with a status other than SERVING)".to_owned()),
         }
     }
+}
+
+/// Resolves a `Location` header against the request's scheme and target (RFC 3986, section 5.2).
+fn resolve(scheme: &str, target: &str, location: &str) -> Result<http::Uri, http::uri::InvalidUri> {
+    let path = target.split('?').next().unwrap_or(target);
+    let has_scheme = location.split(['/', '?', '#']).next().is_some_and(|s| s.ends_with(':'));
+    let base = match location.as_bytes() {
+        [b'/', b'/', ..] => &format!("{scheme}:"),
+        [b'/', ..] => "",
+        _ if has_scheme => "",
+        [] | [b'?' | b'#', ..] => path,
+        _ => path.trim_end_matches(|c| c != '/'),
+    };
+    format!("{base}{}", location.replace(' ', "%20")).parse()
+}
+
+fn without_dot_segments(path: &str) -> String {
+    let mut segments = Vec::new();
+    for segment in path.split('/').skip(1) {
+        match segment {
+            "." => {}
+            ".." => _ = segments.pop(),
+            segment => segments.push(segment),
+        }
+    }
+    if path.ends_with("/.") || path.ends_with("/..") {
+        segments.push("");
+    }
+    format!("/{}", segments.join("/"))
 }
 
 fn shown(bytes: &[u8]) -> String {
@@ -145,7 +209,10 @@ fn get_request(
     request.body(Full::default()).map_err(|error| error.to_string())
 }
 
-async fn exchange<S>(stream: S, request: http::Request<Full<Bytes>>) -> Result<(u16, Bytes), String>
+async fn exchange<S>(
+    stream: S,
+    request: http::Request<Full<Bytes>>,
+) -> Result<http::Response<()>, String>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -154,9 +221,10 @@ where
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(text)?;
     let ask = async {
         let answer = sender.send_request(request).await.map_err(text)?;
-        let status = answer.status().as_u16();
-        let body = Limited::new(answer.into_body(), MAX_BODY_BYTES).collect().await;
-        Ok((status, body.map(|b| b.to_bytes()).unwrap_or_default()))
+        let (head, body) = answer.into_parts();
+        // Reading the body spares the server a reset. Its content does not matter.
+        let _ = Limited::new(body, MAX_BODY_BYTES).collect().await;
+        Ok(http::Response::from_parts(head, ()))
     };
     tokio::pin!(ask);
     // The connection is driven only as long as the answer is awaited.
@@ -271,12 +339,62 @@ mod tests {
         let prober = Prober::new(Arc::new(FakeRuntime::default()));
         let good = answers("HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n").await;
         let bad = answers("HTTP/1.1 503 Busy\r\ncontent-length: 0\r\n\r\n").await;
-        assert_eq!(prober.http_get("127.0.0.1", good, false, "/", &[]).await, Ok(String::new()));
+        assert_eq!(
+            prober.http_get("127.0.0.1", good, false, "/", &[]).await,
+            Ok(Success::default())
+        );
         let failed = prober.http_get("127.0.0.1", bad, false, "/x", &[]).await.unwrap_err();
         assert_eq!(failed, "HTTP probe failed with statuscode: 503");
         assert!(prober.connect("127.0.0.1", good).await.is_ok());
         let refused = prober.connect("127.0.0.1", 1).await.unwrap_err();
         assert_eq!(refused, "dial tcp 127.0.0.1:1: connect: connection refused");
+    }
+
+    #[tokio::test]
+    async fn redirects_are_followed_on_the_same_host() {
+        let prober = Prober::new(Arc::new(FakeRuntime::default()));
+        let redirect = async |location: String| {
+            let response =
+                format!("HTTP/1.1 302 Found\r\nlocation: {location}\r\ncontent-length: 0\r\n\r\n");
+            prober.http_get("127.0.0.1", answers(response.leak()).await, false, "/a/b", &[]).await
+        };
+        let good = answers("HTTP/1.1 204 No Content\r\n\r\n").await;
+        let bad = answers("HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n").await;
+        assert_eq!(redirect(format!("http://127.0.0.1:{good}/")).await, Ok(Success::default()));
+        let failed = redirect(format!("//127.0.0.1:{bad}/")).await.unwrap_err();
+        assert_eq!(failed, "HTTP probe failed with statuscode: 404");
+        let endless = redirect("../c".into()).await.unwrap_err();
+        assert!(endless.ends_with("/c\": stopped after 10 redirects"), "{endless}");
+        let elsewhere = redirect(format!("http://localhost:{bad}/")).await.unwrap();
+        assert!(elsewhere.warning.unwrap().starts_with("Probe terminated redirects"));
+    }
+
+    #[test]
+    fn locations_are_resolved_against_the_request() {
+        for (location, expected) in [
+            ("c", "/a/c"),
+            ("./", "/a/"),
+            ("..", "/"),
+            ("../../c", "/c"),
+            ("?x", "/a/b"),
+            ("/c#d", "/c"),
+        ] {
+            let next = resolve("http", "/a/b?q=/", location).unwrap();
+            assert_eq!(without_dot_segments(next.path()), expected, "{location}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_command_that_does_not_return_fails_if_the_runtime_responds() {
+        let runtime = Arc::new(FakeRuntime::default());
+        let prober = Prober::new(runtime.clone());
+        let hang = async |operation: &'static str| {
+            runtime.script(|script| _ = script.delays.insert(operation, Duration::from_secs(60)));
+            let check = crate::pod::probes::Check::Exec(vec!["check".into()]);
+            crate::pod::probes::ask(&prober, &check, "c1", Duration::ZERO).await
+        };
+        assert_eq!(hang("ExecSync").await, Err(Failure::Failed("timed out after 0 s".into())));
+        assert!(matches!(hang("ContainerStatus").await, Err(Failure::Unanswered(_))));
     }
 
     #[tokio::test]

@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use std::time::Duration;
 
-/// A runtime that does not answer for so long after a command's time is over hangs.
+/// The time that the runtime has to respond after a command's timeout.
 const RUNTIME_MARGIN: Duration = Duration::from_secs(2);
 
 /// What a probe is for.
@@ -159,32 +159,46 @@ fn named_port(name: &str, container: &Container) -> Result<i32, String> {
         .ok_or_else(|| format!("couldn't find port: {name}"))
 }
 
-/// Asks once; the text says what the answer was.
+/// Runs a check once.
 pub async fn ask(
     prober: &Prober,
     check: &Check,
     container_id: &str,
     timeout: Duration,
-) -> Result<String, Failure> {
+) -> Result<Success, Failure> {
     let asked = async {
-        match check {
-            Check::Exec(command) => return prober.exec(container_id, command, timeout).await,
+        let passed = match check {
+            Check::Exec(command) => prober.exec(container_id, command, timeout).await,
             Check::Http { host: to, port, https, path, headers } => {
-                prober.http_get(to, *port, *https, path, headers).await
+                let response = prober.http_get(to, *port, *https, path, headers).await;
+                return response.map_err(Failure::Failed);
             }
-            Check::Tcp { host: to, port } => prober.connect(to, *port).await,
-            Check::Grpc { host: to, port, service } => prober.grpc_health(to, *port, service).await,
-        }
-        .map_err(Failure::Failed)
+            Check::Tcp { host: to, port } => {
+                prober.connect(to, *port).await.map_err(Failure::Failed)
+            }
+            Check::Grpc { host: to, port, service } => {
+                prober.grpc_health(to, *port, service).await.map_err(Failure::Failed)
+            }
+        };
+        passed.map(|()| Success::default())
     };
-    // A command's own time limit is kept by the runtime.
+    // The runtime enforces a command's timeout, except while a child keeps its output open.
     let is_command = matches!(check, Check::Exec(_));
     let limit = if is_command { timeout + RUNTIME_MARGIN } else { timeout };
     match tokio::time::timeout(limit, asked).await {
-        Ok(answer) => answer,
-        Err(_) if is_command => Err(Failure::Unanswered("the container runtime hangs".to_owned())),
+        Ok(result) => result,
+        Err(_) if is_command && !prober.runtime_responds(container_id, RUNTIME_MARGIN).await => {
+            Err(Failure::Unanswered("the container runtime does not respond".to_owned()))
+        }
         Err(_) => Err(Failure::Failed(format!("timed out after {} s", timeout.as_secs()))),
     }
+}
+
+/// A check that passed.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Success {
+    /// The text of a `ProbeWarning` event.
+    pub warning: Option<String>,
 }
 
 /// Why a check did not succeed.

@@ -5,7 +5,7 @@
 //! becomes an allocation once the node has room for it, and then the instance is given it, in place
 //! or by a restart, as its `resizePolicy` says.
 
-use super::resources::{Amount, pod_requests};
+use super::resources::Amount;
 use crate::pod::containers::specs;
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use std::collections::BTreeMap;
@@ -69,12 +69,11 @@ pub fn with(pod: &Arc<Pod>, amounts: &Amounts) -> Arc<Pod> {
     Arc::new(changed)
 }
 
-/// Whether a node of this size, of which others have taken `taken`, has room for a pod.
+/// Whether a node of this size, of which others have taken `taken`, has room for `wanted`.
 ///
 /// # Errors
 /// Says what there is too little of.
-pub fn admit(pod: &Pod, capacity: Amount, taken: Amount) -> Result<(), Pending> {
-    let wanted = pod_requests(pod);
+pub fn admit(wanted: Amount, capacity: Amount, taken: Amount) -> Result<(), Pending> {
     let asked = [
         ("memory", wanted.memory, capacity.memory, taken.memory),
         ("cpu", wanted.cpu_milli, capacity.cpu_milli, taken.cpu_milli),
@@ -134,6 +133,7 @@ pub fn needs_restart(
 mod tests {
     use super::super::resources::requests;
     use super::*;
+    use crate::pod::resources::pod_requests;
     use serde_json::json;
 
     fn pod(cpu: &str, status: serde_json::Value) -> Arc<Pod> {
@@ -152,12 +152,12 @@ mod tests {
     #[test]
     fn what_fits_never_is_infeasible_and_what_does_not_fit_now_is_deferred() {
         let (pod, size) = (pod("2", json!({})), 1 << 30);
-        assert_eq!(admit(&pod, amount(2000, size), amount(0, 0)), Ok(()));
-        let pending = admit(&pod, amount(1000, size), amount(0, 0)).unwrap_err();
+        assert_eq!(admit(pod_requests(&pod), amount(2000, size), amount(0, 0)), Ok(()));
+        let pending = admit(pod_requests(&pod), amount(1000, size), amount(0, 0)).unwrap_err();
         assert_eq!(pending.reason, "Infeasible");
         let message = "Node didn't have enough capacity: cpu, requested: 2000, capacity: 1000";
         assert_eq!(pending.message, message);
-        let pending = admit(&pod, amount(3000, size), amount(1500, 0)).unwrap_err();
+        let pending = admit(pod_requests(&pod), amount(3000, size), amount(1500, 0)).unwrap_err();
         assert_eq!(pending.reason, "Deferred");
         assert!(pending.message.ends_with("requested: 2000, used: 1500, capacity: 3000"));
     }

@@ -164,7 +164,7 @@ fn overhead(pod: &Pod) -> Amount {
 }
 
 /// What the pod as a whole asks for or is limited to, where it says so.
-fn of_whole(pod: &Pod) -> (Amount, Amount) {
+pub fn of_whole(pod: &Pod) -> (Amount, Amount) {
     let own = pod.spec.as_ref().and_then(|spec| spec.resources.as_ref());
     let limits = Amount::of(own.and_then(|own| own.limits.as_ref()));
     let requests = Amount::of(own.and_then(|own| own.requests.as_ref()));

@@ -1,17 +1,44 @@
 //! Whether a container that has ended is started again: by its own rules, its own policy or its pod's.
+//!
+//! A `RestartAllContainers` rule begins a new round, in which the pod starts again from its first init
+//! container. Each instance records its round in an annotation, so the round survives an agent restart.
 
-use crate::pod::containers::{Role, find};
+use crate::pod::containers::{Role, find, specs};
+use crate::pod::labels::ROUND;
 use k8s_openapi::api::core::v1::{Container, ContainerRestartRule, Pod};
 use rkube_cri as cri;
 
+/// The pod condition that is true while all containers are being restarted.
+pub const CONDITION: &str = "AllContainersRestarting";
+const RESTART_ALL: &str = "RestartAllContainers";
+
+/// Whether a container of the pod has a rule that restarts all containers.
+pub fn may_restart_all(pod: &Pod) -> bool {
+    let mut rules = specs(pod).flat_map(|(spec, _)| spec.restart_policy_rules.iter().flatten());
+    rules.any(|rule| rule.action == RESTART_ALL)
+}
+
+/// Whether this exit restarts all containers of the pod.
+pub fn restarts_all(pod: &Pod, ended: &cri::Container) -> bool {
+    matching_rule(pod, ended).is_some_and(|rule| rule.action == RESTART_ALL)
+}
+
+/// How often all containers of the pod had been restarted when this instance was created.
+pub fn round(instance: &cri::Container) -> u32 {
+    instance.annotations.get(ROUND).and_then(|round| round.parse().ok()).unwrap_or(0)
+}
+
+fn matching_rule<'a>(pod: &'a Pod, ended: &cri::Container) -> Option<&'a ContainerRestartRule> {
+    let (spec, _) = find(pod, &ended.name)?;
+    spec.restart_policy_rules.iter().flatten().find(|rule| is_met(rule, ended.exit_code))
+}
+
 /// Whether a container of this role is started again after it ended.
 pub fn restarts_after(pod: &Pod, role: Role, ended: &cri::Container) -> bool {
-    let code = ended.exit_code;
-    let spec = find(pod, &ended.name).map(|(spec, _)| spec);
-    let mut rules = spec.iter().flat_map(|spec| spec.restart_policy_rules.iter().flatten());
-    if rules.any(|rule| is_met(rule, code)) {
+    if matching_rule(pod, ended).is_some() {
         return true;
     }
+    let (spec, code) = (find(pod, &ended.name).map(|(spec, _)| spec), ended.exit_code);
     match (role, policy(pod, spec)) {
         (Role::Sidecar, _) => true,
         (Role::Ephemeral, _) => false,
@@ -27,7 +54,6 @@ fn policy<'a>(pod: &'a Pod, container: Option<&'a Container>) -> &'a str {
     own.or_else(of_pod).unwrap_or("Always")
 }
 
-/// All rules have one action: a restart.
 fn is_met(rule: &ContainerRestartRule, code: i32) -> bool {
     rule.exit_codes.as_ref().is_some_and(|codes| {
         let is_named = codes.values.as_ref().is_some_and(|values| values.contains(&code));

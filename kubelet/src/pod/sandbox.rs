@@ -82,7 +82,8 @@ fn hostname(spec: &PodSpec, name: &str, config: &KubeletConfig) -> String {
 
 /// What follows a pod's host name in cluster DNS, if it has a name there.
 fn domain(spec: &PodSpec, namespace: &str, config: &KubeletConfig) -> Option<String> {
-    let subdomain = spec.subdomain.as_ref().filter(|s| !s.is_empty())?;
+    let subdomain =
+        spec.subdomain.as_ref().filter(|s| !s.is_empty() && spec.hostname_override.is_none())?;
     Some(format!("{subdomain}.{namespace}.svc.{}", config.cluster_domain))
 }
 
@@ -94,7 +95,7 @@ fn own_hostname(
     config: &KubeletConfig,
 ) -> Result<String, String> {
     let short = hostname(spec, name, config);
-    let is_full = spec.set_hostname_as_fqdn == Some(true) && spec.hostname_override.is_none();
+    let is_full = spec.set_hostname_as_fqdn == Some(true);
     match domain(spec, namespace, config).filter(|_| is_full) {
         None => Ok(short),
         Some(domain) => {

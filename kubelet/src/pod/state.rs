@@ -11,8 +11,9 @@ use super::backoff::{BackOff, delay};
 use super::evicted::Eviction;
 use super::probes::{Count, Kind};
 use super::resize::{self, Amounts, Pending};
+use super::restarts;
 use crate::images::ImageError;
-use crate::pod::containers::find;
+use crate::pod::containers::{Role, find, specs};
 use crate::pod::labels::RESOURCES;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container, Pod, PodStatus, ResourceRequirements};
@@ -155,6 +156,10 @@ pub struct State {
     pub sandbox_error: Option<StartError>,
     /// Instances by container name.
     pub containers: BTreeMap<String, Vec<cri::Container>>,
+    /// How often all containers were restarted by a `RestartAllContainers` rule.
+    pub round: u32,
+    /// The back-off of the container that began this round; no container starts before it.
+    pub round_due: Option<Timestamp>,
     /// By container name: the image for its next start.
     pub images: BTreeMap<String, ImageState>,
     /// Volumes and files.
@@ -218,10 +223,29 @@ impl State {
         self.containers.get(name)?.last()
     }
 
-    /// The current instance of a container, if it is in the sandbox that is in use.
+    /// The current instance of a container, if it belongs to the current sandbox and round.
     pub fn current_here(&self, name: &str) -> Option<&cri::Container> {
         let sandbox = self.sandbox.as_ref()?;
-        self.current(name).filter(|c| c.sandbox.is_empty() || c.sandbox == sandbox.id)
+        let current = self.current(name).filter(|c| !self.is_superseded(c));
+        current.filter(|c| c.sandbox.is_empty() || c.sandbox == sandbox.id)
+    }
+
+    /// Whether an instance belongs to an earlier round. Ephemeral containers are never restarted.
+    pub fn is_superseded(&self, instance: &cri::Container) -> bool {
+        self.round > 0
+            && restarts::round(instance) < self.round
+            && find(&self.pod, &instance.name).is_some()
+    }
+
+    /// Whether a new round has begun and none of its containers exists yet.
+    pub fn is_restarting_all(&self) -> bool {
+        let mut current = specs(&self.pod).filter_map(|(spec, _)| self.current(&spec.name));
+        self.round > 0 && current.all(|instance| self.is_superseded(instance))
+    }
+
+    /// Whether an instance that has exited is followed by another one.
+    pub fn restarts_after(&self, role: Role, ended: &cri::Container) -> bool {
+        self.is_superseded(ended) || restarts::restarts_after(&self.pod, role, ended)
     }
 
     /// All instances whose process runs or may run.
@@ -406,6 +430,7 @@ impl State {
     /// What a look at a container has found.
     pub fn on_container(&mut self, found: cri::Container, now: Timestamp) {
         let name = found.name.clone();
+        self.round = self.round.max(restarts::round(&found));
         let instances = self.containers.entry(name.clone()).or_default();
         let ended = match instances.iter_mut().find(|c| c.id == found.id) {
             Some(known) => merge(known, found),
@@ -449,11 +474,21 @@ impl State {
         // One that never started has run for no time.
         let started = time(current.started_at).unwrap_or(ended);
         let ran = ended.duration_since(started).as_secs();
+        // Sidecars that are stopped because the pod has ended must not start it again.
+        let restarts_all = restarts::restarts_all(&self.pod, current)
+            && !self.is_superseded(current)
+            && self.ending.is_none()
+            && !super::status::is_terminal(self);
+        let is_outdated = find(&self.pod, name).is_some_and(|(spec, _)| is_outdated(current, spec));
         let next = match self.backoff.get(name) {
+            _ if is_outdated => BackOff::nth(0, ended),
             // Ends that a former process of ours has counted show in the attempt.
             None => BackOff::nth(current.attempt.saturating_add(1).min(8), ended),
             previous => BackOff::after(previous.copied(), ended, ran),
         };
+        if restarts_all {
+            (self.round, self.round_due) = (self.round + 1, Some(next.due));
+        }
         self.backoff.insert(name.to_owned(), next);
         self.images.remove(name);
         self.probes.remove(name);
@@ -580,6 +615,12 @@ fn merge(known: &mut cri::Container, found: cri::Container) -> bool {
         known.sandbox = sandbox;
     }
     ended
+}
+
+/// Whether an instance was created from another definition than `spec`, such as another image.
+pub fn is_outdated(instance: &cri::Container, spec: &Container) -> bool {
+    let hash = instance.annotations.get(super::labels::HASH);
+    hash.is_some_and(|hash| *hash != super::start::hash(spec))
 }
 
 /// Whether a process of the container may be alive.

@@ -4,7 +4,7 @@ use super::admission::Rejection;
 use super::mounted::told;
 use super::resize;
 use super::resources::qos_class;
-use super::restarts::restarts_after;
+use super::restarts;
 use super::state::{Ending, ImageState, State, Volumes, after, may_run, time};
 use crate::dra;
 use crate::pod::containers::{Role, ephemeral, init_role, specs};
@@ -28,13 +28,14 @@ pub struct Node {
 }
 
 /// Conditions that are the kubelet's to write; all others belong to somebody else.
-pub const OWN_CONDITIONS: [&str; 6] = [
+pub const OWN_CONDITIONS: [&str; 7] = [
     "PodReadyToStartContainers",
     "Initialized",
     "Ready",
     "ContainersReady",
     resize::PENDING,
     resize::IN_PROGRESS,
+    restarts::CONDITION,
 ];
 
 /// The status of a pod at `now`.
@@ -42,7 +43,8 @@ pub fn status(state: &State, node: &Node, now: Timestamp) -> PodStatus {
     let pod = &state.pod;
     let before = pod.status.as_ref();
     let (mut init, mut main) = (Vec::new(), Vec::new());
-    for (spec, role) in specs(pod) {
+    // A rejected pod has no container statuses, so that `kubectl get` shows the reason.
+    for (spec, role) in specs(pod).filter(|_| state.rejection.is_none()) {
         let status = container_status(state, spec, role, now);
         if role == Role::Main { main.push(status) } else { init.push(status) }
     }
@@ -62,7 +64,7 @@ pub fn status(state: &State, node: &Node, now: Timestamp) -> PodStatus {
         start_time: Some(
             before.and_then(|s| s.start_time.clone()).unwrap_or(Time(seconds(state.since))),
         ),
-        container_statuses: Some(main),
+        container_statuses: (!main.is_empty()).then_some(main),
         init_container_statuses: (!init.is_empty()).then_some(init),
         ephemeral_container_statuses: (!added.is_empty()).then_some(added),
         qos_class: Some(
@@ -115,7 +117,7 @@ pub fn is_terminal(state: &State) -> bool {
     }
     let ended = |spec: &Container, role| {
         let current = state.current(&spec.name);
-        current.filter(|c| c.state == Cri::Exited && !restarts_after(pod, role, c))
+        current.filter(|c| c.state == Cri::Exited && !state.restarts_after(role, c))
     };
     let mut regular = specs(pod).filter(|(_, role)| *role == Role::Init);
     if regular.any(|(spec, role)| ended(spec, role).is_some_and(|c| c.exit_code != 0)) {
@@ -156,7 +158,12 @@ fn pod_ips(state: &State, node: &Node) -> Vec<String> {
     let host = spec_of(state).and_then(|s| s.host_network) == Some(true);
     match &state.sandbox {
         Some(_) if host => node.ips.clone(),
-        Some(sandbox) if !sandbox.ips.is_empty() => sandbox.ips.clone(),
+        Some(sandbox) if !sandbox.ips.is_empty() => {
+            // The API accepts one address of each family.
+            let (first, is_ipv6) = (&sandbox.ips[0], |ip: &String| ip.contains(':'));
+            let second = sandbox.ips.iter().find(|ip| is_ipv6(ip) != is_ipv6(first));
+            [first].into_iter().chain(second).cloned().collect()
+        }
         _ => {
             let known = state.pod.status.as_ref().and_then(|s| s.pod_ips.as_ref());
             let ended = state.ending.is_some() || is_terminal(state);
@@ -186,7 +193,7 @@ fn phase(state: &State) -> String {
     if let Some(last @ ("Succeeded" | "Failed")) = before {
         return last.to_owned();
     }
-    let unfinished = if has_run_main(state) { "Running" } else { "Pending" };
+    let unfinished = if all_started_once(state) { "Running" } else { "Pending" };
     // A final phase hands the pod's claimed devices to others.
     if dra::has_claims(&state.pod) && !state.released {
         return unfinished.to_owned();
@@ -210,9 +217,12 @@ fn phase(state: &State) -> String {
     phase.to_owned()
 }
 
-fn has_run_main(state: &State) -> bool {
-    let mut mains = specs(&state.pod).filter(|(_, role)| *role == Role::Main);
-    mains.any(|(spec, _)| state.current(&spec.name).is_some_and(|c| c.state != Cri::Created))
+/// Whether every main container has started at least once.
+fn all_started_once(state: &State) -> bool {
+    let instances = |spec: &Container| state.containers.get(&spec.name).into_iter().flatten();
+    let mut mains = specs(&state.pod).filter(|(_, role)| *role == Role::Main).peekable();
+    mains.peek().is_some()
+        && mains.all(|(spec, _)| instances(spec).any(|c| c.state != Cri::Created))
 }
 
 /// A pod that was stopped before it ran has failed too.
@@ -239,7 +249,23 @@ fn conditions(state: &State, phase: &str, now: Timestamp) -> Vec<PodCondition> {
         ("ContainersReady", containers),
     ];
     let lasting = entries.map(|(name, value)| condition(state, name, value, now));
-    lasting.into_iter().chain(resizing(state, now)).chain(disrupted(state, now)).collect()
+    let optional = disrupted(state, now).into_iter().chain(restarting_all(state, now));
+    lasting.into_iter().chain(resizing(state, now)).chain(optional).collect()
+}
+
+/// The condition of a pod that has a `RestartAllContainers` rule.
+fn restarting_all(state: &State, now: Timestamp) -> Option<PodCondition> {
+    if !restarts::may_restart_all(&state.pod) {
+        return None;
+    }
+    if state.ending.is_some() || !state.is_restarting_all() {
+        return Some(condition(state, restarts::CONDITION, Err(None), now));
+    }
+    Some(PodCondition {
+        reason: Some("RestartAllContainersStarted".into()),
+        message: Some("container exited with restart policy rule".into()),
+        ..condition(state, restarts::CONDITION, Ok(()), now)
+    })
 }
 
 /// Tells a Job that its pod has not failed by itself.
@@ -299,7 +325,8 @@ fn names(list: &[&str]) -> String {
 }
 
 fn initialized(state: &State, phase: &str) -> Verdict {
-    if phase == "Succeeded" || has_started_main(state) {
+    let was_initialized = state.round > 0 && all_started_once(state);
+    if phase == "Succeeded" || has_started_main(state) || was_initialized {
         return Ok(());
     }
     let pending = |spec: &Container, role| match (role, state.current_here(&spec.name)) {
@@ -324,7 +351,8 @@ fn containers_ready(state: &State, phase: &str) -> Verdict {
         "Failed" => return Err(Some(("PodFailed".into(), String::new()))),
         _ => {}
     }
-    if state.ending.is_some() {
+    // A deleted pod stays ready while its probes pass, so that its endpoint keeps serving.
+    if state.ending.is_some_and(|ending| ending != Ending::Deleted) {
         return Err(Some(("PodTerminating".into(), "the pod is being stopped".into())));
     }
     let unready: Vec<_> = specs(&state.pod)
@@ -432,7 +460,7 @@ fn waiting(
     if current.is_some_and(may_run) || (state.ending.is_some() && current.is_some()) {
         return None;
     }
-    if current.is_some_and(|c| !restarts_after(&state.pod, role, c)) {
+    if current.is_some_and(|c| !state.restarts_after(role, c)) {
         return None;
     }
     if let Some(failed @ ImageState::Failed { .. }) = state.images.get(&spec.name) {
@@ -440,6 +468,9 @@ fn waiting(
     }
     if let Some(error) = state.start_errors.get(&spec.name) {
         return Some(wait(&error.reason, &error.message));
+    }
+    if current.is_some_and(|c| state.is_superseded(c)) {
+        return Some(wait("RestartingAllContainers", ""));
     }
     if current.is_some() {
         return crash_loop(state, spec, now);

@@ -5,11 +5,11 @@
 
 use super::actions::{Job, Outcome, ReportError};
 use super::admission::Rejection;
+use super::backoff::BackOff;
 use super::evicted::Eviction;
 use super::plan::{Action, plan};
-use super::probes::{self, Failure, Kind, Timing};
+use super::probes::{self, Failure, Kind, Success, Timing};
 use super::resources::{Amount, pod_requests};
-use super::restarts::restarts_after;
 use super::state::{Ending, ImageState, State, after, may_run};
 use super::status::{self, Node};
 use super::{resize, volumes};
@@ -69,7 +69,7 @@ pub enum News {
         /// Which probe.
         kind: Kind,
         /// What it said.
-        result: Result<String, Failure>,
+        result: Result<Success, Failure>,
     },
 }
 
@@ -286,22 +286,18 @@ impl Worker {
         {
             return allocations.free(&uid);
         }
-        if state.desired != state.allocated {
-            let place = &self.context.place;
-            let capacity =
-                Amount { cpu_milli: Some(place.node_cpu_milli), memory: Some(place.node_memory) };
-            let wanted = resize::with(&state.pod, &state.desired);
-            let fits = |taken| resize::admit(&wanted, capacity, taken);
-            match allocations.allocate(&uid, pod_requests(&wanted), fits) {
-                Ok(()) => return state.allocate(),
-                Err(pending) => state.resize_pending = Some(pending),
-            }
-        } else {
+        allocations.record(&uid, pod_requests(&state.pod));
+        if state.desired == state.allocated {
             state.resize_pending = None;
+            return allocations.withdraw(&uid);
         }
-        // What is allocated already needs nobody's leave.
-        let _ = allocations
-            .allocate(&uid, pod_requests(&state.pod), |_| Ok::<_, std::convert::Infallible>(()));
+        let place = &self.context.place;
+        let capacity =
+            Amount { cpu_milli: Some(place.node_cpu_milli), memory: Some(place.node_memory) };
+        match allocations.resize(&resize::with(&state.pod, &state.desired), capacity) {
+            Ok(()) => state.allocate(),
+            Err(pending) => state.resize_pending = Some(pending),
+        }
     }
 
     fn check_deadline(&mut self, now: Timestamp) {
@@ -324,6 +320,7 @@ impl Worker {
             context: self.context.clone(),
             pod: self.state.pod.clone(),
             sandbox: self.state.sandbox.clone(),
+            round: self.state.round,
             terminating: self.terminating.clone(),
             known: self.state.known_status().cloned(),
         }
@@ -381,6 +378,7 @@ impl Worker {
                 if old != container.image {
                     self.state.images.remove(&container.name);
                     self.state.start_errors.remove(&container.name);
+                    self.state.backoff.insert(container.name.clone(), BackOff::nth(0, now));
                 }
             }
         }
@@ -476,18 +474,24 @@ impl Worker {
         });
     }
 
-    fn on_probe(&mut self, container: &str, id: &str, kind: Kind, result: Result<String, Failure>) {
+    fn on_probe(
+        &mut self,
+        container: &str,
+        id: &str,
+        kind: Kind,
+        result: Result<Success, Failure>,
+    ) {
         if let Ok(_) | Err(Failure::Failed(_)) = &result {
             self.state.on_probe(container, id, kind, result.is_ok());
         }
-        let Err(failure) = result else { return };
-        let what = match &failure {
-            Failure::Failed(_) => "failed",
-            _ => "errored and resulted in unknown state",
+        let (reason, what, text) = match &result {
+            Ok(Success { warning: None }) => return,
+            Ok(Success { warning: Some(text) }) => ("ProbeWarning", "warning", text.as_str()),
+            Err(Failure::Failed(text)) => ("Unhealthy", "failed", text.as_str()),
+            Err(other) => ("Unhealthy", "errored and resulted in unknown state", other.text()),
         };
-        let message = format!("{} probe {what}: {}", kind.word(), failure.text());
-        let pod = self.state.pod.clone();
-        self.context.recorder.pod(&pod, Some(container), EventType::Warning, "Unhealthy", message);
+        let (pod, message) = (&self.state.pod, format!("{} probe {what}: {text}", kind.word()));
+        self.context.recorder.pod(pod, Some(container), EventType::Warning, reason, message);
     }
 
     // --- outcomes ---
@@ -637,7 +641,7 @@ impl Worker {
         let waits = self.state.backoff.get(name).is_some_and(|b| b.delay_seconds > 0);
         let restarts = find(&self.state.pod, name)
             .zip(self.state.current(name))
-            .is_some_and(|((_, role), c)| restarts_after(&self.state.pod, role, c));
+            .is_some_and(|((_, role), c)| self.state.restarts_after(role, c));
         if waits && restarts {
             let pod = &self.state.pod;
             let message = format!(
@@ -689,13 +693,19 @@ impl Worker {
     fn sync_probes(&mut self) {
         let pod = self.state.pod.clone();
         let mut wanted = BTreeMap::new();
-        for (spec, _) in specs(&pod).filter(|_| self.state.ending.is_none()) {
+        // Nothing is restarted in a terminating pod, but its readiness still decides about traffic.
+        let kinds: &[Kind] = match self.state.ending {
+            None => &[Kind::Startup, Kind::Liveness, Kind::Readiness],
+            Some(Ending::Deleted) => &[Kind::Readiness],
+            Some(_) => &[],
+        };
+        for (spec, _) in specs(&pod) {
             let current = self.state.current_here(&spec.name);
             let Some(current) = current.filter(|c| c.state == ContainerState::Running) else {
                 continue;
             };
             let started = self.state.is_started(spec, current);
-            for kind in [Kind::Startup, Kind::Liveness, Kind::Readiness] {
+            for &kind in kinds {
                 if kind.of(spec).is_some() && (kind == Kind::Startup) != started {
                     wanted.insert((spec.name.clone(), kind), current.id.clone());
                 }

@@ -11,12 +11,15 @@ use k8s_openapi::api::authorization::v1::{
 };
 use kube::api::{Api, PostParams};
 
-/// The subresource of the node that a path stands for; none if it is for administrators alone.
-pub fn subresource(path: &str) -> Option<&'static str> {
+/// The node subresources of which a caller needs one to read a path; empty if it is for administrators only.
+pub fn subresources(path: &str) -> &'static [&'static str] {
     match path.split('/').nth(1) {
-        Some("metrics") => Some("metrics"),
-        Some("stats") => Some("stats"),
-        _ => None,
+        Some("metrics") => &["metrics"],
+        Some("stats") => &["stats"],
+        Some("logs") => &["log"],
+        Some("healthz") => &["healthz", "proxy"],
+        Some("pods" | "runningpods") => &["pods", "proxy"],
+        _ => &[],
     }
 }
 
@@ -28,7 +31,7 @@ pub async fn authorize(
     context: &Context,
     caller: &Caller,
     headers: &HeaderMap,
-    subresource: &str,
+    subresources: &[&str],
 ) -> Result<(), Response<Body>> {
     let failed = |error: kube::Error| text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string());
     let caller = match bearer(headers) {
@@ -38,9 +41,12 @@ pub async fn authorize(
     };
     let Some(caller) = caller else { return Err(text(StatusCode::UNAUTHORIZED, "Unauthorized")) };
     let user = caller.user.clone();
-    if is_allowed(context, caller, subresource).await.map_err(failed)? {
-        return Ok(());
+    for subresource in subresources {
+        if is_allowed(context, caller.clone(), subresource).await.map_err(failed)? {
+            return Ok(());
+        }
     }
+    let subresource = subresources.join(" ");
     let why = format!(
         "Forbidden (user={user}, verb=get, resource=nodes, subresource(s)=[{subresource}])\n"
     );

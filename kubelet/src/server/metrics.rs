@@ -1,6 +1,7 @@
 //! What monitors ask: the agent's own counts, the list of pods, and what is used.
 
 use super::{Body, Shared, full, json, text, with_type};
+use crate::pod::labels::{POD_NAME, POD_NAMESPACE, POD_UID};
 use crate::usage::{self, measure};
 use http::{Response, StatusCode};
 use prometheus_client::encoding::text::encode;
@@ -22,6 +23,28 @@ pub fn pods(shared: &Shared) -> Response<Body> {
         .filter_map(|pod| serde_json::to_value(pod.as_ref()).ok())
         .collect();
     json(&value!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items}))
+}
+
+/// The pods that have a running container, according to the runtime.
+pub async fn running_pods(shared: &Shared) -> Response<Body> {
+    let containers = match shared.context.runtime.list_containers().await {
+        Ok(containers) => containers,
+        Err(error) => return text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
+    };
+    let mut pods = std::collections::BTreeMap::<_, Vec<Value>>::new();
+    for container in containers.iter().filter(|c| c.state == ContainerState::Running) {
+        let pod = [POD_NAMESPACE, POD_NAME, POD_UID].map(|label| container.labels.get(label));
+        pods.entry(pod)
+            .or_default()
+            .push(value!({"name": container.name, "image": container.image}));
+    }
+    let items = pods.into_iter().map(|([namespace, name, uid], containers)| {
+        let metadata = value!({"namespace": namespace, "name": name, "uid": uid});
+        value!({"metadata": metadata, "spec": {"containers": containers}})
+    });
+    json(
+        &value!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": Vec::from_iter(items)}),
+    )
 }
 
 pub async fn metrics(shared: &Shared) -> Response<Body> {

@@ -9,6 +9,7 @@ mod access;
 mod images;
 mod logs;
 mod metrics;
+mod node_logs;
 mod stream;
 mod tls;
 mod volumes;
@@ -138,11 +139,9 @@ async fn admit(
     if caller.is_master() {
         return Ok(());
     }
-    match access::subresource(request.uri().path()) {
-        Some(subresource) => {
-            access::authorize(&shared.context, caller, request.headers(), subresource).await
-        }
-        None => Err(text(StatusCode::FORBIDDEN, "only system:masters may ask here\n")),
+    match access::subresources(request.uri().path()) {
+        [] => Err(text(StatusCode::FORBIDDEN, "only system:masters may access this path\n")),
+        any => access::authorize(&shared.context, caller, request.headers(), any).await,
     }
 }
 
@@ -178,7 +177,19 @@ async fn handle(request: Request<Incoming>, shared: Shared) -> Response<Body> {
         ["volumes", name] => volumes::serve(&shared, name, request).await,
         ["images"] if is_get => images::list(&shared).await,
         ["images"] if request.method() == Method::POST => images::load(&shared, request).await,
-        ["pods"] if is_get => metrics::pods(&shared),
+        ["pods"] | ["pods", ""] if is_get => metrics::pods(&shared),
+        ["runningpods"] | ["runningpods", ""] if is_get => metrics::running_pods(&shared).await,
+        ["logs", ..] if Query::of(&request).get("query").is_some() => {
+            text(StatusCode::BAD_REQUEST, "log queries are not supported; request a file\n")
+        }
+        ["logs", path @ ..] if is_get => {
+            match node_logs::read(node_logs::ROOT.as_ref(), &path.join("/")) {
+                Ok(content) => {
+                    with_type(StatusCode::OK, "text/plain; charset=utf-8", streamed(content))
+                }
+                Err((status, why)) => text(status, why),
+            }
+        }
         ["metrics"] if is_get => metrics::metrics(&shared).await,
         ["metrics", "resource"] if is_get => metrics::resource(&shared).await,
         ["metrics", "cadvisor"] if is_get => metrics::cadvisor(&shared).await,

@@ -6,6 +6,7 @@ mod devices;
 mod dra;
 mod eviction;
 mod images;
+mod lifecycle;
 mod limits;
 mod runtime;
 mod shutdown;

@@ -154,7 +154,17 @@ async fn only_masters_of_the_own_ca_may_ask() {
     assert!(get(port, &pki, masters.clone(), "/healthz").await.ends_with("ok"));
     assert!(get(port, &pki, Some(pki.issue("system:nodes")), "/pods").await.contains(" 403 "));
     assert_eq!(get(port, &pki, Some(other.issue("system:masters")), "/pods").await, "refused");
-    assert!(get(port, &pki, None, "/pods").await.contains(" 403 "));
+    assert!(get(port, &pki, None, "/pods").await.contains(" 401 "));
+    assert!(get(port, &pki, None, "/images").await.contains(" 403 "));
+    for (path, subresources) in [("/healthz", "[healthz proxy]"), ("/logs/", "[log]")] {
+        let denied = get(port, &pki, Some(pki.issue("system:nodes")), path).await;
+        assert!(denied.contains(subresources), "{denied}");
+    }
+    let running = get(port, &pki, masters.clone(), "/runningpods/").await;
+    assert!(
+        running.contains(r#""name":"web""#) && running.contains(r#""name":"app""#),
+        "{running}"
+    );
     assert!(get(port, &pki, masters.clone(), "/pods").await.contains("\"name\":\"web\""));
 
     let resource = get(port, &pki, masters.clone(), "/metrics/resource").await;

@@ -28,7 +28,7 @@ use nfs::Export;
 use nix::mount::{MsFlags, mount};
 use ownership::Group;
 use rkube_api::claims::claim_name;
-use source::{Source, files_path, is_shown};
+use source::{Source, is_shown};
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
@@ -37,8 +37,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub use payload::token_seconds;
-pub use source::device_path;
-pub use subpath::mount_sub_path;
+pub use source::{device_path, files_path};
+pub use subpath::{mount_sub_path, open_beneath};
 pub use writer::{Payload, PayloadFile, write_atomically};
 
 /// Where a volume is to be found on the node.

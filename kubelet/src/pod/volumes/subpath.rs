@@ -90,6 +90,22 @@ fn try_find(volume: &Path, sub_path: &str) -> io::Result<OwnedFd> {
     make_inside(open_inside(volume, &found.there)?, &found.missing, volume)
 }
 
+/// Opens an existing file or directory for reading. Links must stay inside `root`.
+///
+/// # Errors
+/// The path does not exist, leads outside `root`, or is a special file, which could block the reader.
+pub fn open_beneath(root: &Path, path: &str) -> io::Result<fs::File> {
+    let found = resolve(root, path)?;
+    if !found.missing.as_os_str().is_empty() {
+        return Err(Errno::ENOENT.into());
+    }
+    let opened = open_inside(root, &found.there)?;
+    if ![SFlag::S_IFREG, SFlag::S_IFDIR].contains(&kind(&fstat(&opened)?)) {
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"));
+    }
+    fs::File::open(fd_path(&opened))
+}
+
 /// A path without links, relative to the volume.
 #[derive(Debug, PartialEq, Eq)]
 struct Found {
@@ -141,7 +157,7 @@ fn open_inside(volume: &Path, relative: &Path) -> io::Result<OwnedFd> {
 
 /// Makes folders that whoever may write to the volume may write to as well.
 fn make_inside(mut at: OwnedFd, missing: &Path, volume: &Path) -> io::Result<OwnedFd> {
-    let mode = fs::metadata(volume)?.mode() & 0o2777;
+    let mode = fs::metadata(volume)?.mode() & 0o7777;
     for name in missing {
         let is_new = match mkdirat(&at, name, Mode::from_bits_truncate(mode)) {
             Ok(()) => true,
@@ -195,10 +211,10 @@ mod tests {
     #[test]
     fn made_folders_are_as_open_as_the_volume() {
         let dir = tempfile::tempdir().unwrap();
-        fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o2777)).unwrap();
+        fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o3777)).unwrap();
         find(dir.path(), "new/deep").unwrap();
         for made in ["new", "new/deep"] {
-            assert_eq!(fs::metadata(dir.path().join(made)).unwrap().mode() & 0o7777, 0o2777);
+            assert_eq!(fs::metadata(dir.path().join(made)).unwrap().mode() & 0o7777, 0o3777);
         }
     }
 
