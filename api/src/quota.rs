@@ -22,7 +22,8 @@ const PLAIN_COUNTS: [&str; 7] = [
 const MEASURES: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
 const OF_CLASS: &str = ".storageclass.storage.k8s.io/";
 const OF_DEVICE_CLASS: &str = ".deviceclass.resource.k8s.io/devices";
-const RESOURCE_CLAIMS: &str = "resourceclaims.resource.k8s.io";
+/// ResourceClaims in the store's keys.
+pub const RESOURCE_CLAIMS: &str = "resourceclaims.resource.k8s.io";
 /// What a request for all devices counts as: the most that a claim can hold.
 const MAX_DEVICES: i64 = 32;
 
@@ -63,6 +64,11 @@ pub fn source(name: &str) -> Option<&str> {
         || name.starts_with("limits.")
         || name.starts_with("hugepages-");
     measured.then_some("pods")
+}
+
+/// Whether the usage of a resource depends on the content of its objects, not only on their number.
+pub fn is_measured(resource: &str) -> bool {
+    matches!(resource, "pods" | "services" | "persistentvolumeclaims" | RESOURCE_CLAIMS)
 }
 
 /// What an object of a resource uses.

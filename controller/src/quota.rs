@@ -11,6 +11,7 @@ use crate::resources::{Resource, changes, discover, keep_looking};
 use async_trait::async_trait;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, ResourceQuota, Service};
+use k8s_openapi::api::resource::v1::ResourceClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Api;
 use kube::api::{ApiResource, DynamicObject, ListParams};
@@ -89,6 +90,7 @@ struct Quotas {
     pods: Store<Pod>,
     services: Store<Service>,
     claims: Store<PersistentVolumeClaim>,
+    resource_claims: Store<ResourceClaim>,
     served: Served,
     /// The kinds of which only the number counts, as far as a quota has asked for them.
     counted: Mutex<BTreeMap<String, Arc<dyn MetaSource>>>,
@@ -109,6 +111,7 @@ pub(crate) async fn start(ctx: Context) {
         pods: fed(&ctx, &queue, &quotas).await,
         services: fed(&ctx, &queue, &quotas).await,
         claims: fed(&ctx, &queue, &quotas).await,
+        resource_claims: fed(&ctx, &queue, &quotas).await,
         served: served.clone(),
         counted: Mutex::default(),
         ctx: ctx.clone(),
@@ -165,6 +168,7 @@ impl Quotas {
             "pods" => values(&self.pods, namespace),
             "services" => values(&self.services, namespace),
             "persistentvolumeclaims" => values(&self.claims, namespace),
+            quota::RESOURCE_CLAIMS => values(&self.resource_claims, namespace),
             _ => {
                 let Some(kind) = self.kind(resource) else { return Some(Vec::new()) };
                 let source = self.counted(resource, &kind);
@@ -181,7 +185,7 @@ impl Quotas {
         let client = self.ctx.client.kube().clone();
         let api: Api<DynamicObject> = Api::namespaced_with(client, namespace, &kind);
         let all = ListParams::default();
-        if matches!(resource, "pods" | "services" | "persistentvolumeclaims") {
+        if quota::is_measured(resource) {
             return Ok(api.list(&all).await?.items.into_iter().map(|object| object.data).collect());
         }
         Ok(vec![Value::Null; api.list_metadata(&all).await?.items.len()])

@@ -103,9 +103,9 @@ fn refusals() {
             m,
             STRATEGIC,
             r#"{"metadata":{"ownerReferences":[{"name":"x"}]}}"#,
-            500,
-            "",
-            "map: map[name:x] does not contain declared merge key: uid",
+            422,
+            "Invalid",
+            "*ConfigMap \"m\" is invalid: [metadata.ownerReferences[0].apiVersion",
         ),
         (
             "PATCH",

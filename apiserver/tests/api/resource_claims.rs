@@ -159,16 +159,15 @@ async fn a_quota_limits_the_devices_of_a_class() {
     };
     let all = json!({"name": "r", "exactly": {"deviceClassName": "gpu", "allocationMode": "All"}});
     assert!(create("all", all).await.refused(403, "Forbidden").contains("devices=32"));
-    let alternatives = [("a", 5), ("b", 2)]
+    let alternatives = [("a", 4), ("b", 2)]
         .map(|(name, count)| json!({"name": name, "deviceClassName": "gpu", "count": count}));
-    create("five", json!({"name": "r", "firstAvailable": alternatives})).await.expect(201);
+    create("four", json!({"name": "r", "firstAvailable": alternatives})).await.expect(201);
     let one = one_device()["devices"]["requests"][0].take();
+    create("fifth", one.clone()).await.expect(201);
     create("sixth", one.clone()).await.refused(403, "Forbidden");
-    admin.delete(&format!("{CLAIMS}/five")).await.expect(200);
-    admin
-        .until(quotas, |quotas| {
-            quotas[0]["status"]["used"]["gpu.deviceclass.resource.k8s.io/devices"] == "0"
-        })
-        .await;
+    // After a deletion, the controller counts the devices of the remaining claims.
+    admin.delete(&format!("{CLAIMS}/fifth")).await.expect(200);
+    let used = json!({"gpu.deviceclass.resource.k8s.io/devices": "4"});
+    admin.until(quotas, |quotas| quotas[0]["status"]["used"] == used).await;
     create("sixth", one).await.expect(201);
 }
