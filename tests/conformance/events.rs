@@ -64,18 +64,20 @@ async fn one_event(scene: &Scene<'_>) -> Result<()> {
         let found = rest.items(&selected).await?;
         ensure!(found.len() == 1 && found[0]["metadata"]["name"] == "event-test", "{selected}");
     }
-    lives(scene, &rest, "events.k8s.io/v1", "note").await
+    // In this version, only the series of an event may change.
+    let patch = json!({"series": {"count": 2, "lastObservedTime": TIME}});
+    lives(scene, &rest, "events.k8s.io/v1", patch).await
 }
 
 async fn one_core_event(scene: &Scene<'_>) -> Result<()> {
     let rest = scene.rest();
     let path = scene.path("v1", "events");
     rest.create(&path, &core_event(scene.namespace(), "event-test")).await?;
-    lives(scene, &rest, "v1", "message").await
+    lives(scene, &rest, "v1", json!({"message": "This is a test event - patched"})).await
 }
 
 /// Found everywhere, patched, given a series, deleted, and nothing else changes on the way.
-async fn lives(scene: &Scene<'_>, rest: &Rest, version: &str, note: &str) -> Result<()> {
+async fn lives(scene: &Scene<'_>, rest: &Rest, version: &str, patch: Value) -> Result<()> {
     let label = format!("labelSelector=testevent%3D{}", scene.namespace());
     let everywhere = format!("{}?{label}", crate::wire::collection(version, "", "events"));
     let here = format!("{}?{label}", scene.path(version, "events"));
@@ -84,9 +86,10 @@ async fn lives(scene: &Scene<'_>, rest: &Rest, version: &str, note: &str) -> Res
     }
     let path = format!("{}/event-test", scene.path(version, "events"));
     let mut wanted = rest.get(&path).await?;
-    let patch = json!({note: "This is a test event - patched"});
     rest.patch(&path, Patch::Strategic, &patch).await?;
-    wanted[note] = patch[note].clone();
+    for (field, value) in patch.as_object().into_iter().flatten() {
+        wanted[field] = value.clone();
+    }
     let patched = rest.get(&path).await?;
     ensure!(settled(patched.clone()) == settled(wanted.clone()), "{patched} and not {wanted}");
     wanted["series"] = json!({"count": 100, "lastObservedTime": TIME});

@@ -177,14 +177,18 @@ impl Run<'_> {
         let status = format!("{}/status", self.one(created)?);
         patch["metadata"]["annotations"]["patchedstatus"] = "true".into();
         let patched = self.rest.patch(&status, Patch::Merge, &patch).await?;
-        is_in(&patched, &patch)?;
         let updated = self
             .rest
             .update(&status, |object| {
                 object["metadata"]["annotations"]["updatedstatus"] = "true".into();
             })
             .await?;
-        is_in(&updated, &json!({"metadata": {"annotations": {"updatedstatus": "true"}}}))?;
+        let ignores_metadata =
+            ["resourceclaims", "validatingadmissionpolicies", "volumeattachments"];
+        for (object, key) in [(&patched, "patchedstatus"), (&updated, "updatedstatus")] {
+            let is_set = object["metadata"]["annotations"][key] == "true";
+            ensure!(is_set != ignores_metadata.contains(&self.kind.plural), "{key} in {object}");
+        }
         let read = self.rest.get(&status).await?;
         is_in(&read, &json!({"status": patch["status"].clone()}))
     }
