@@ -7,6 +7,7 @@ use crate::flags::GlobalFlags;
 use crate::io::Io;
 use crate::kubeconfig::Kubeconfig;
 use jiff::Timestamp;
+use std::sync::atomic::AtomicBool;
 use tokio::sync::OnceCell;
 
 /// One run of rkubectl.
@@ -20,6 +21,8 @@ pub struct Context {
     discovered: OnceCell<Vec<ApiResource>>,
     known: Vec<ApiResource>,
     now: Option<Timestamp>,
+    /// Whether a YAML document has been printed, so that the next one needs a separator.
+    pub printed_yaml: AtomicBool,
 }
 
 impl Context {
@@ -33,6 +36,7 @@ impl Context {
             discovered: OnceCell::new(),
             known: discovery::well_known().collect(),
             now: None,
+            printed_yaml: AtomicBool::new(false),
         }
     }
 

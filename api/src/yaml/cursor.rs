@@ -96,6 +96,13 @@ impl<'t> Cursor<'t> {
         Some(c)
     }
 
+    /// Skips a byte-order mark at the start of a line, as `cat` of two files leaves it. It takes no column.
+    pub fn skip_byte_order_mark(&mut self) {
+        if self.column() == 0 && self.starts_with("\u{feff}") {
+            self.offset += '\u{feff}'.len_utf8();
+        }
+    }
+
     /// Goes over blanks and tabs if nothing but a comment stands behind them in this line.
     pub fn skip_blank_rest(&mut self) -> bool {
         let rest = self.text.as_bytes()[self.offset..].iter();

@@ -95,8 +95,9 @@ pub fn parse_documents(text: &str) -> Result<Vec<Document>, YamlError> {
 pub fn parse_value(text: &str) -> Result<Value, YamlError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     if text.trim_start().starts_with('{')
-        && let Ok(value) = serde_json::from_str(text)
+        && let Ok(mut value) = serde_json::from_str(text)
     {
+        make_integers(&mut value);
         return Ok(value);
     }
     Ok(parse_yaml(text, Places::Forgotten)?.into_iter().next().map_or(Value::Null, |d| d.value))
@@ -120,7 +121,32 @@ pub fn parse_plain(text: &str) -> Result<Value, String> {
     resolve_plain(text)
 }
 
+/// Replaces the byte-order marks outside of JSON strings by as many bytes of spaces.
+fn blank_marks(json: &str) -> String {
+    let (mut out, mut in_string, mut escaped) = (String::with_capacity(json.len()), false, false);
+    for c in json.chars() {
+        in_string ^= c == '"' && !escaped;
+        escaped = c == '\\' && !escaped;
+        if c == '\u{feff}' && !in_string { out.push_str("   ") } else { out.push(c) }
+    }
+    out
+}
+
+/// Turns `80.0` into `80`, as Go does when it decodes and encodes JSON.
+fn make_integers(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(make_integers),
+        Value::Object(fields) => fields.values_mut().for_each(make_integers),
+        Value::Number(number) if number.is_f64() => {
+            *value = number.as_f64().and_then(from_float).unwrap_or_default();
+        }
+        _ => {}
+    }
+}
+
 fn parse_json(text: &str) -> Result<Vec<Document>, YamlError> {
+    // Files that were joined with `cat` each have their byte-order mark. Spaces keep the offsets.
+    let text = &blank_marks(text);
     let mut stream = serde_json::Deserializer::from_str(text).into_iter::<Value>();
     let mut documents = Vec::new();
     loop {
@@ -128,7 +154,8 @@ fn parse_json(text: &str) -> Result<Vec<Document>, YamlError> {
         match stream.next() {
             None => break,
             Some(Ok(Value::Null)) => {}
-            Some(Ok(value)) => {
+            Some(Ok(mut value)) => {
+                make_integers(&mut value);
                 let (positions, twice) = (HashMap::new(), Vec::new());
                 documents.push(Document { value, line, positions, twice });
             }
@@ -560,7 +587,11 @@ fn float(plain: &str) -> Option<Value> {
     {
         return None;
     }
-    let value: f64 = plain.parse().ok()?;
+    from_float(plain.parse().ok()?)
+}
+
+/// An integer if the number is whole. None if JSON cannot represent it.
+fn from_float(value: f64) -> Option<Value> {
     if value.fract() == 0.0 && value.abs() < 9_007_199_254_740_992.0 {
         // Below 2^53 the conversion is exact.
         return Some(Value::from(value as i64));

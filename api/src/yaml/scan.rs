@@ -192,9 +192,7 @@ impl<'t> Scanner<'t> {
 
     fn skip_to_token(&mut self) {
         loop {
-            if self.cursor.column() == 0 && self.cursor.starts_with("\u{feff}") {
-                self.cursor.skip();
-            }
+            self.cursor.skip_byte_order_mark();
             // A tab never indents. kubectl refuses it in empty lines and behind a dash too, where it
             // does no harm.
             self.cursor.skip_blank_rest();

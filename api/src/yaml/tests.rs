@@ -248,3 +248,25 @@ proptest! {
         let _ = parse_documents(&text);
     }
 }
+
+#[test]
+fn files_joined_with_cat_may_each_have_a_byte_order_mark() {
+    for text in [
+        "\u{feff}a: x\n---\n\u{feff}b: 1\nc: 2\n",
+        "\u{feff}---\r\na: x\r\n\u{feff}---\r\nb: 1\r\nc: 2\r\n",
+        "\u{feff}a: |-\n  x\n\u{feff}# comment\n---\nb: 1\nc: 2\n",
+        "\u{feff}{\"a\": \"x\"}\u{feff}{\"b\": 1, \"c\": 2}",
+    ] {
+        let values: Vec<_> = parse_documents(text).unwrap().into_iter().map(|d| d.value).collect();
+        assert_eq!(values, [json!({"a": "x"}), json!({"b": 1, "c": 2})], "{text:?}");
+    }
+    let in_string = parse_documents("{\"a\": \"\\\"\u{feff}\"}").unwrap();
+    assert_eq!(in_string[0].value, json!({"a": "\"\u{feff}"}));
+}
+
+#[test]
+fn whole_numbers_in_json_are_integers() {
+    let (text, expected) = (r#"{"a": [80.0, 8e1, 0.5]}"#, json!({"a": [80, 80, 0.5]}));
+    assert_eq!(parse_documents(text).unwrap()[0].value, expected);
+    assert_eq!(parse_value(text).unwrap(), expected);
+}

@@ -9,8 +9,9 @@ use crate::cmd::error_places::with_places;
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::manifest::FileFlags;
+use crate::printers::Format;
 use crate::resource::{self, Info};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// Apply a configuration to a resource by file name or stdin.
 #[derive(clap::Args, Debug)]
@@ -82,20 +83,33 @@ pub async fn run(ctx: &Context, args: &ApplyArgs) -> Result<()> {
             "--dry-run=client doesn't work with --server-side (did you mean --dry-run=server instead?)",
         ));
     }
-    args.change.output.format(true)?;
+    let format = args.change.output.format(true)?;
     args.prune.check(args.selector.as_deref())?;
     let (infos, mut errors) = resource::valid_from_files(ctx, &args.files).await?;
     let infos = resource::only_selected(infos, args.selector.as_deref())?;
     if infos.is_empty() && errors.is_empty() {
         return Err(Error::msg("no objects passed to apply"));
     }
-    let mut applied = Vec::new();
+    // As in kubectl, a format that shows objects gets several of them as one List.
+    let as_list = infos.len() > 1 && !matches!(format, Format::Human { .. } | Format::Name);
+    let (mut applied, mut items) = (Vec::new(), Vec::new());
     for info in &infos {
         match apply_object(ctx, args, info).await {
-            Ok(uid) => applied.push((info.clone(), uid)),
+            Ok((object, outcome)) => {
+                let uid = object["metadata"]["uid"].as_str().unwrap_or("");
+                applied.push((info.clone(), uid.to_owned()));
+                match as_list {
+                    true => items.push(object),
+                    false => errors.extend(args.change.report(ctx, info, &object, outcome).err()),
+                }
+            }
             Err(e @ Error::Unreachable(_)) => return Err(e),
             Err(e) => errors.push(with_places(e, info)),
         }
+    }
+    if !items.is_empty() {
+        let list = json!({"apiVersion": "v1", "kind": "List", "metadata": {}, "items": items});
+        errors.extend(args.change.report(ctx, &infos[0], &list, "").err());
     }
     // After an error, objects that are in the manifests could look as if they were not.
     if args.prune.prune && errors.is_empty() {
@@ -105,19 +119,10 @@ pub async fn run(ctx: &Context, args: &ApplyArgs) -> Result<()> {
     Error::collect(errors)
 }
 
-/// Says what was done, and gives the object's uid.
-fn done(
-    ctx: &Context,
-    args: &ApplyArgs,
-    info: &Info,
-    object: &Value,
-    what: &str,
-) -> Result<String> {
-    args.change.report(ctx, info, object, what)?;
-    Ok(object["metadata"]["uid"].as_str().unwrap_or("").to_owned())
-}
+/// The object after the apply, and what happened to it.
+type Applied = (Value, &'static str);
 
-async fn apply_object(ctx: &Context, args: &ApplyArgs, info: &Info) -> Result<String> {
+async fn apply_object(ctx: &Context, args: &ApplyArgs, info: &Info) -> Result<Applied> {
     if args.server_side {
         return server_side(ctx, args, info).await;
     }
@@ -169,7 +174,7 @@ fn warn(ctx: &Context, info: &Info, current: &Value) {
     }
 }
 
-async fn create(ctx: &Context, args: &ApplyArgs, info: &Info, modified: &Value) -> Result<String> {
+async fn create(ctx: &Context, args: &ApplyArgs, info: &Info, modified: &Value) -> Result<Applied> {
     let mut object = modified.clone();
     if args.change.dry_run != DryRun::Client {
         let mut pairs = args.change.query("kubectl-client-side-apply");
@@ -180,7 +185,7 @@ async fn create(ctx: &Context, args: &ApplyArgs, info: &Info, modified: &Value) 
             .map_err(|e| resource::no_such_type(e, &info.resource))
             .map_err(|e| e.in_source("creating", info.source()))?;
     }
-    done(ctx, args, info, &object, "created")
+    Ok((object, "created"))
 }
 
 async fn update(
@@ -189,11 +194,11 @@ async fn update(
     info: &Info,
     modified: &Value,
     current: &Value,
-) -> Result<String> {
+) -> Result<Applied> {
     let (kind, patch) = patch_for(info, modified, current);
     let same = patch.as_object().is_some_and(serde_json::Map::is_empty);
     if same && args.change.dry_run != DryRun::Client {
-        return done(ctx, args, info, current, "unchanged");
+        return Ok((current.clone(), "unchanged"));
     }
     let mut object = current.clone();
     if args.change.dry_run == DryRun::Client {
@@ -208,7 +213,7 @@ async fn update(
             e.in_source(&doing, info.source())
         })?;
     }
-    done(ctx, args, info, &object, "configured")
+    Ok((object, "configured"))
 }
 
 fn describe(info: &Info) -> String {
@@ -231,14 +236,14 @@ async fn recreate(
     args: &ApplyArgs,
     info: &Info,
     modified: &Value,
-) -> Result<String> {
+) -> Result<Applied> {
     let http = ctx.http().await?;
     http.delete(&info.path(), &super::delete::options(None, "Background", false)).await?;
     super::delete::wait_gone(ctx, info, "", std::time::Duration::from_secs(300)).await?;
     create(ctx, args, info, modified).await
 }
 
-async fn server_side(ctx: &Context, args: &ApplyArgs, info: &Info) -> Result<String> {
+async fn server_side(ctx: &Context, args: &ApplyArgs, info: &Info) -> Result<Applied> {
     let mut object = info.object.clone();
     if let Some(annotations) =
         object["metadata"].get_mut("annotations").and_then(Value::as_object_mut)
@@ -268,7 +273,7 @@ async fn server_side(ctx: &Context, args: &ApplyArgs, info: &Info) -> Result<Str
             )),
         }
     }
-    done(ctx, args, info, &applied, "serverside-applied")
+    Ok((applied, "serverside-applied"))
 }
 
 fn explain_conflict(e: Error, info: &Info) -> Error {

@@ -3,9 +3,10 @@
 use crate::client::query;
 use crate::context::Context;
 use crate::error::{Error, Result};
-use crate::printers::output::OutputFlags;
+use crate::printers::output::{Format, OutputFlags};
 use crate::resource::Info;
 use serde_json::Value;
+use std::sync::atomic::Ordering;
 
 /// Whether a change is made, and where it is only tried.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -52,6 +53,9 @@ impl ChangeFlags {
     pub fn report(&self, ctx: &Context, info: &Info, object: &Value, done: &str) -> Result<()> {
         let format = self.output.format(true)?;
         let object = self.output.shown(object.clone());
+        if matches!(format, Format::Yaml) && ctx.printed_yaml.swap(true, Ordering::Relaxed) {
+            ctx.io.line("---");
+        }
         match format.render(&object, &info.shown())? {
             Some(text) => ctx.io.print(text),
             None => ctx.io.line(format!("{} {done}{}", info.shown(), self.suffix())),
