@@ -10,6 +10,7 @@ use rkube_apiserver::shared_keys::SharedKeys;
 use rkube_apiserver::snapshot_file::{self, Summary};
 use rkube_apiserver::store_setup::{self, REVISIONS_SKIPPED};
 use rkube_apiserver::{ApiServerConfig, HexId};
+use rkube_process::file::{PRIVATE, Replacement, sync_parent};
 use rkube_process::{folder, host};
 use std::fs::{File, OpenOptions};
 use std::io::Write;
@@ -48,70 +49,26 @@ pub async fn download(client: &kube::Client) -> Result<Body> {
 }
 
 async fn save(args: &SnapshotSaveArgs) -> Result<()> {
-    let part = Part::of(&args.file)?;
-    let client = client::admin(&args.admin).await?;
-    part.receive(download(&client).await?).await?;
-    let summary = snapshot_file::check(&part.path)?;
-    part.finish(&args.file)?;
+    ensure!(!args.file.is_dir(), "{} is a folder", args.file.display());
+    let writing = || format!("writing {}", args.file.display());
+    let replacement = Replacement::new(&args.file, PRIVATE).with_context(writing)?;
+    let mut body = download(&client::admin(&args.admin).await?).await?;
+    while let Some(frame) = body.frame().await {
+        if let Ok(data) = frame.context("receiving the snapshot")?.into_data() {
+            replacement.file().write_all(&data).with_context(writing)?;
+        }
+    }
+    let summary = snapshot_file::check(replacement.path())?;
+    replacement.commit().with_context(writing)?;
     print!("{}", shown(&summary));
     Ok(())
-}
-
-/// A file that is not there before it is whole; it is removed when this is dropped.
-struct Part {
-    path: PathBuf,
-    file: File,
-}
-
-impl Part {
-    /// Beside the file that it is to be.
-    fn of(file: &Path) -> Result<Self> {
-        ensure!(!file.is_dir(), "{} is a folder", file.display());
-        let name = file.file_name().with_context(|| format!("{} is no file", file.display()))?;
-        let beside = format!(".{}.{}.part", name.to_string_lossy(), std::process::id());
-        let path = file.with_file_name(beside);
-        let file = create_private(&path)?;
-        Ok(Part { path, file })
-    }
-
-    async fn receive(&self, mut body: Body) -> Result<()> {
-        while let Some(frame) = body.frame().await {
-            if let Ok(data) = frame.context("receiving the snapshot")?.into_data() {
-                let written = (&self.file).write_all(&data);
-                written.with_context(|| format!("writing {}", self.path.display()))?;
-            }
-        }
-        Ok(())
-    }
-
-    fn finish(self, file: &Path) -> Result<()> {
-        let attempt = || {
-            self.file.sync_all()?;
-            std::fs::rename(&self.path, file)?;
-            sync_folder(file)
-        };
-        attempt().with_context(|| format!("writing {}", file.display()))
-    }
-}
-
-impl Drop for Part {
-    fn drop(&mut self) {
-        // Once it was renamed there is nothing left to remove.
-        let _ = std::fs::remove_file(&self.path);
-    }
 }
 
 /// Makes or empties a file for its owner alone: it is to hold Secrets in plain.
 fn create_private(path: &Path) -> Result<File> {
     let mut options = OpenOptions::new();
-    let file = options.write(true).create(true).truncate(true).mode(0o600).open(path);
+    let file = options.write(true).create(true).truncate(true).mode(PRIVATE).open(path);
     file.with_context(|| format!("writing {}", path.display()))
-}
-
-/// Makes what stands in the folder of a file durable.
-fn sync_folder(file: &Path) -> std::io::Result<()> {
-    let folder = file.parent().filter(|p| !p.as_os_str().is_empty());
-    File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
 }
 
 /// Writes a snapshot's state out while it checks it.
@@ -254,7 +211,7 @@ impl Staged {
             } else {
                 std::fs::rename(&self.0, place)?;
             }
-            sync_folder(place)
+            sync_parent(place)
         };
         attempt().with_context(|| format!("putting the new cluster into {}", place.display()))
     }
@@ -355,21 +312,5 @@ mod tests {
         assert_eq!(tree(&config.data_dir), ["server"]);
         assert_eq!(tree(&config.store_dir()), ["pki", "wal"]);
         assert_eq!(std::fs::read_to_string(pki.join("ca.key")).unwrap(), "key");
-    }
-
-    #[test]
-    fn a_part_is_private_and_goes_unless_it_is_kept() {
-        use std::os::unix::fs::PermissionsExt;
-        let dir = tempfile::tempdir().unwrap();
-        let file = dir.path().join("f");
-        drop(Part::of(&file).unwrap());
-        assert_eq!(tree(dir.path()), [""; 0]);
-        let part = Part::of(&file).unwrap();
-        (&part.file).write_all(b"x").unwrap();
-        part.finish(&file).unwrap();
-        assert_eq!(tree(dir.path()), ["f"]);
-        let mode = std::fs::metadata(&file).unwrap().permissions().mode();
-        assert_eq!(mode & 0o777, 0o600);
-        assert!(Part::of(dir.path()).err().unwrap().to_string().contains("is a folder"));
     }
 }

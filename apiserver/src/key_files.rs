@@ -1,10 +1,10 @@
 //! Files with keys and certificates, written whole or not at all.
 
+use rkube_process::file;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::io::Write;
 use std::path::{Path, PathBuf};
 
 /// What can go wrong with keys, certificates and their files.
@@ -97,25 +97,8 @@ pub fn write_file(path: &Path, bytes: &[u8], secret: bool) -> Result<(), PkiErro
     if is_written(path, bytes, secret) {
         return Ok(());
     }
-    let beside = path.with_extension("new");
-    let attempt = || {
-        use std::os::unix::fs::OpenOptionsExt;
-        let mode = if secret { 0o600 } else { 0o644 };
-        let _ = std::fs::remove_file(&beside);
-        let mut file =
-            std::fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&beside)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        std::fs::rename(&beside, path)?;
-        // A bare name has an empty parent, which stands for the current folder.
-        let folder = path.parent().filter(|dir| !dir.as_os_str().is_empty());
-        std::fs::File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
-    };
-    attempt().map_err(|source| {
-        // On a full disk it would keep the room that it got.
-        let _ = std::fs::remove_file(&beside);
-        PkiError::File { action: "writing", path: path.into(), source }
-    })
+    file::write(path, bytes, if secret { file::PRIVATE } else { file::PUBLIC })
+        .map_err(|source| PkiError::File { action: "writing", path: path.into(), source })
 }
 
 /// What a JSON file holds; None if there is none.

@@ -180,7 +180,7 @@ fn make_durable_dir(dir: &Path) -> std::io::Result<()> {
         make_durable_dir(parent)?;
     }
     std::fs::create_dir(dir)?;
-    std::fs::File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
+    rkube_process::file::sync_parent(dir)
 }
 
 #[cfg(test)]
@@ -232,7 +232,7 @@ mod tests {
     #[test]
     fn a_crash_while_writing_leaves_nothing_and_rubbish_is_told() {
         let dir = tempfile::tempdir().unwrap();
-        std::fs::write(dir.path().join("member.new"), "{\"clus").unwrap();
+        std::fs::write(dir.path().join("member.json.new"), "{\"clus").unwrap();
         assert!(MemberFile::load(dir.path()).unwrap().is_none());
         let identity = Identity { cluster_id: 1, member_id: 2 };
         MemberFile::joined(identity, keys(), Vec::new()).save(dir.path()).unwrap();

@@ -19,6 +19,7 @@ use kube::ResourceExt;
 use kube::api::{Api, ObjectMeta};
 use parking_lot::RwLock;
 use rkube_cri::{Container, CriError, Event, Sandbox};
+use rkube_process::file;
 use rkube_runtime::decode::Skipped;
 use rkube_runtime::list_watch::{self, ListWatch};
 use serde::{Deserialize, Serialize};
@@ -107,9 +108,7 @@ impl Seen {
     }
 
     fn write(&self, path: &Path) -> std::io::Result<()> {
-        let new = path.with_extension("tmp");
-        fs::write(&new, serde_json::to_vec(self)?)?;
-        fs::rename(new, path)
+        file::write(path, &serde_json::to_vec(self)?, file::PUBLIC)
     }
 }
 

@@ -2,11 +2,13 @@
 //!
 //! [`Tasks`] owns what runs for long and starts it again when it falls; [`descriptors`] shares out the
 //! file descriptors; a [`Door`] lets connections in, and strangers out again; a [`Revocable`] one ends
-//! with the key that it was let in by. [`tcp`] sets the options that detect a dead peer.
+//! with the key that it was let in by. [`tcp`] sets the options that detect a dead peer, and [`mod@file`]
+//! replaces files atomically.
 
 pub mod backoff;
 pub mod descriptors;
 pub mod door;
+pub mod file;
 pub mod folder;
 pub mod host;
 pub mod revocable;

@@ -3,6 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use rkube_net::cni;
 use rkube_node::NodeArgs;
+use rkube_process::file::Replacement;
 use std::path::{Path, PathBuf};
 
 /// Where they are put unless a package has brought them.
@@ -34,11 +35,9 @@ pub fn put_in_place() -> Result<PathBuf> {
 /// By a rename: a program that runs can't be written.
 fn replace(from: &Path, to: &Path) -> Result<()> {
     std::fs::create_dir_all(FOLDER)?;
-    let beside = tempfile::NamedTempFile::new_in(FOLDER)?;
-    std::fs::copy(from, beside.path())?;
-    beside.as_file().sync_all()?;
-    beside.persist(to)?;
-    Ok(())
+    let replacement = Replacement::new(to, 0o755)?;
+    std::fs::copy(from, replacement.path())?;
+    Ok(replacement.commit()?)
 }
 
 /// Names all packages that a node lacks at once.

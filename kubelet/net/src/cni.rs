@@ -3,6 +3,7 @@
 use crate::command::NetError;
 use ipnet::IpNet;
 use rkube_api::family::{Dual, Family};
+use rkube_process::file;
 use serde_json::json;
 use std::path::Path;
 
@@ -55,11 +56,9 @@ pub fn write(conf_dir: &Path, content: &str) -> Result<(), NetError> {
     if std::fs::read_to_string(&target).is_ok_and(|now| now == content) {
         return Ok(());
     }
-    let temporary = target.with_added_extension("tmp");
-    let file = |source| NetError::File { path: target.display().to_string(), source };
-    std::fs::create_dir_all(conf_dir).map_err(file)?;
-    std::fs::write(&temporary, content).map_err(file)?;
-    std::fs::rename(&temporary, &target).map_err(file)
+    let failed = |source| NetError::File { path: target.display().to_string(), source };
+    std::fs::create_dir_all(conf_dir).map_err(failed)?;
+    file::write(&target, content.as_bytes(), file::PUBLIC).map_err(failed)
 }
 
 /// Removes the network list from `conf_dir` if it is that of the node with this folder; says whether it was.
@@ -89,7 +88,7 @@ mod tests {
         let first = std::fs::metadata(&file).unwrap().modified().unwrap();
         write(dir.path(), &text).unwrap();
         assert_eq!(std::fs::metadata(&file).unwrap().modified().unwrap(), first);
-        assert!(!dir.path().join("10-rkube.conflist.tmp").exists());
+        assert!(!dir.path().join("10-rkube.conflist.new").exists());
         assert!(!remove(dir.path(), Path::new("/of/another/node")).unwrap() && file.exists());
         assert!(remove(dir.path(), &dir.path().join("ipam")).unwrap() && !file.exists());
     }

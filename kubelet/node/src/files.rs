@@ -4,10 +4,10 @@ use anyhow::{Context, Result};
 use ipnet::IpNet;
 use rkube_api::authority::ca_hashes;
 use rkube_api::family::Dual;
+use rkube_process::file;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 /// What the server tells a node that joins.
@@ -122,18 +122,7 @@ fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
 
 /// Writes a file that appears whole and that only its owner may read.
 fn write_private(path: &Path, content: &[u8]) -> Result<()> {
-    use std::io::Write;
-    let temporary = path.with_extension("tmp");
-    let mut file = std::fs::OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&temporary)
-        .with_context(|| format!("writing {}", temporary.display()))?;
-    file.write_all(content)?;
-    file.sync_all()?;
-    std::fs::rename(&temporary, path).with_context(|| format!("writing {}", path.display()))
+    file::write(path, content, file::PRIVATE).with_context(|| format!("writing {}", path.display()))
 }
 
 #[cfg(test)]

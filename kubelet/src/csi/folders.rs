@@ -5,10 +5,10 @@
 //! kubelets may have their things in it too: only what was made for a volume of ours is ever removed.
 
 use super::volume::Volume;
-use crate::files::write_whole;
 use crate::mounts::{is_shared, mounts_below, unmount_below};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use rkube_api::csi::hash;
+use rkube_process::file;
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::io;
@@ -112,7 +112,7 @@ impl Folders {
         if !mounts_below(&self.0)?.contains(&self.0) {
             fs::create_dir_all(notes)?;
             let note = Shared { version: VERSION, path: self.0.clone(), boot: boot()? };
-            write_whole(&notes.join(NOTE), &serde_json::to_vec(&note)?)?;
+            file::write(&notes.join(NOTE), &serde_json::to_vec(&note)?, file::PUBLIC)?;
             mount(Some(&self.0), &self.0, None::<&str>, BIND, None::<&str>)?;
         }
         Ok(mount(None::<&str>, &self.0, None::<&str>, MsFlags::MS_SHARED, None::<&str>)?)

@@ -3,8 +3,8 @@
 //! Below `<data dir>/csi/volumes` each volume has a file. An agent that starts anew, or that was killed in
 //! the midst of a call, finds there what has to be undone.
 
-use crate::files::write_whole;
 use rkube_api::csi::unique_name;
+use rkube_process::file;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -127,7 +127,7 @@ impl Records {
             return Ok(());
         }
         fs::create_dir_all(&self.dir)?;
-        write_whole(&self.file(id), &serde_json::to_vec(&record)?)?;
+        file::write(&self.file(id), &serde_json::to_vec(&record)?, file::PUBLIC)?;
         self.all.insert(id.to_owned(), record);
         Ok(())
     }

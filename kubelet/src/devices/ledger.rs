@@ -5,7 +5,8 @@
 //! machine's next boot, after which nothing runs and devices may go by other names.
 
 use super::grant::Grant;
-use crate::files::{read_versioned, remove_if_there, write_whole};
+use crate::files::{read_versioned, remove_if_there};
+use rkube_process::file;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -94,7 +95,7 @@ impl Ledger {
     pub fn add_resource(&mut self, name: &str) -> io::Result<()> {
         let mut node = OfNode { version: VERSION, resources: self.resources.clone() };
         if node.resources.insert(name.to_owned()) {
-            write_whole(&self.file, &serde_json::to_vec(&node)?)?;
+            file::write(&self.file, &serde_json::to_vec(&node)?, file::PUBLIC)?;
             self.resources = node.resources;
         }
         Ok(())
@@ -103,7 +104,7 @@ impl Ledger {
     pub fn add(&mut self, uid: &str, more: Vec<Grant>) -> io::Result<()> {
         let grants = self.of_pod(uid).cloned().chain(more).collect();
         let pod = OfPod { version: VERSION, boot: self.boot.clone(), grants };
-        write_whole(&self.pods_dir.join(uid).join(FILE), &serde_json::to_vec(&pod)?)?;
+        file::write(&self.pods_dir.join(uid).join(FILE), &serde_json::to_vec(&pod)?, file::PUBLIC)?;
         self.pods.insert(uid.to_owned(), Ok(pod.grants));
         Ok(())
     }

@@ -1,7 +1,8 @@
 //! Which claims drivers may have prepared for a pod: `resource-claims.json` in the pod's folder.
 
 use super::claim::Claim;
-use crate::files::{read_versioned, remove_if_there, write_whole};
+use crate::files::{read_versioned, remove_if_there};
+use rkube_process::file;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs;
@@ -93,7 +94,7 @@ impl Records {
     fn write(&mut self, pod: &str, claims: Vec<Claim>) -> Result<(), String> {
         let file = self.pods_dir.join(pod).join(FILE);
         let record = Record { version: VERSION, boot: self.boot.clone(), claims };
-        let write = || write_whole(&file, &serde_json::to_vec(&record)?);
+        let write = || file::write(&file, &serde_json::to_vec(&record)?, file::PUBLIC);
         write().map_err(|error| format!("write {}: {error}", file.display()))?;
         self.pods.insert(pod.to_owned(), Ok(record.claims));
         Ok(())

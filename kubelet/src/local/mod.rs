@@ -27,7 +27,7 @@ mod users;
 
 use crate::config::KubeletConfig;
 use crate::eviction::thresholds::disk_reserve;
-use crate::files::{names, sync};
+use crate::files::names;
 use crate::node::machine::storage;
 use device::Device;
 use folder::Folder;
@@ -35,6 +35,7 @@ use image::Image;
 use parking_lot::Mutex;
 use quota::Quota;
 use record::{Record, Way};
+use rkube_process::file::sync_directory;
 use room::Room;
 use serde::Serialize;
 use std::fs;
@@ -225,7 +226,7 @@ impl Volumes {
         fs::create_dir_all(&gone).map_err(failed)?;
         discard(&gone.join(name)).map_err(failed)?;
         fs::rename(&home, gone.join(name)).map_err(failed)?;
-        sync(&self.dir).map_err(failed)?;
+        sync_directory(&self.dir).map_err(failed)?;
         self.changed.send_replace(());
         // A large file takes its time.
         drop(changing);
@@ -283,7 +284,7 @@ impl Volumes {
         let made = self.make_aside(&aside, bytes, ways).and_then(|record| {
             let whole = record.write(&aside).and_then(|()| {
                 fs::rename(&aside, self.dir.join(name))?;
-                sync(&self.dir)
+                sync_directory(&self.dir)
             });
             whole.map_err(|error| error.to_string())?;
             Ok(record)

@@ -1,6 +1,6 @@
 //! What is written down of a volume.
 
-use crate::files::write_whole;
+use rkube_process::file;
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::io;
@@ -79,6 +79,6 @@ impl Record {
 
     /// Writes it whole or not at all, and for good.
     pub fn write(&self, home: &Path) -> io::Result<()> {
-        write_whole(&home.join(FILE), &serde_json::to_vec(self)?)
+        file::write(&home.join(FILE), &serde_json::to_vec(self)?, file::PUBLIC)
     }
 }

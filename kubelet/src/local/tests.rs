@@ -168,7 +168,7 @@ fn what_is_deleted_goes_back_to_the_disk() {
         fill(&volume.path.join("a"), 32 * MIB).unwrap();
         assert!(volumes.image.used(&home) > 32 * MIB);
         fs::remove_file(volume.path.join("a")).unwrap();
-        sync(&volume.path).unwrap();
+        sync_directory(&volume.path).unwrap();
         while volumes.image.used(&home) > 16 * MIB {
             std::thread::yield_now();
         }

@@ -16,6 +16,7 @@ use crate::files::names;
 use crate::mounts::unmount_below;
 use k8s_openapi::api::core::v1::ImageVolumeSource;
 use rkube_cri::{Runtime, View};
+use rkube_process::file;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -79,7 +80,7 @@ async fn mount_one(
     let begin = || -> io::Result<()> {
         fs::create_dir_all(home.join("none"))?;
         fs::create_dir_all(&target)?;
-        fs::write(home.join("image.json"), text)
+        file::write(&home.join("image.json"), &text, file::PUBLIC)
     };
     begin().map_err(|error| format!("{}: {error}", home.display()))?;
     let view = runtime.view_image(&note.id, &key(uid, volume)).await;

@@ -1,0 +1,133 @@
+//! Atomic and durable replacement of files: after a crash, a path has its old content or its new one.
+
+use std::ffi::OsString;
+use std::fs::{self, File, OpenOptions};
+use std::io::{Result, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+/// The mode of a file that only its owner may read.
+pub const PRIVATE: u32 = 0o600;
+/// The mode of a file that everybody may read.
+pub const PUBLIC: u32 = 0o644;
+
+/// Replaces a file that no other process or task writes. The temporary file has a fixed name, so that
+/// crashes leave at most one behind.
+///
+/// # Errors
+/// The file system's.
+pub fn write(path: &Path, content: &[u8], mode: u32) -> Result<()> {
+    let replacement = Replacement::at(path, path.with_added_extension("new"), mode)?;
+    replacement.file().write_all(content)?;
+    replacement.commit()
+}
+
+/// Makes the entries of a directory durable.
+///
+/// # Errors
+/// The file system's.
+pub fn sync_directory(directory: &Path) -> Result<()> {
+    File::open(directory)?.sync_all()
+}
+
+/// Makes the name of a file or directory durable.
+///
+/// # Errors
+/// The file system's.
+pub fn sync_parent(path: &Path) -> Result<()> {
+    // The parent of a bare name is empty.
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    sync_directory(parent.unwrap_or(Path::new(".")))
+}
+
+/// A temporary file that replaces its target when it is committed, and is removed otherwise.
+pub struct Replacement {
+    file: File,
+    /// None after the rename.
+    temporary: Option<PathBuf>,
+    target: PathBuf,
+}
+
+impl Replacement {
+    /// Starts to replace a file that other processes may replace at the same time.
+    ///
+    /// # Errors
+    /// The file system's.
+    pub fn new(target: &Path, mode: u32) -> Result<Self> {
+        let mut name = OsString::from(".");
+        name.push(target.file_name().unwrap_or_default());
+        name.push(format!(".{}.part", std::process::id()));
+        Self::at(target, target.with_file_name(name), mode)
+    }
+
+    fn at(target: &Path, temporary: PathBuf, mode: u32) -> Result<Self> {
+        // A file from an earlier attempt would keep its mode.
+        let _ = fs::remove_file(&temporary);
+        let file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
+        Ok(Replacement { file, temporary: Some(temporary), target: target.into() })
+    }
+
+    /// The temporary file, to write to.
+    pub fn file(&self) -> &File {
+        &self.file
+    }
+
+    /// The path of the temporary file.
+    pub fn path(&self) -> &Path {
+        self.temporary.as_deref().unwrap_or(&self.target)
+    }
+
+    /// Syncs the file, renames it and syncs the directory.
+    ///
+    /// # Errors
+    /// The file system's.
+    pub fn commit(mut self) -> Result<()> {
+        self.file.sync_all()?;
+        fs::rename(self.path(), &self.target)?;
+        self.temporary = None;
+        sync_parent(&self.target)
+    }
+}
+
+impl Drop for Replacement {
+    fn drop(&mut self) {
+        if let Some(temporary) = &self.temporary {
+            let _ = fs::remove_file(temporary);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::PermissionsExt;
+
+    fn names(directory: &Path) -> Vec<OsString> {
+        fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name()).collect()
+    }
+
+    #[test]
+    fn a_write_replaces_the_file_and_what_a_crash_left_behind() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("node.key");
+        fs::write(&path, "old").unwrap();
+        fs::write(directory.path().join("node.key.new"), "interrupted").unwrap();
+        write(&path, b"new", PRIVATE).unwrap();
+        assert_eq!(fs::read(&path).unwrap(), b"new");
+        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, PRIVATE);
+        assert_eq!(names(directory.path()), ["node.key"]);
+    }
+
+    #[test]
+    fn an_abandoned_or_failed_replacement_changes_nothing() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("file");
+        fs::write(&path, "old").unwrap();
+        Replacement::new(&path, PUBLIC).unwrap().file().write_all(b"new").unwrap();
+        assert_eq!(fs::read(&path).unwrap(), b"old");
+        fs::remove_file(&path).unwrap();
+        fs::create_dir(&path).unwrap();
+        write(&path, b"new", PUBLIC).unwrap_err();
+        assert_eq!(names(directory.path()), ["file"]);
+    }
+}
