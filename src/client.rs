@@ -6,9 +6,9 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Client;
 use kube::api::{Api, Patch, PatchParams};
 use kube::client::Body;
-use kube::config::{Config, KubeConfigOptions, Kubeconfig};
+use kube::config::{Config, Kubeconfig};
 use rkube_apiserver::settings;
-use rkube_client::Endpoints;
+use rkube_client::{Endpoints, Protocol, Route};
 use rkube_node::token;
 use serde_json::json;
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 pub async fn from_kubeconfig(path: &Path) -> Result<Client> {
     let (mut config, _) = read(path).await?;
     config.default_retry = false;
-    Ok(Client::try_from(config)?)
+    Ok(rkube_client::connect(config, Route::Internal, Protocol::Http1)?)
 }
 
 /// The administrator's client that a command line means: of the server that it names, or of
@@ -78,7 +78,7 @@ async fn read(path: &Path) -> Result<(Config, Vec<String>)> {
     let kubeconfig =
         Kubeconfig::read_from(path).with_context(|| format!("reading {}", path.display()))?;
     let others = others(&kubeconfig)?;
-    let config = Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await;
+    let config = rkube_client::load(kubeconfig).await;
     Ok((config.with_context(|| format!("using {}", path.display()))?, others))
 }
 

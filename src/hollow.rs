@@ -3,6 +3,8 @@
 use crate::cli::HollowArgs;
 use crate::{client, shutdown};
 use anyhow::{Context, Result};
+use kube::config::{Config, Kubeconfig};
+use rkube_client::{Protocol, Route};
 use rkube_hollow::HollowConfig;
 
 /// Runs until SIGTERM or SIGINT.
@@ -10,8 +12,17 @@ pub async fn run(args: HollowArgs) -> Result<()> {
     let stop = shutdown::token()?;
     let client = match &args.kubeconfig {
         Some(path) => client::of_members(path, None).await?,
-        None => kube::Client::try_default().await.context("finding the API server")?,
+        None => default_client().await.context("finding the API server")?,
     };
     let config = HollowConfig::new(args.nodes, args.prefix);
     rkube_hollow::run(config, client, stop).await.context("simulating nodes")
+}
+
+/// The client of the user's kubeconfig, or else of the pod's service account.
+async fn default_client() -> Result<kube::Client> {
+    let config = match Kubeconfig::read() {
+        Ok(kubeconfig) => rkube_client::load(kubeconfig).await?,
+        Err(error) => Config::incluster().map_err(|_| error)?,
+    };
+    Ok(rkube_client::connect(config, Route::Internal, Protocol::Http1)?)
 }

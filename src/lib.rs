@@ -61,8 +61,7 @@ fn try_main() -> Result<()> {
         return node_init::run(args);
     }
     let repeats = start_logging(&cli.log, cli.log_format)?;
-    // The only provider in the whole graph, said once: without it the first handshake panics.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    rkube_transport::crypto::install();
     let single = !matches!(cli.command, Command::Server(_) | Command::Agent(_));
     if !single && let Err(error) = descriptors::raise() {
         tracing::warn!(%error, "the limit of file descriptors stays as it is");

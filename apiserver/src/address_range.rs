@@ -6,7 +6,8 @@ use rkube_store::{Key, Scope, View};
 use serde_json::Value;
 use std::net::IpAddr;
 
-const SERVICE_CIDRS: &str = "servicecidrs.networking.k8s.io";
+/// The resource of ServiceCIDRs in the store.
+pub const SERVICE_CIDRS: &str = "servicecidrs.networking.k8s.io";
 
 /// The Services' addresses of one family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

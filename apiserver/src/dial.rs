@@ -6,9 +6,11 @@
 //! use here either: where the direct way does not answer at once, the kubelet of the pod's node is asked
 //! to connect and to pass the bytes. Who answers is told by TLS, on top of it.
 
+use crate::address_range::SERVICE_CIDRS;
 use crate::kubelets::Kubelets;
 use crate::storage::Storage;
 use futures::stream::{FuturesUnordered, StreamExt};
+use ipnet::IpNet;
 use rkube_process::tcp;
 use rkube_store::{Key, Scope, View};
 use serde_json::Value;
@@ -116,6 +118,21 @@ impl Dialer {
         resolve(&self.storage.view(), namespace, name, port)
     }
 
+    /// Whether a host is the name of a Service, or the address of a node, a pod or a Service.
+    pub fn is_in_cluster(&self, host: &str) -> bool {
+        let Ok(ip) = host.trim_matches(['[', ']']).parse() else {
+            return host.ends_with(".svc") || host.contains(".svc.cluster.local");
+        };
+        let view = self.storage.view();
+        ["nodes", SERVICE_CIDRS].into_iter().any(|resource| {
+            let scope = Scope::all(resource);
+            let mut objects = view.range(&scope, None);
+            objects.any(|object| {
+                serde_json::from_slice(&object.json()).is_ok_and(|o| has_address(&o, ip))
+            })
+        })
+    }
+
     /// A connection to a place, and the address of the endpoint if it has endpoints.
     ///
     /// # Errors
@@ -172,6 +189,15 @@ impl Dialer {
         let stream = around.await;
         stream.map(boxed).map_err(|why| format!("{fault}; through node {node}: {why}"))
     }
+}
+
+/// Whether an address belongs to a Node, its pod ranges or a ServiceCIDR.
+fn has_address(object: &Value, ip: IpAddr) -> bool {
+    let list = |pointer| object.pointer(pointer).and_then(Value::as_array).into_iter().flatten();
+    let ranges = list("/spec/podCIDRs").chain(list("/spec/cidrs"));
+    ranges.filter_map(|range| range.as_str()?.parse().ok()).any(|range: IpNet| range.contains(&ip))
+        || list("/status/addresses")
+            .any(|a| a["address"].as_str().is_some_and(|a| a.parse() == Ok(ip)))
 }
 
 /// The ready endpoints of a Service for one of its ports, by the port's name.
@@ -276,6 +302,18 @@ fn refused(place: &str, error: &std::io::Error) -> String {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn addresses_of_nodes_pods_and_services_belong_to_the_cluster() {
+        let node = json!({"spec": {"podCIDRs": ["10.42.1.0/24"]}, "status": {"addresses": [{"address": "192.0.2.1"}]}});
+        let range = json!({"spec": {"cidrs": ["10.43.0.0/16"]}});
+        let is_inside =
+            |ip: &str| [&node, &range].iter().any(|o| has_address(o, ip.parse().unwrap()));
+        assert_eq!(
+            ["10.42.1.7", "192.0.2.1", "10.43.0.9", "192.0.2.2"].map(is_inside),
+            [true, true, true, false]
+        );
+    }
 
     #[test]
     fn a_slice_gives_the_ready_addresses_of_the_port() {

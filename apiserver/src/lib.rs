@@ -9,7 +9,6 @@ mod access_config;
 mod address_range;
 mod admission;
 mod aggregation;
-mod any_certificate;
 mod audit;
 mod authenticate;
 pub mod authn;

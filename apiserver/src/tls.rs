@@ -6,14 +6,12 @@
 
 use crate::authn::{Caller, Identity};
 use crate::pki::{Pki, PkiError};
+use rkube_transport::tls::{self, Verifier};
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
-    ClientConfig, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig,
-    SignatureScheme,
+    ClientConfig, DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,13 +25,9 @@ fn tls_error(what: &str, why: impl std::fmt::Display) -> PkiError {
     PkiError::Crypto { what: what.into(), why: why.to_string() }
 }
 
-fn roots(pki: &Pki) -> Result<Arc<RootCertStore>, PkiError> {
-    let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(pki.bundle().as_bytes()) {
-        let certificate = certificate.map_err(|e| tls_error("reading the cluster's CA", e))?;
-        roots.add(certificate).map_err(|e| tls_error("trusting the cluster's CA", e))?;
-    }
-    Ok(Arc::new(roots))
+fn verifier(pki: &Pki) -> Result<Arc<Verifier>, PkiError> {
+    Verifier::from_pem(pki.bundle().as_bytes())
+        .map_err(|e| tls_error("trusting the cluster's CA", e))
 }
 
 /// The server's side: HTTP/2 and HTTP/1.1, client certificates optional.
@@ -50,16 +44,8 @@ impl ServerTls {
     /// # Errors
     /// If a certificate or key is unusable.
     pub fn new(pki: &Pki) -> Result<Self, PkiError> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let clients =
-            WebPkiClientVerifier::builder_with_provider(roots(pki)?, Arc::clone(&provider))
-                .allow_unauthenticated()
-                .build()
-                .map_err(|e| tls_error("building the verifier of client certificates", e))?;
-        let mut config = ServerConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .map_err(|e| tls_error("choosing TLS versions", e))?
-            .with_client_cert_verifier(Arc::new(Possession(Arc::clone(&clients))))
+        let clients: Arc<dyn ClientCertVerifier> = verifier(pki)?;
+        let mut config = tls::server(Arc::new(Possession(Arc::clone(&clients))))
             .with_cert_resolver(pki.server.clone());
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(ServerTls { config: Arc::new(config), clients })
@@ -145,12 +131,8 @@ impl ClientCertVerifier for Possession {
 /// # Errors
 /// If a certificate or key is unusable.
 pub fn kubelet_client_config(pki: &Pki) -> Result<Arc<ClientConfig>, PkiError> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let mut config = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|e| tls_error("choosing TLS versions", e))?
-        .with_root_certificates(roots(pki)?)
-        .with_client_cert_resolver(pki.kubelet_client.clone());
+    let mut config =
+        tls::client(verifier(pki)?).with_client_cert_resolver(pki.kubelet_client.clone());
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(Arc::new(config))
 }
@@ -212,7 +194,7 @@ mod tests {
         let cases = [
             (&pki.admin.pair_at(made()), MADE + 365 * DAY + 1, "expired"),
             (&pki.admin.pair_at(made()), MADE - DAY, "not valid yet"),
-            (&pki.server.pair_at(made()), MADE, "extended key usage"),
+            (&pki.server.pair_at(made()), MADE, "InvalidPurpose"),
             (&other.admin.pair_at(made()), MADE, "BadSignature"),
         ];
         for (pair, now, why) in cases {

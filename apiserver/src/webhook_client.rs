@@ -3,9 +3,10 @@
 //! A webhook is at a URL or behind a Service; either way it is called by HTTPS and has to show a
 //! certificate of the CA in its configuration, for the URL's host or for `name.namespace.svc`.
 //! Only one that the server's own files name may do without TLS, or be shown credentials.
+//! A URL outside the cluster is called through the environment's proxy.
 //! Connections are pooled ([`crate::webhook_pool`]), with HTTP/2 where the webhook supports it.
 
-use crate::dial::{Dialer, Place};
+use crate::dial::{Dialer, Place, Stream};
 use crate::fairness;
 use crate::key_files::Pair;
 use crate::settings_file::require;
@@ -16,9 +17,10 @@ use bytes::Bytes;
 use http::{Method, Request, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
+use rkube_transport::proxy::{self, Proxy};
+use rkube_transport::tls::{self, Verifier};
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use std::sync::Arc;
@@ -292,11 +294,17 @@ impl WebhookClient {
         match &mut connection.sender {
             Sender::Http2(sender) => {
                 sender.ready().await?;
-                sender.send_request(request(true)).await
+                let mut request = request(true);
+                request.headers_mut().remove(header::HOST);
+                sender.send_request(request).await
             }
             Sender::Http1(sender) => {
                 sender.ready().await?;
-                let response = sender.send_request(request(false)).await?;
+                let mut request = request(connection.forwarder.is_some());
+                if let Some(proxy) = &connection.forwarder {
+                    proxy.authorize(request.headers_mut());
+                }
+                let response = sender.send_request(request).await?;
                 self.pool.put(destination, connection);
                 Ok(response)
             }
@@ -304,7 +312,20 @@ impl WebhookClient {
     }
 
     async fn connect(&self, target: &Target, place: Place) -> Result<Connection, String> {
-        let (mut stream, endpoint) = self.dialer.connect(place).await?;
+        let url: http::Uri = target.url(None).parse().map_err(|e| format!("{e}"))?;
+        let proxy = match &target.at {
+            At::Host(host, _) => {
+                Proxy::from_environment(&url)?.filter(|_| !self.dialer.is_in_cluster(host))
+            }
+            At::Service { .. } => None,
+        };
+        let (mut stream, endpoint): (Stream, _) = match &proxy {
+            Some(proxy) => (
+                Box::new(proxy::connect(&url, Some(proxy)).await.map_err(|e| e.to_string())?),
+                None,
+            ),
+            None => self.dialer.connect(place).await?,
+        };
         let mut is_http2 = false;
         if target.tls {
             let host = target.authority().0.trim_matches(['[', ']']).to_owned();
@@ -315,7 +336,7 @@ impl WebhookClient {
             stream = Box::new(tls);
         }
         let sender = Sender::handshake(stream, is_http2).await.map_err(|e| e.to_string())?;
-        Ok(Connection { sender, endpoint })
+        Ok(Connection { sender, endpoint, forwarder: proxy.filter(|proxy| proxy.forwards(&url)) })
     }
 }
 
@@ -349,29 +370,14 @@ pub fn tls_fault(error: &std::io::Error) -> String {
 /// # Errors
 /// If the PEM holds no usable certificate.
 pub fn tls_config(ca_pem: &[u8], own: Option<&Pair>) -> Result<Arc<ClientConfig>, String> {
-    let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(ca_pem) {
-        let certificate =
-            certificate.map_err(|e| format!("unable to load root certificates: {e}"))?;
-        roots.add(certificate).map_err(|e| format!("unable to load root certificates: {e}"))?;
-    }
-    if ca_pem.is_empty() {
-        // Some machines have broken certificates among theirs.
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    } else if roots.is_empty() {
-        return Err("unable to load root certificates: unable to parse bytes as PEM block".into());
-    }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|e| e.to_string())?
-        .with_root_certificates(roots);
+    let verifier =
+        if ca_pem.is_empty() { Ok(Verifier::system()) } else { Verifier::from_pem(ca_pem) };
+    let builder =
+        tls::client(verifier.map_err(|e| format!("unable to load root certificates: {e}"))?);
     let mut config = match own {
         None => builder.with_no_client_auth(),
-        Some(pair) => {
-            let (chain, key) = pair.der().map_err(|e| e.to_string())?;
-            builder.with_client_auth_cert(chain, key).map_err(|e| e.to_string())?
-        }
+        Some(Pair { certificate, key }) => builder
+            .with_client_cert_resolver(tls::identity(certificate.as_bytes(), key.as_bytes())?),
     };
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(Arc::new(config))
@@ -416,7 +422,7 @@ fn request(
         value.set_sensitive(true);
         headers.insert(header::AUTHORIZATION, value);
     }
-    if !absolute && let Ok(value) = http::HeaderValue::from_str(&format!("{host}:{port}")) {
+    if let Ok(value) = http::HeaderValue::from_str(&format!("{host}:{port}")) {
         headers.insert(header::HOST, value);
     }
     request

@@ -62,13 +62,19 @@ pub struct Connection {
     pub sender: Sender,
     /// The endpoint that it leads to, if the webhook is behind a Service with endpoints.
     pub endpoint: Option<SocketAddr>,
+    /// The proxy that reads and forwards its requests, if they are plain HTTP.
+    pub forwarder: Option<rkube_transport::proxy::Proxy>,
 }
 
 impl Connection {
     /// Another handle to an HTTP/2 connection.
     pub fn share(&self) -> Option<Self> {
         let Sender::Http2(sender) = &self.sender else { return None };
-        Some(Connection { sender: Sender::Http2(sender.clone()), endpoint: self.endpoint })
+        Some(Connection {
+            sender: Sender::Http2(sender.clone()),
+            endpoint: self.endpoint,
+            forwarder: None,
+        })
     }
 
     fn is_closed(&self) -> bool {

@@ -20,29 +20,24 @@
 //! ```
 
 mod clock;
+mod connect;
+
+pub use connect::{Protocol, Route, connect, load};
 
 use http::{Method, Request, Response, StatusCode, Uri};
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
 use jiff::Timestamp;
-use kube::client::{Body, ConfigExt};
+use kube::client::Body;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::error::Error as StdError;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::watch;
-use tower::{BoxError, ServiceExt};
 
 /// The name that the certificates of all members carry.
 pub const SERVER_NAME: &str = "kubernetes";
 
 /// The extension of a kubeconfig's cluster that names its members.
 const MEMBERS: &str = "rkube.dev/members";
-/// For a connection with its TLS handshake.
-const CONNECT: Duration = Duration::from_secs(3);
-/// Between two pings, and for their answer.
-const PING: Duration = Duration::from_secs(3);
 /// A member that refuses this often in a row for want of a leader is left.
 const REFUSALS: u32 = 2;
 
@@ -349,64 +344,10 @@ fn member_client(config: &kube::Config, url: &str) -> Result<kube::Client, kube:
     let to: Uri = url.parse().map_err(|e| kube::Error::Service(format!("{url}: {e}").into()))?;
     let mut config = config.clone();
     config.cluster_url = Uri::from_static("https://kubernetes");
-    config.connect_timeout = Some(CONNECT);
-    pinging(config, to)
-}
-
-/// A client of any API server that notices by HTTP/2 pings when the server does not answer any
-/// more. It can't upgrade connections. Without TLS, or through a proxy, it is kube's own client.
-///
-/// # Errors
-/// If keys or certificates can't be read.
-pub fn pinging_client(mut config: kube::Config) -> Result<kube::Client, kube::Error> {
-    if config.cluster_url.scheme_str() != Some("https") || config.proxy_url.is_some() {
-        return kube::Client::try_from(config);
-    }
-    let to = config.cluster_url.clone();
-    if let Some(name) = config.tls_server_name.take() {
-        let path = to.path_and_query().map_or("/", |p| p.as_str());
-        let named = format!("https://{name}{path}");
-        config.cluster_url =
-            named.parse().map_err(|e| kube::Error::Service(format!("{named}: {e}").into()))?;
-    }
-    pinging(config, to)
-}
-
-/// A client whose requests name the server of `config`, and whose connections go to `to`.
-fn pinging(mut config: kube::Config, to: Uri) -> Result<kube::Client, kube::Error> {
+    config.connect_timeout = Some(connect::CONNECT_TIMEOUT);
     // The next member is tried instead.
     config.default_retry = false;
-    let connect = config.connect_timeout.unwrap_or(CONNECT);
-    let mut tls = config.rustls_client_config()?;
-    tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    let mut tcp = HttpConnector::new();
-    tcp.enforce_http(false);
-    tcp.set_nodelay(true);
-    tcp.set_keepalive(Some(PING));
-    let dialled = tcp.map_request(move |_: Uri| to.clone());
-    let https = hyper_rustls::HttpsConnector::from((dialled, tls));
-    let connector = tower::service_fn(move |uri: Uri| {
-        let https = https.clone();
-        Box::pin(async move {
-            match tokio::time::timeout(connect, https.oneshot(uri)).await {
-                Ok(connected) => connected,
-                Err(_) => Err(BoxError::from("connecting took too long: timed out")),
-            }
-        })
-    });
-    let client = hyper_util::client::legacy::Client::builder(TokioExecutor::new())
-        .timer(TokioTimer::new())
-        .pool_timer(TokioTimer::new())
-        .http2_keep_alive_interval(PING)
-        .http2_keep_alive_timeout(PING)
-        .build::<_, Body>(connector);
-    let service = tower::ServiceBuilder::new()
-        .layer(config.base_uri_layer())
-        .layer(config.extra_headers_layer()?)
-        .option_layer(config.auth_layer()?)
-        .map_err(BoxError::from)
-        .service(client);
-    Ok(kube::Client::new(service, config.default_namespace))
+    connect::connect_to(to, config, Route::Internal, Protocol::Http2)
 }
 
 #[cfg(test)]
@@ -414,6 +355,7 @@ mod tests {
     use super::*;
     use serde_json::json;
     use std::collections::HashMap;
+    use tower::BoxError;
 
     #[test]
     fn a_refusal_is_told_in_the_servers_words() {

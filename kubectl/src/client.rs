@@ -14,7 +14,7 @@ use http::{Method, Request, Response};
 use http_body_util::BodyExt;
 use hyper_util::rt::TokioIo;
 use kube::client::Body;
-use rkube_client::{Endpoints, chain, members};
+use rkube_client::{Endpoints, Protocol, Route, chain, members};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -109,22 +109,19 @@ impl Http {
         // kube would retry for minutes and could repeat a write that was carried out. A user wants
         // to see the error instead.
         kube_config.default_retry = false;
-        if kube_config.accept_invalid_certs {
-            // Or the machine's authorities are read for nothing, and it may have none.
-            kube_config.root_cert.get_or_insert_default();
-        }
-        let client_by = |make: fn(kube::Config) -> Result<kube::Client, kube::Error>| {
+        let route = if !configured && in_cluster() { Route::Internal } else { Route::External };
+        let client_by = |protocol: Protocol| {
             let config = kube_config.clone();
             move |url: &str| {
                 let mut config = config.clone();
                 let bad = |e: http::uri::InvalidUri| kube::Error::Service(e.into());
                 config.cluster_url = url.parse().map_err(bad)?;
-                make(config)
+                rkube_client::connect(config, route, protocol)
             }
         };
-        let servers = Endpoints::over(&urls, client_by(rkube_client::pinging_client))
+        let servers = Endpoints::over(&urls, client_by(Protocol::Http2))
             .map_err(|e| Error::msg(format!("can't make a client for {server}: {}", chain(&e))))?;
-        let upgrades = Endpoints::lazy(&urls, client_by(kube::Client::try_from));
+        let upgrades = Endpoints::lazy(&urls, client_by(Protocol::Http1));
         let timeout = request_timeout(flags)?;
         Ok(Http { servers, upgrades, io, server, advice, verbosity: flags.verbosity, timeout })
     }
@@ -365,7 +362,12 @@ impl Http {
             1 => tried.clone(),
             several => format!("{tried} and {} other members", several - 1),
         };
-        let text = if text.contains("Connection refused") || text.contains("connection refused") {
+        let text = if let Some(at) = text.find("proxyconnect ") {
+            format!(
+                "Unable to connect to the server: {}\nTried {tried}. To connect without the proxy, add the host to NO_PROXY or remove proxy-url from the kubeconfig.",
+                &text[at..]
+            )
+        } else if text.contains("Connection refused") || text.contains("connection refused") {
             format!(
                 "The connection to the server {host} was refused - did you specify the right host or port?\nTried {tried}. {}",
                 self.advice
@@ -603,9 +605,7 @@ async fn kube_config(
         Error::msg(format!("invalid configuration of context {:?}: {}", chosen.context, chain(e)))
     };
     let whole = serde_json::from_value(whole).map_err(|e| wrong(&e))?;
-    let options = kube::config::KubeConfigOptions::default();
-    let mut config =
-        kube::Config::from_custom_kubeconfig(whole, &options).await.map_err(|e| wrong(&e))?;
+    let mut config = rkube_client::load(whole).await.map_err(|e| wrong(&e))?;
     // Some verbs write many small requests; a second of patience is enough on any network that works.
     config.connect_timeout = Some(Duration::from_secs(10));
     impersonate(&mut config, flags)?;

@@ -3,7 +3,7 @@
 use http::{Request, Response, Uri, header::LOCATION};
 use http_body_util::{BodyExt, Limited};
 use kube::client::Body;
-use rkube_client::chain;
+use rkube_client::{Protocol, Route, chain};
 
 /// As upstream; files of GitHub releases take one or two.
 const MAX_REDIRECTS: usize = 10;
@@ -27,12 +27,12 @@ pub async fn fetch(url: &str, most: usize) -> Result<Vec<u8>, String> {
     Err(format!("stopped after {MAX_REDIRECTS} redirects"))
 }
 
-/// kube's client brings the TLS that plain hyper lacks.
 async fn get(uri: &Uri) -> Result<Response<Body>, String> {
     let root = format!("{}://{}", uri.scheme_str().unwrap_or("https"), host(uri));
     let mut config = kube::Config::new(root.parse().map_err(|e| format!("{e}"))?);
     config.default_retry = false;
-    let client = kube::Client::try_from(config).map_err(|e| chain(&e))?;
+    let client =
+        rkube_client::connect(config, Route::External, Protocol::Http1).map_err(|e| chain(&e))?;
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
     let request = Request::get(path).body(Body::empty()).map_err(|e| e.to_string())?;
     client.send(request).await.map_err(|e| chain(&e))

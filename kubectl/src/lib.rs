@@ -35,8 +35,7 @@ use std::process::ExitCode;
 
 /// The whole program: runs a command line with the process's streams.
 pub fn main(args: Vec<OsString>) -> ExitCode {
-    // The first provider wins; a second call could only find the same one.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    rkube_transport::crypto::install();
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(e) => {

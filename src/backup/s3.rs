@@ -2,11 +2,14 @@
 //! thirty crates for them.
 
 use anyhow::{Context, Result, ensure};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use http::{Method, Request, Uri};
 use jiff::Timestamp;
 use ring::hmac;
 use rkube_api::uri::escape;
 use rkube_apiserver::snapshot_file::hex;
+use rkube_client::{Protocol, Route};
 use sha2::{Digest, Sha256};
 use std::time::Duration;
 
@@ -82,12 +85,10 @@ impl Bucket {
 
     async fn call(&self, method: Method, target: &str, body: Vec<u8>) -> Result<Vec<u8>> {
         let request = self.signed(method, target, body, Timestamp::now())?;
-        let mut config = kube::Config::new(self.origin.clone());
-        config.disable_compression = true;
-        // Or the machine's authorities are read for nothing, and it may have none.
-        config.root_cert = (self.origin.scheme_str() == Some("http")).then(Vec::new);
+        let config = kube::Config::new(self.origin.clone());
         let exchange = async {
-            let answer = kube::Client::try_from(config)?.send(request.map(Into::into)).await?;
+            let client = rkube_client::connect(config, Route::External, Protocol::Http1)?;
+            let answer = client.send(request.map(Into::into)).await?;
             anyhow::Ok((answer.status(), answer.into_body().collect_bytes().await?))
         };
         let (status, body) = tokio::time::timeout(DEADLINE, exchange).await??;
@@ -110,8 +111,15 @@ impl Bucket {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let (time, payload) =
             (now.strftime("%Y%m%dT%H%M%SZ").to_string(), hex(&Sha256::digest(&body)));
-        let mut headers =
-            vec![("host", &self.host), ("x-amz-content-sha256", &payload), ("x-amz-date", &time)];
+        // Buckets with Object Lock require a checksum. Not all stores know `x-amz-checksum-*`.
+        let md5 = (method == Method::PUT)
+            .then(|| STANDARD.encode(<md5::Md5 as md5::Digest>::digest(&body)));
+        let mut headers = Vec::from_iter(md5.as_ref().map(|md5| ("content-md5", md5)));
+        headers.extend([
+            ("host", &self.host),
+            ("x-amz-content-sha256", &payload),
+            ("x-amz-date", &time),
+        ]);
         headers.extend(self.session.as_ref().map(|token| ("x-amz-security-token", token)));
         let lines: String =
             headers.iter().map(|(name, value)| format!("{name}:{value}\n")).collect();
@@ -156,10 +164,11 @@ mod tests {
         let now = "2026-01-02T03:04:05Z".parse().unwrap();
         let bucket = bucket("https://s3.example:9000/b/f/").unwrap();
         let request = bucket.signed(Method::PUT, "/b/f/x?a=%2F&b=", b"body".into(), now).unwrap();
+        assert_eq!(request.headers()["content-md5"], "hBotaJrYa9FhFEdFPCLG/A==");
         let said = request.headers()["authorization"].to_str().unwrap();
         assert!(
             said.ends_with(
-                "Signature=dc08b5f839cb1141b9493aed1bdd457c6812f3a3ee73c2186555ce0d730c6ca3"
+                "Signature=d4d6e796282f7f4c96cee841cbfbfe22a3b9927d16de9bc9ff909d0c970783c1"
             ),
             "{said}"
         );

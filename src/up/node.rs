@@ -5,6 +5,7 @@ use super::names::Names;
 use super::process::{Asked, OnOurDeath, Process, own_program};
 use anyhow::{Context, Result, bail};
 use rkube_api::family::Dual;
+use rkube_transport::proxy::no_proxy_with;
 use std::net::IpAddr;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, BufReader};
@@ -110,8 +111,10 @@ impl Node {
         let what = format!("the agent of {}", self.name);
         // It dies with the node's first process.
         let log = self.names.log(&self.name);
-        let secrets = [("RKUBE_TOKEN", settings.token.as_str())];
-        let agent = Process::start(&what, OnOurDeath::Nothing, &command, &secrets, &log, false)?;
+        // The registry listens on the gateway's address.
+        let no_proxy = no_proxy_with(&self.names.gateway().to_string());
+        let variables = [("RKUBE_TOKEN", settings.token.as_str()), ("NO_PROXY", &no_proxy)];
+        let agent = Process::start(&what, OnOurDeath::Nothing, &command, &variables, &log, false)?;
         self.agent = Some(agent);
         Ok(())
     }

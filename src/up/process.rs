@@ -56,13 +56,13 @@ pub fn own_program() -> PathBuf {
 
 impl Process {
     /// Starts `command`, its output appended to `log`, in a process group of its own so that the
-    /// terminal's Ctrl-C reaches us alone. `secrets` go into its environment, where `ps` does not
-    /// show them.
+    /// terminal's Ctrl-C reaches us alone. `variables` are added to its environment, where `ps` does not
+    /// show secrets.
     pub fn start(
         what: &str,
         on_our_death: OnOurDeath,
         command: &[String],
-        secrets: &[(&str, &str)],
+        variables: &[(&str, &str)],
         log: &Path,
         piped_stdout: bool,
     ) -> Result<Self> {
@@ -82,7 +82,7 @@ impl Process {
         let mut words = tie.iter().map(ToString::to_string).chain(command.iter().cloned());
         let program = words.next().context("an empty command")?;
         let mut start = Command::new(&program);
-        start.args(words).envs(secrets.iter().copied()).stdin(Stdio::null()).process_group(0);
+        start.args(words).envs(variables.iter().copied()).stdin(Stdio::null()).process_group(0);
         start.stdout(if piped_stdout { Stdio::piped() } else { file.try_clone()?.into() });
         start.stderr(file);
         let child = start.spawn().with_context(|| format!("starting {what} ({program})"))?;

@@ -74,6 +74,7 @@ impl Registry {
                 .args(["--insecure-policy", "copy", "--quiet", "--dest-tls-verify=false"])
                 .arg(format!("oci:{}:{tag}", path.display()))
                 .arg(&target)
+                .env("NO_PROXY", "*")
                 .output()
                 .await
                 .context("running skopeo")?;

@@ -27,7 +27,9 @@ fn with_cluster(environment: &[(&'static str, &'static str)], test: fn(&Cluster)
         unshare(CloneFlags::CLONE_NEWNET).expect("a network");
         run("ip", &["link", "set", "lo", "up"]).ok();
         let mut cluster = Cluster::stopped(2, &demo_images());
-        cluster.environment = environment.into();
+        // Nothing listens there, so any traffic of the cluster that uses a proxy fails.
+        let proxies = [("HTTP_PROXY", "127.0.0.1:9"), ("HTTPS_PROXY", "127.0.0.1:9")];
+        cluster.environment = [environment, &proxies].concat();
         cluster.up();
         let logs = LogsOnFailure(&cluster);
         pod(&cluster, NS, "client", "node-1", "");

@@ -20,6 +20,7 @@ mod run;
 mod script;
 mod secrets;
 mod server;
+mod transport;
 mod wire;
 
 use libtest_mimic::{Arguments, Failed, Trial};
@@ -36,6 +37,7 @@ fn main() -> ExitCode {
         ("clients", clients::TESTS),
         ("completion", completion::TESTS),
         ("secrets", secrets::TESTS),
+        ("transport", transport::TESTS),
         ("wire", wire::TESTS),
     ];
     for (group, tests) in groups {

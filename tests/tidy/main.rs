@@ -12,25 +12,29 @@ use std::process::Command;
 /// For each crate of the workspace the other crates of the workspace that it may depend on.
 const MAY_KNOW: &[(&str, &[&str])] = &[
     ("rkube-api", &[]),
-    ("rkube-client", &[]),
+    ("rkube-client", &["rkube-transport"]),
     ("rkube-process", &[]),
     ("rkube-proto", &[]),
     ("rkube-etcd-api", &[]),
     ("rkube-sim", &[]),
     ("rkube-tidy", &[]),
+    ("rkube-transport", &[]),
     ("rkube-upstream", &[]),
     ("rkube-workspace-hack", &[]),
     ("rkube-streaming", &[]),
     ("rkube-net", &["rkube-api", "rkube-process"]),
     ("rkube-hollow", &["rkube-api", "rkube-runtime"]),
-    ("rkube-ingress", &["rkube-api", "rkube-net", "rkube-process"]),
+    ("rkube-ingress", &["rkube-api", "rkube-net", "rkube-process", "rkube-transport"]),
     ("rkube-store", &["rkube-api", "rkube-proto"]),
     ("rkube-peer", &["rkube-store", "rkube-process", "rkube-proto"]),
     ("rkube-cri", &["rkube-proto"]),
     ("rkube-csi-driver", &["rkube-api", "rkube-proto"]),
     ("rkube-device-driver", &["rkube-proto"]),
     ("rkube-runtime", &["rkube-api", "rkube-process"]),
-    ("rkube-apiserver", &["rkube-api", "rkube-process", "rkube-store", "rkube-streaming"]),
+    (
+        "rkube-apiserver",
+        &["rkube-api", "rkube-process", "rkube-store", "rkube-streaming", "rkube-transport"],
+    ),
     ("rkube-controller", &["rkube-api", "rkube-runtime"]),
     ("rkube-scheduler", &["rkube-api", "rkube-runtime"]),
     (
@@ -43,6 +47,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
             "rkube-process",
             "rkube-proto",
             "rkube-streaming",
+            "rkube-transport",
         ],
     ),
     (
@@ -56,9 +61,13 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
             "rkube-net",
             "rkube-process",
             "rkube-runtime",
+            "rkube-transport",
         ],
     ),
-    ("rkube-kubectl", &["rkube-api", "rkube-client", "rkube-streaming"]),
+    (
+        "rkube-kubectl",
+        &["rkube-api", "rkube-client", "rkube-process", "rkube-streaming", "rkube-transport"],
+    ),
 ];
 
 /// What the pure crate must not bring in.

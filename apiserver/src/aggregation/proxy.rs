@@ -5,8 +5,8 @@ use crate::authn::Identity;
 use crate::body::{Body, BoxError, RequestBody};
 use crate::core::Core;
 use crate::forward::{pass_back, refused_redirect, strip_hop_headers, switch};
+use crate::response;
 use crate::webhook_client::{tls_config, tls_fault};
-use crate::{any_certificate, response};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};
@@ -164,7 +164,7 @@ fn client_config(api: &Core, remote: &Remote) -> Result<Arc<ClientConfig>, Strin
     let mut config = (*tls_config(&remote.ca_bundle, Some(&own))?).clone();
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     if remote.insecure {
-        config.dangerous().set_certificate_verifier(any_certificate::verifier());
+        config.dangerous().set_certificate_verifier(Arc::new(rkube_transport::tls::Insecure));
     }
     Ok(Arc::new(config))
 }

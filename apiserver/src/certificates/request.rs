@@ -1,5 +1,6 @@
 //! What a certificate request (PKCS #10) asks for.
 
+use rkube_transport::crypto::is_signed_by;
 use rustls::pki_types::CertificateSigningRequestDer;
 use rustls::pki_types::pem::PemObject;
 use x509_parser::certification_request::X509CertificationRequest;
@@ -39,8 +40,13 @@ impl Request {
         if !rest.is_empty() {
             return Err("trailing data".into());
         }
-        csr.verify_signature().map_err(|_| "the request's signature is wrong")?;
         let info = &csr.certification_request_info;
+        // x509-parser does not know P-521.
+        if csr.verify_signature().is_err()
+            && !is_signed_by(info.subject_pki.raw, info.raw, &csr.signature_value.data)
+        {
+            return Err("the request's signature is wrong".into());
+        }
         let mut names = info.subject.iter_common_name();
         let unreadable = |_| "the subject can't be read".to_owned();
         let common_name = match (names.next(), names.next()) {

@@ -12,11 +12,11 @@ use rcgen::{
     KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_ED25519, PKCS_RSA_SHA256,
     SignatureAlgorithm, SigningKey,
 };
+use rkube_transport::der::{SEQUENCE, sequence, tlv};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use x509_parser::prelude::{FromDer, ParsedExtension, X509Certificate};
 
-const SEQUENCE: u8 = 0x30;
 const OCTETS: u8 = 0x04;
 const BITS: u8 = 0x03;
 const OID: u8 = 0x06;
@@ -70,24 +70,6 @@ fn extended_usage(usage: &str) -> Option<Vec<u8>> {
         "ocsp signing" => purpose(9),
         _ => return None,
     })
-}
-
-fn tlv(tag: u8, contents: &[u8]) -> Vec<u8> {
-    let length = contents.len();
-    let mut out = vec![tag];
-    if length < 0x80 {
-        out.push(length as u8);
-    } else {
-        let bytes: Vec<u8> = length.to_be_bytes().into_iter().skip_while(|b| *b == 0).collect();
-        out.push(0x80 | bytes.len() as u8);
-        out.extend(bytes);
-    }
-    out.extend_from_slice(contents);
-    out
-}
-
-fn sequence(parts: &[&[u8]]) -> Vec<u8> {
-    tlv(SEQUENCE, &parts.concat())
 }
 
 /// An extension below id-ce (2.5.29).

@@ -17,7 +17,7 @@ use crate::dial::{self, Stream};
 use crate::forward::{self, pieces, strip_hop_headers, switch};
 use crate::pretty::AsItIs;
 use crate::proxy::authorize_create;
-use crate::{any_certificate, response};
+use crate::response;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
 use hyper::body::Incoming;
@@ -27,8 +27,9 @@ use hyper_util::rt::TokioIo;
 use links::Links;
 use location::Location;
 use rkube_api::{ApiError, Reason};
+use rkube_transport::tls::{self, Insecure};
+use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, RootCertStore};
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -143,7 +144,7 @@ async fn connect(api: &Core, location: Location) -> Result<(Sender, String), Str
     let sender = match tls {
         true => {
             let name = ServerName::from(address.ip());
-            let attempt = TlsConnector::from(client_config()?).connect(name, stream);
+            let attempt = TlsConnector::from(client_config()).connect(name, stream);
             let stream = tokio::time::timeout(HANDSHAKE_DEADLINE, attempt).await;
             let stream = stream.map_err(|_| "net/http: TLS handshake timeout".to_owned())?;
             handshake(Box::new(stream.map_err(|e| format!("tls: {e}"))?)).await?
@@ -166,18 +167,13 @@ async fn handshake(stream: Stream) -> Result<Sender, String> {
 }
 
 /// TLS to a pod or to a port of a node: nobody vouches for it, and nothing is told to it in confidence.
-fn client_config() -> Result<Arc<ClientConfig>, String> {
-    static CONFIG: LazyLock<Result<Arc<ClientConfig>, rustls::Error>> = LazyLock::new(|| {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let mut config = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()?
-            .with_root_certificates(RootCertStore::empty())
-            .with_no_client_auth();
-        config.dangerous().set_certificate_verifier(any_certificate::verifier());
+fn client_config() -> Arc<ClientConfig> {
+    static CONFIG: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| {
+        let mut config = tls::client(Arc::new(Insecure)).with_no_client_auth();
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
-        Ok(Arc::new(config))
+        Arc::new(config)
     });
-    CONFIG.clone().map_err(|e| e.to_string())
+    CONFIG.clone()
 }
 
 /// An address as it stands in links: without the scheme's own port.

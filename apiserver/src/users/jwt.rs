@@ -6,6 +6,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::signature::{
     self, EcdsaVerificationAlgorithm, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey,
 };
+use rkube_transport::crypto::verify_es512;
 use serde_json::Value;
 
 /// Seconds by which an issuer's clock may be ahead, as upstream.
@@ -25,6 +26,8 @@ pub enum Algorithm {
     Rsa(&'static RsaParameters),
     /// With the name of its curve.
     Ecdsa(&'static str, &'static EcdsaVerificationAlgorithm),
+    /// ECDSA on P-521, which ring lacks.
+    Es512,
 }
 
 impl<'a> Jwt<'a> {
@@ -49,6 +52,7 @@ impl<'a> Jwt<'a> {
             "PS512" => Algorithm::Rsa(&signature::RSA_PSS_2048_8192_SHA512),
             "ES256" => Algorithm::Ecdsa("P-256", &signature::ECDSA_P256_SHA256_FIXED),
             "ES384" => Algorithm::Ecdsa("P-384", &signature::ECDSA_P384_SHA384_FIXED),
+            "ES512" => Algorithm::Es512,
             other => return Err(format!("the algorithm {other:?} is not supported")),
         })
     }
@@ -81,16 +85,17 @@ impl<'a> Jwt<'a> {
             |name: &str| URL_SAFE_NO_PAD.decode(key[name].as_str()?.trim_end_matches('=')).ok();
         let number = |name| Some(bytes(name)?.into_iter().skip_while(|b| *b == 0).collect());
         let signed = self.signed.as_bytes();
+        let point = || Some([vec![4], bytes("x")?, bytes("y")?].concat());
         match algorithm {
             Algorithm::Rsa(parameters) if key["kty"] == "RSA" => {
                 let key = RsaPublicKeyComponents::<Vec<u8>> { n: number("n")?, e: number("e")? };
                 key.verify(parameters, signed, &self.signature).ok()
             }
             Algorithm::Ecdsa(curve, parameters) if key["kty"] == "EC" && key["crv"] == curve => {
-                let uncompressed = [vec![4], bytes("x")?, bytes("y")?].concat();
-                UnparsedPublicKey::new(parameters, uncompressed)
-                    .verify(signed, &self.signature)
-                    .ok()
+                UnparsedPublicKey::new(parameters, point()?).verify(signed, &self.signature).ok()
+            }
+            Algorithm::Es512 if key["kty"] == "EC" && key["crv"] == "P-521" => {
+                verify_es512(&point()?, signed, &self.signature).then_some(())
             }
             _ => None,
         }
@@ -106,7 +111,7 @@ mod tests {
     fn signatures_of_another_program_are_verified() {
         let samples: Value = serde_json::from_str(include_str!("signed.json")).unwrap();
         let [keys, tokens] = ["keys", "tokens"].map(|list| samples[list].as_array().unwrap());
-        assert_eq!(tokens.len(), 8);
+        assert_eq!(tokens.len(), 9);
         for token in tokens {
             let mut jwt = Jwt::parse(token.as_str().unwrap()).unwrap();
             let algorithm = jwt.algorithm().unwrap();

@@ -6,7 +6,7 @@ use crate::pool::Pool;
 use crate::routing::Shared;
 use crate::service::Core;
 use rkube_process::descriptors;
-use std::io::{Error, Result};
+use std::io::Result;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -43,7 +43,7 @@ pub struct Workers {
 impl Workers {
     /// Starts a thread for each core.
     pub fn start(routing: &Shared, has_log: bool) -> Result<Self> {
-        let tls = for_endpoints().map_err(Error::other)?;
+        let tls = for_endpoints();
         let cores = std::thread::available_parallelism().map_or(1, usize::from).min(MOST);
         let end = CancellationToken::new();
         let mut all = Vec::new();

@@ -38,17 +38,24 @@ pub struct Containerd {
     /// Images of `host` come from `url` instead (`[(host, url)]`); plain http is allowed.
     mirrors: Vec<(String, String)>,
     selinux: bool,
+    /// Entries that are added to its `NO_PROXY`.
+    direct: String,
 }
 
 impl Containerd {
     /// A containerd that keeps all it has below `dir`.
     pub fn new(dir: PathBuf, mirrors: Vec<(String, String)>) -> Self {
-        Containerd { dir, mirrors, selinux: false }
+        Containerd { dir, mirrors, selinux: false, direct: String::new() }
     }
 
     /// Says whether it labels containers for SELinux.
     pub fn with_selinux(self, selinux: bool) -> Self {
         Containerd { selinux, ..self }
+    }
+
+    /// Makes it pull without a proxy from these comma-separated domains and addresses.
+    pub fn with_no_proxy(self, direct: String) -> Self {
+        Containerd { direct, ..self }
     }
 
     /// Where it listens.
@@ -110,6 +117,7 @@ impl Containerd {
         let mut child = Command::from(descriptors::command("containerd"))
             .arg("--config")
             .arg(self.config_file())
+            .env("NO_PROXY", rkube_transport::proxy::no_proxy_with(&self.direct))
             .stdin(Stdio::null())
             .stdout(out.try_clone()?)
             .stderr(out)

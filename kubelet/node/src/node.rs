@@ -118,7 +118,7 @@ impl Node {
             };
             // In this order: a containerd outlives us, and none must be left by a node that may not join.
             let joined = self.join(token).await?;
-            let endpoint = self.start_containerd().await?;
+            let endpoint = self.start_containerd(&joined).await?;
             let Some(root) = stop.run_until_cancelled(self.cgroup_root(&endpoint)).await else {
                 return Ok(());
             };
@@ -163,7 +163,7 @@ impl Node {
         }
     }
 
-    fn containerd(&self) -> Result<Containerd> {
+    fn containerd(&self, joined: &Joined) -> Result<Containerd> {
         let mut mirrors = Vec::new();
         for mirror in &self.args.registry_mirrors {
             let Some((host, url)) = mirror.split_once('=') else {
@@ -171,18 +171,22 @@ impl Node {
             };
             mirrors.push((host.into(), url.into()));
         }
-        Ok(Containerd::new(self.dir.join("containerd"), mirrors).with_selinux(self.args.selinux))
+        let Membership { cluster_cidr, service_cidr, cluster_domain, .. } = &joined.membership;
+        let in_cluster =
+            format!("{cluster_cidr},{service_cidr},{},.svc,.{cluster_domain}", joined.ips);
+        let containerd = Containerd::new(self.dir.join("containerd"), mirrors);
+        Ok(containerd.with_selinux(self.args.selinux).with_no_proxy(in_cluster))
     }
 
     /// The endpoint of the container runtime: the one that was named, or a containerd of our own.
-    async fn start_containerd(&self) -> Result<PathBuf> {
+    async fn start_containerd(&self, joined: &Joined) -> Result<PathBuf> {
         let named = self.args.container_runtime_endpoint.as_deref();
         let named = named.map(|named| Path::new(named.strip_prefix("unix://").unwrap_or(named)));
         stock::note(&self.dir, named).context("noting the container runtime")?;
         if let Some(socket) = named {
             return Ok(socket.to_owned());
         }
-        let containerd = self.containerd()?;
+        let containerd = self.containerd(joined)?;
         containerd.ready().await?;
         Ok(containerd.socket())
     }
@@ -205,7 +209,7 @@ impl Node {
         stop: CancellationToken,
     ) -> Result<()> {
         let (client, membership) = (servers.client(), &joined.membership);
-        let containerd = self.containerd()?;
+        let containerd = self.containerd(joined)?;
         let pods = Arc::new(pod_network::Pods::default());
         let stock =
             self.args.container_runtime_endpoint.as_ref().map(|_| cni::STOCK_CONF_DIR.into());

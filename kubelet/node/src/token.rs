@@ -5,9 +5,9 @@
 //! alone.
 
 use anyhow::{Context, Result, ensure};
-use kube::Client;
 use kube::config::{AuthInfo, Config};
 use rkube_api::authority::ca_hash;
+use rkube_client::{Protocol, Route};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde::Serialize;
@@ -64,10 +64,8 @@ impl Authority {
     pub async fn claimed_by(server: &str) -> Result<Self> {
         let mut config = config(server)?;
         config.accept_invalid_certs = true;
-        // Or the machine's authorities are read for nothing, and it may have none.
-        config.root_cert = Some(Vec::new());
         let request = http::Request::get("/rkube/v1/ca").body(Vec::new())?;
-        let pem = Client::try_from(config)?
+        let pem = rkube_client::connect(config, Route::Internal, Protocol::Http1)?
             .request_text(request)
             .await
             .with_context(|| format!("asking {server} for its certificate authority"))?;
@@ -131,7 +129,7 @@ pub async fn post<T: DeserializeOwned>(
     let request = http::Request::post(path)
         .header("content-type", "application/json")
         .body(serde_json::to_vec(body)?)?;
-    Ok(Client::try_from(config)?.request(request).await?)
+    Ok(rkube_client::connect(config, Route::Internal, Protocol::Http1)?.request(request).await?)
 }
 
 #[cfg(test)]

@@ -7,9 +7,8 @@ use hyper_util::rt::TokioIo;
 use rkube_api::uri::authority;
 use rkube_api::version;
 use rkube_cri::{Code, Runtime};
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{DigitallySignedStruct, SignatureScheme};
+use rkube_transport::tls::{self, Insecure};
+use rustls::pki_types::ServerName;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -30,14 +29,8 @@ pub struct Prober {
 impl Prober {
     /// A prober that runs commands through `runtime`.
     pub fn new(runtime: Arc<dyn Runtime>) -> Self {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let schemes = provider.signature_verification_algorithms.supported_schemes();
-        let verifier = Arc::new(AnyCertificate(schemes));
-        let builder = rustls::ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            // ring supports both protocol versions that are compiled in.
-            .expect("ring knows TLS 1.2 and 1.3");
-        let tls = builder.dangerous().with_custom_certificate_verifier(verifier);
+        // A probe checks that the application responds, not its identity.
+        let tls = tls::client(Arc::new(Insecure));
         Self { runtime, tls: Arc::new(tls.with_no_client_auth()) }
     }
 
@@ -274,45 +267,6 @@ fn health_request(service: &str) -> Bytes {
     }
     let length = u32::try_from(message.len()).unwrap_or(0).to_be_bytes();
     [&[0u8], length.as_slice(), &message].concat().into()
-}
-
-/// A probe asks whether the application answers, not who it is.
-#[derive(Debug)]
-struct AnyCertificate(Vec<SignatureScheme>);
-
-impl ServerCertVerifier for AnyCertificate {
-    fn verify_server_cert(
-        &self,
-        _end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        _now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _message: &[u8],
-        _cert: &CertificateDer<'_>,
-        _dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        _message: &[u8],
-        _cert: &CertificateDer<'_>,
-        _dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.clone()
-    }
 }
 
 #[cfg(test)]

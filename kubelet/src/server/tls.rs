@@ -4,10 +4,9 @@ use crate::KubeletError;
 use crate::config::KubeletConfig;
 use crate::notices::Notices;
 use parking_lot::Mutex;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::WebPkiClientVerifier;
-use rustls::{RootCertStore, ServerConfig, ServerConnection};
+use rkube_transport::tls::{self, Verifier};
+use rustls::ServerConnection;
+use rustls::pki_types::CertificateDer;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio_rustls::TlsAcceptor;
@@ -91,25 +90,12 @@ fn contents(paths: &[PathBuf; 3]) -> Contents {
 }
 
 fn trust([cert, key, ca]: &[PathBuf; 3]) -> Result<Trust, KubeletError> {
-    let chain = certificates(cert).map_err(|error| failed(cert, error))?;
-    let key = PrivateKeyDer::from_pem_file(key).map_err(|error| failed(key, error.to_string()))?;
-    let cas = certificates(ca).map_err(|error| failed(ca, error))?;
-    let mut roots = RootCertStore::empty();
-    for certificate in &cas {
-        roots.add(certificate.clone()).map_err(|error| failed(ca, error.to_string()))?;
-    }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    // Monitors show a token instead.
-    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone())
-        .allow_unauthenticated()
-        .build()
-        .map_err(|error| failed(ca, error.to_string()))?;
-    let mut server = ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|error| KubeletError::Tls(error.to_string()))?
-        .with_client_cert_verifier(verifier)
-        .with_single_cert(chain, key)
-        .map_err(|error| failed(cert, error.to_string()))?;
+    let read = |path: &Path| std::fs::read(path).map_err(|error| failed(path, error.to_string()));
+    let identity = tls::identity(&read(cert)?, &read(key)?).map_err(|error| failed(cert, error))?;
+    // Monitors send a token instead of a certificate.
+    let verifier = Verifier::from_pem(&read(ca)?).map_err(|error| failed(ca, error))?;
+    let cas = verifier.trusted().to_vec();
+    let mut server = tls::server(verifier).with_cert_resolver(identity);
     // Upgraded streams need HTTP/1.1; nothing here gains from HTTP/2.
     server.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(Trust { acceptor: Arc::new(server).into(), distrusted: CancellationToken::new(), cas })
@@ -117,11 +103,6 @@ fn trust([cert, key, ca]: &[PathBuf; 3]) -> Result<Trust, KubeletError> {
 
 fn failed(what: &Path, error: String) -> KubeletError {
     KubeletError::Tls(format!("{}: {error}", what.display()))
-}
-
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let all = CertificateDer::pem_file_iter(path).map_err(|error| error.to_string())?;
-    all.collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())
 }
 
 /// Who is at the other end of a connection; nobody in particular without a certificate.

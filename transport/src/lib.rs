@@ -1,0 +1,11 @@
+//! Certificate verification and outbound proxies with the rules of Go's standard library.
+//!
+//! Kubernetes software is written and tested against Go, which accepts more certificates than the Web PKI
+//! does. [`tls`] builds verifiers that accept the same ones, and [`proxy`] selects and dials a proxy as
+//! `net/http` does.
+
+pub mod crypto;
+pub mod der;
+mod leaf;
+pub mod proxy;
+pub mod tls;

@@ -1,0 +1,229 @@
+//! Verifiers and identities for rustls that accept the certificates that Go accepts.
+//!
+//! In addition to the Web PKI's certificates, these are: a leaf with `CA:TRUE`, a leaf that is itself
+//! in the CA bundle, a leaf of X.509 version 1, the extended key usage `any`, and P-521 keys.
+
+use crate::crypto::{self, algorithms};
+use crate::leaf::{Leaf, Purpose};
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{WantsClientCert, verify_server_name};
+use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{
+    ClientConfig, ConfigBuilder, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
+    ServerConfig, SignatureScheme,
+};
+use std::sync::Arc;
+
+/// Starts the configuration of a client.
+pub fn client(
+    verifier: Arc<dyn ServerCertVerifier>,
+) -> ConfigBuilder<ClientConfig, WantsClientCert> {
+    ClientConfig::builder_with_provider(crypto::provider())
+        .with_safe_default_protocol_versions()
+        .expect("ring supports TLS 1.2 and 1.3")
+        .dangerous()
+        .with_custom_certificate_verifier(verifier)
+}
+
+/// Starts the configuration of a server that asks for client certificates.
+pub fn server(
+    verifier: Arc<dyn ClientCertVerifier>,
+) -> ConfigBuilder<ServerConfig, rustls::server::WantsServerCert> {
+    ServerConfig::builder_with_provider(crypto::provider())
+        .with_safe_default_protocol_versions()
+        .expect("ring supports TLS 1.2 and 1.3")
+        .with_client_cert_verifier(verifier)
+}
+
+/// Reads a certificate chain and its key from PEM.
+///
+/// # Errors
+/// If one of them cannot be read, or the key does not belong to the first certificate.
+pub fn identity(chain: &[u8], key: &[u8]) -> Result<Arc<SingleCertAndKey>, String> {
+    let key =
+        PrivateKeyDer::from_pem_slice(key).map_err(|e| format!("invalid private key: {e}"))?;
+    let key = crypto::provider().key_provider.load_private_key(key).map_err(|e| e.to_string())?;
+    let chain = certificates(chain)?;
+    let certified = Leaf::parse(&chain[0]).map_err(|e| format!("invalid certificate: {e}"))?.key();
+    if key.public_key().is_some_and(|own| *own != *certified) {
+        return Err("the private key does not match the certificate".into());
+    }
+    Ok(Arc::new(CertifiedKey::new(chain, key).into()))
+}
+
+/// Reads at least one certificate.
+fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
+    match CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>() {
+        Ok(all) if all.is_empty() => Err("unable to parse bytes as PEM block".into()),
+        all => all.map_err(|error| format!("invalid certificate: {error}")),
+    }
+}
+
+/// Verifies servers and clients against trusted certificates. Clients may send no certificate.
+#[derive(Debug)]
+pub struct Verifier {
+    trusted: Vec<CertificateDer<'static>>,
+    anchors: RootCertStore,
+    subjects: Vec<DistinguishedName>,
+}
+
+impl Verifier {
+    /// Trusts these certificates.
+    ///
+    /// # Errors
+    /// If one of them is malformed.
+    pub fn new(trusted: Vec<CertificateDer<'static>>) -> Result<Arc<Self>, String> {
+        let mut anchors = RootCertStore::empty();
+        for certificate in &trusted {
+            anchors.add(certificate.clone()).map_err(|error| error.to_string())?;
+        }
+        Ok(Arc::new(Verifier { subjects: anchors.subjects(), anchors, trusted }))
+    }
+
+    /// Trusts the certificates of a PEM bundle.
+    ///
+    /// # Errors
+    /// If it has none, or a malformed one.
+    pub fn from_pem(bundle: &[u8]) -> Result<Arc<Self>, String> {
+        Self::new(certificates(bundle)?)
+    }
+
+    /// Trusts the machine's certificates. Malformed ones, which some machines have, are skipped.
+    pub fn system() -> Arc<Self> {
+        let trusted = rustls_native_certs::load_native_certs().certs;
+        let mut anchors = RootCertStore::empty();
+        anchors.add_parsable_certificates(trusted.iter().cloned());
+        Arc::new(Verifier { subjects: Vec::new(), anchors, trusted })
+    }
+
+    /// The trusted certificates.
+    pub fn trusted(&self) -> &[CertificateDer<'static>] {
+        &self.trusted
+    }
+
+    fn verify<'a>(
+        &self,
+        certificate: &'a CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        purpose: Purpose,
+        now: UnixTime,
+    ) -> Result<Leaf<'a>, Error> {
+        let leaf = Leaf::parse(certificate)?;
+        match self.trusted.iter().any(|trusted| trusted == certificate) {
+            true => leaf.verify_pinned(purpose, now)?,
+            false => leaf.verify_path(intermediates, &self.anchors.roots, purpose, now)?,
+        }
+        Ok(leaf)
+    }
+}
+
+/// The methods that check a handshake's signature, which both of rustls's traits require.
+macro_rules! verify_handshake_signatures {
+    () => {
+        fn verify_tls12_signature(
+            &self,
+            message: &[u8],
+            leaf: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            verify_tls12_signature(message, &Leaf::parse(leaf)?.equivalent, signature, algorithms())
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            leaf: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            verify_tls13_signature(message, &Leaf::parse(leaf)?.equivalent, signature, algorithms())
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            algorithms().supported_schemes()
+        }
+    };
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let leaf = self.verify(leaf, intermediates, Purpose::Server, now)?;
+        verify_server_name(&ParsedCertificate::try_from(&leaf.equivalent)?, name)?;
+        Ok(ServerCertVerified::assertion())
+    }
+
+    verify_handshake_signatures!();
+}
+
+impl ClientCertVerifier for Verifier {
+    fn client_auth_mandatory(&self) -> bool {
+        false
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &self.subjects
+    }
+
+    fn verify_client_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        self.verify(leaf, intermediates, Purpose::Client, now)?;
+        Ok(ClientCertVerified::assertion())
+    }
+
+    verify_handshake_signatures!();
+}
+
+/// Accepts any server, for `insecureSkipTLSVerify` and for pods, whose certificates have no known name.
+/// Handshake signatures are not checked either: they would only prove possession of an unverified key.
+#[derive(Debug)]
+pub struct Insecure;
+
+impl ServerCertVerifier for Insecure {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        algorithms().supported_schemes()
+    }
+}
