@@ -4,7 +4,9 @@ use crate::error::{Error, Result};
 use crate::flags::GlobalFlags;
 use crate::io::read_text;
 use crate::printers::yaml;
+use rkube_process::file::{PRIVATE, Replacement};
 use serde_json::{Map, Value, json};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 
 /// The admin's kubeconfig of a `rkube` on this machine.
@@ -307,18 +309,11 @@ pub fn update(path: &Path, change: impl FnOnce(&mut Value) -> Result<()>) -> Res
     if let Some(parent) = path.parent() {
         std::fs::create_dir_all(parent)?;
     }
-    write_private(path, &yaml::to_string(&value))
-}
-
-fn write_private(path: &Path, text: &str) -> Result<()> {
-    use std::io::Write;
-    use std::os::unix::fs::OpenOptionsExt;
-    let beside = path.with_extension(format!("tmp-{}", std::process::id()));
-    let mut options = std::fs::OpenOptions::new();
-    let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&beside)?;
-    file.write_all(text.as_bytes())?;
-    std::fs::rename(&beside, path)?;
-    Ok(())
+    // A symbolic link stays, and its target changes.
+    let path = if path.is_symlink() && path.exists() { path.canonicalize()? } else { path.into() };
+    let replacement = Replacement::new(&path, PRIVATE)?;
+    replacement.file().write_all(yaml::to_string(&value).as_bytes())?;
+    Ok(replacement.commit()?)
 }
 
 /// The entry with this name, made if it is missing, sorted by name.
@@ -422,5 +417,20 @@ mod tests {
         assert_eq!(value["clusters"][0]["name"], "a");
         assert_eq!(value["clusters"][1]["cluster"]["server"], "https://b");
         assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
+    }
+
+    #[test]
+    fn an_update_keeps_a_symbolic_link() {
+        let dir = tempfile::tempdir().unwrap();
+        let (link, target) = (dir.path().join("link"), dir.path().join("target"));
+        std::fs::write(&target, "kind: Config\n").unwrap();
+        std::os::unix::fs::symlink("target", &link).unwrap();
+        let change = |config: &mut Value| {
+            config["current-context"] = "a".into();
+            Ok(())
+        };
+        update(&link, change).unwrap();
+        assert!(link.is_symlink());
+        assert!(std::fs::read_to_string(target).unwrap().contains("current-context: a"));
     }
 }
