@@ -87,7 +87,7 @@ mod tests {
             ("server: 'https://localhost', insecure-skip-tls-verify: true", "", "insecure-skip"),
             ("server: 'https://localhost', certificate-authority: ca", "", "authority ca: No such"),
             ("server: 'https://localhost'", "exec: {command: x}", "exec is not supported"),
-            ("server: 'https://localhost'", "client-key-data: eA==", "decoding a certificate"),
+            ("server: 'https://localhost'", "client-key-data: eA==", "invalid certificate"),
             ("server: 'http://localhost'", "token: t", "need https"),
         ] {
             let text = format!("clusters:\n- cluster: {{{cluster}}}\nusers:\n- user: {{{user}}}");

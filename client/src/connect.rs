@@ -147,8 +147,8 @@ fn tls_config(config: &Config) -> kube::Result<ClientConfig> {
         && let Some((chain, key)) = client_certificate(&config.auth_info).map_err(invalid)?
     {
         let identity = tls::identity(&chain, &key);
-        tls.client_auth_cert_resolver =
-            identity.map_err(|error| invalid(format!("invalid client certificate: {error}")))?;
+        tls.client_auth_cert_resolver = identity
+            .map_err(|error| invalid(format!("failed to load the client certificate: {error}")))?;
     }
     if config.accept_invalid_certs {
         tls.dangerous().set_certificate_verifier(Arc::new(Insecure));

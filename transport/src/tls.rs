@@ -45,10 +45,10 @@ pub fn server(
 /// # Errors
 /// If one of them cannot be read, or the key does not belong to the first certificate.
 pub fn identity(chain: &[u8], key: &[u8]) -> Result<Arc<SingleCertAndKey>, String> {
+    let chain = certificates(chain).map_err(|e| format!("invalid certificate: {e}"))?;
     let key =
         PrivateKeyDer::from_pem_slice(key).map_err(|e| format!("invalid private key: {e}"))?;
     let key = crypto::provider().key_provider.load_private_key(key).map_err(|e| e.to_string())?;
-    let chain = certificates(chain)?;
     let certified = Leaf::parse(&chain[0]).map_err(|e| format!("invalid certificate: {e}"))?.key();
     if key.public_key().is_some_and(|own| *own != *certified) {
         return Err("the private key does not match the certificate".into());
@@ -60,7 +60,7 @@ pub fn identity(chain: &[u8], key: &[u8]) -> Result<Arc<SingleCertAndKey>, Strin
 fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     match CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>() {
         Ok(all) if all.is_empty() => Err("unable to parse bytes as PEM block".into()),
-        all => all.map_err(|error| format!("invalid certificate: {error}")),
+        all => all.map_err(|error| error.to_string()),
     }
 }
 
