@@ -126,9 +126,9 @@ pub async fn run(ctx: &Context, args: &RunArgs) -> Result<()> {
     };
     if let Some(port) = args.port.filter(|_| args.expose) {
         make(ctx, &flags, "", service(args, port)?).await?;
-        // kubectl prints the separator twice.
+        // kubectl prints a separator in addition to the one before the next document.
         if args.change.output.output == "yaml" {
-            ctx.io.line("---\n---");
+            ctx.io.line("---");
         }
     }
     if !attach || args.change.dry_run != DryRun::None {
