@@ -194,7 +194,7 @@ mod tests {
         let cases = [
             (&pki.admin.pair_at(made()), MADE + 365 * DAY + 1, "expired"),
             (&pki.admin.pair_at(made()), MADE - DAY, "not valid yet"),
-            (&pki.server.pair_at(made()), MADE, "InvalidPurpose"),
+            (&pki.server.pair_at(made()), MADE, "extended key usage"),
             (&other.admin.pair_at(made()), MADE, "BadSignature"),
         ];
         for (pair, now, why) in cases {

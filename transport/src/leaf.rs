@@ -10,32 +10,39 @@ use rustls::pki_types::{
     AlgorithmIdentifier, CertificateDer, InvalidSignature, SignatureVerificationAlgorithm,
     TrustAnchor, UnixTime,
 };
-use rustls::{CertificateError, OtherError};
+use rustls::{CertificateError, ExtendedKeyPurpose, OtherError};
 use std::sync::Arc;
-use webpki::{EndEntityCert, ExtendedKeyUsageValidator, KeyPurposeId, KeyPurposeIdIter};
+use webpki::{EndEntityCert, ExtendedKeyUsageValidator, KeyPurposeIdIter, KeyUsage};
 use x509_parser::asn1_rs::{Any, FromDer};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::oid_registry::OID_X509_EXT_BASIC_CONSTRAINTS;
 
 /// `[0] EXPLICIT INTEGER 2`, the first field of a version 3 certificate.
 const VERSION_3: &[u8] = &[0xa0, 0x03, 0x02, 0x01, 0x02];
-const ANY_PURPOSE: KeyPurposeId<'static> = KeyPurposeId::new(&[0x55, 0x1d, 0x25, 0x00]);
+/// `anyExtendedKeyUsage`
+const ANY_PURPOSE: &[usize] = &[2, 5, 29, 37, 0];
 
 /// The extended key usage that a certificate must allow, if it has that extension.
 #[derive(Clone, Copy, Debug)]
 pub enum Purpose {
-    Server = 1,
-    Client = 2,
+    Server,
+    Client,
 }
 
 impl ExtendedKeyUsageValidator for Purpose {
     fn validate(&self, listed: KeyPurposeIdIter<'_, '_>) -> Result<(), webpki::Error> {
-        let oid = [0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, *self as u8];
-        let listed = listed.collect::<Result<Vec<_>, _>>()?;
-        let allows = |id: &KeyPurposeId<'_>| *id == KeyPurposeId::new(&oid) || *id == ANY_PURPOSE;
-        #[allow(deprecated, reason = "its successor cannot be built outside webpki")]
-        let error = webpki::Error::RequiredEkuNotFound;
-        if listed.is_empty() || listed.iter().any(allows) { Ok(()) } else { Err(error) }
+        let required = match self {
+            Purpose::Server => KeyUsage::server_auth(),
+            Purpose::Client => KeyUsage::client_auth(),
+        };
+        match required.validate(listed) {
+            Err(webpki::Error::RequiredEkuNotFoundContext(context))
+                if context.present.iter().any(|oid| oid == ANY_PURPOSE) =>
+            {
+                Ok(())
+            }
+            result => result,
+        }
     }
 }
 
@@ -141,8 +148,18 @@ fn translate(error: webpki::Error) -> CertificateError {
         }
         Error::UnknownIssuer => CertificateError::UnknownIssuer,
         Error::InvalidSignatureForPublicKey => CertificateError::BadSignature,
-        #[allow(deprecated, reason = "see Purpose::validate")]
-        Error::RequiredEkuNotFound => CertificateError::InvalidPurpose,
+        Error::RequiredEkuNotFoundContext(context) => CertificateError::InvalidPurposeContext {
+            required: named(context.required.oid_values().collect()),
+            presented: context.present.into_iter().map(named).collect(),
+        },
         other => CertificateError::Other(OtherError(Arc::new(other))),
+    }
+}
+
+fn named(oid: Vec<usize>) -> ExtendedKeyPurpose {
+    match &*oid {
+        KeyUsage::SERVER_AUTH_REPR => ExtendedKeyPurpose::ServerAuth,
+        KeyUsage::CLIENT_AUTH_REPR => ExtendedKeyPurpose::ClientAuth,
+        _ => ExtendedKeyPurpose::Other(oid),
     }
 }

@@ -7,7 +7,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
-use rustls::{CertificateError, ClientConfig, Error, SupportedProtocolVersion};
+use rustls::{CertificateError, ClientConfig, Error, ExtendedKeyPurpose, SupportedProtocolVersion};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
@@ -138,7 +138,9 @@ fn validity_names_and_signatures_of_servers_are_checked() {
     }
     for bundle in ["ca", "client-only"] {
         let result = verify_server(&der("client-only"), bundle, "hook.test", in_year(2050));
-        assert_eq!(result, Err(CertificateError::InvalidPurpose));
+        let (required, presented) =
+            (ExtendedKeyPurpose::ServerAuth, vec![ExtendedKeyPurpose::ClientAuth]);
+        assert_eq!(result, Err(CertificateError::InvalidPurposeContext { required, presented }));
     }
 }
 
