@@ -111,7 +111,7 @@ async fn saved(image: &str) -> Result<Vec<u8>> {
         match Command::new(engine).args(["save", "--", image]).output().await {
             Ok(output) if output.status.success() => return Ok(output.stdout),
             Ok(output) => {
-                said.push(format!("{engine}: {}", String::from_utf8_lossy(&output.stderr).trim()))
+                said.push(format!("{engine}: {}", rkube_process::child::failure(&output)))
             }
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 said.push(format!("there is no {engine}"))

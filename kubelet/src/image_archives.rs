@@ -34,7 +34,7 @@ pub async fn import(socket: &Path, mut archive: impl AsyncRead + Unpin) -> io::R
         // It reads no further than it needs.
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error),
         _ if !output.status.success() => {
-            Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim()))
+            Err(io::Error::other(rkube_process::child::failure(&output)))
         }
         _ if output.stdout.is_empty() => {
             Err(io::Error::other("no image in it has a name such as example.com/app:1"))

@@ -6,6 +6,7 @@
 //! replaces files atomically.
 
 pub mod backoff;
+pub mod child;
 pub mod descriptors;
 pub mod door;
 pub mod file;

@@ -80,7 +80,7 @@ fn output(program: &str, args: &[&str]) -> Result<String> {
         ran.status.success(),
         "{program} {}: {}",
         args.join(" "),
-        String::from_utf8_lossy(&ran.stderr).trim()
+        rkube_process::child::failure(&ran)
     );
     Ok(String::from_utf8_lossy(&ran.stdout).trim().to_owned())
 }

@@ -79,8 +79,8 @@ impl Registry {
                 .await
                 .context("running skopeo")?;
             if !output.status.success() {
-                let why = String::from_utf8_lossy(&output.stderr);
-                bail!("copying {} to the registry: {}", path.display(), why.trim());
+                let why = rkube_process::child::failure(&output);
+                bail!("copying {} to the registry: {why}", path.display());
             }
         }
         Ok(())

@@ -77,7 +77,7 @@ pub async fn run(tool: &'static str, args: &[&str], script: &str) -> Result<Stri
     }
     Err(NetError::Refused {
         tool,
-        message: String::from_utf8_lossy(&output.stderr).trim().into(),
+        message: rkube_process::child::failure(&output),
         script: script.into(),
     })
 }

@@ -39,7 +39,7 @@ pub fn run<S: AsRef<OsStr>>(
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());
     }
-    let message = String::from_utf8_lossy(&output.stderr).trim().replace('\n', " ");
+    let message = rkube_process::child::failure(&output).replace('\n', " ");
     Err(ToolError::Refused { tool, message })
 }
 

@@ -32,7 +32,7 @@ pub async fn run<S: AsRef<OsStr>>(
     };
     match output.status.success() {
         true => Ok(()),
-        false => Err(String::from_utf8_lossy(&output.stderr).trim().replace('\n', " ")),
+        false => Err(rkube_process::child::failure(&output).replace('\n', " ")),
     }
 }
 
