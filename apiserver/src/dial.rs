@@ -15,6 +15,7 @@ use rkube_process::tcp;
 use rkube_store::{Key, Scope, View};
 use serde_json::Value;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -102,12 +103,13 @@ pub fn resolve(view: &View, namespace: &str, name: &str, port: u16) -> Result<Pl
 pub struct Dialer {
     storage: Storage,
     kubelets: Kubelets,
+    cluster_domain: Arc<str>,
 }
 
 impl Dialer {
     /// One that finds endpoints in the store.
-    pub fn new(storage: Storage, kubelets: Kubelets) -> Self {
-        Dialer { storage, kubelets }
+    pub fn new(storage: Storage, kubelets: Kubelets, cluster_domain: &str) -> Self {
+        Dialer { storage, kubelets, cluster_domain: cluster_domain.into() }
     }
 
     /// Where a port of a Service leads now.
@@ -121,7 +123,7 @@ impl Dialer {
     /// Whether a host is the name of a Service, or the address of a node, a pod or a Service.
     pub fn is_in_cluster(&self, host: &str) -> bool {
         let Ok(ip) = host.trim_matches(['[', ']']).parse() else {
-            return host.ends_with(".svc") || host.contains(".svc.cluster.local");
+            return is_service_name(host, &self.cluster_domain);
         };
         let view = self.storage.view();
         ["nodes", SERVICE_CIDRS].into_iter().any(|resource| {
@@ -189,6 +191,13 @@ impl Dialer {
         let stream = around.await;
         stream.map(boxed).map_err(|why| format!("{fault}; through node {node}: {why}"))
     }
+}
+
+/// Whether a host name is that of a Service, with or without the cluster's domain.
+fn is_service_name(host: &str, cluster_domain: &str) -> bool {
+    let host = host.trim_end_matches('.');
+    let short = host.strip_suffix(cluster_domain).and_then(|name| name.strip_suffix('.'));
+    short.unwrap_or(host).ends_with(".svc")
 }
 
 /// Whether an address belongs to a Node, its pod ranges or a ServiceCIDR.
@@ -313,6 +322,16 @@ mod tests {
             ["10.42.1.7", "192.0.2.1", "10.43.0.9", "192.0.2.2"].map(is_inside),
             [true, true, true, false]
         );
+    }
+
+    #[test]
+    fn service_names_end_in_svc_or_the_cluster_domain() {
+        for host in ["a.b.svc", "a.b.svc.edge.test", "a.b.svc.edge.test."] {
+            assert!(is_service_name(host, "edge.test"), "{host}");
+        }
+        for host in ["a.b.svc.cluster.local", "a.svc.edge.test.example", "a.svcedge.test"] {
+            assert!(!is_service_name(host, "edge.test"), "{host}");
+        }
     }
 
     #[test]

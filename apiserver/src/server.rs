@@ -93,7 +93,7 @@ impl ApiServer {
         let address = crate::pki::authority(config.advertise_address, config.secure_port);
         let leadership = storage.leadership();
         let kubelets = Kubelets::new(storage.clone(), keys.clone());
-        let dialer = Dialer::new(storage.clone(), kubelets.clone());
+        let dialer = Dialer::new(storage.clone(), kubelets.clone(), &config.cluster_domain);
         let core = Arc::new(Core {
             rbac: rbac::Authorizer::default(),
             settings: Settings::of(&storage.view()),
