@@ -1,10 +1,11 @@
 //! A block device of the node whose file system is the volume. A blank one gets a file system first.
 
-use super::mounter::run;
+use super::mounter::{output, run};
 use k8s_openapi::api::core::v1::{LocalVolumeSource, PersistentVolumeSpec};
 use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Output;
 use std::time::Duration;
 use tokio::sync::Mutex;
 
@@ -54,12 +55,8 @@ impl Disk {
     /// something larger.
     async fn is_blank(&self) -> Result<bool, String> {
         let arguments = [OsString::from("--probe"), (&self.device).into()];
-        match run("blkid", "util-linux", arguments, Path::new("/"), DONE).await {
-            Ok(()) => Ok(false),
-            // That it has found nothing is all that it says without a word.
-            Err(why) if why.is_empty() => Ok(true),
-            Err(why) => Err(self.told(&why)),
-        }
+        let probed = output("blkid", "util-linux", arguments, Path::new("/"), DONE).await;
+        probed.and_then(|probed| found_nothing(&probed)).map_err(|why| self.told(&why))
     }
 
     async fn make(&self) -> Result<(), String> {
@@ -83,6 +80,16 @@ impl Disk {
 
     fn told(&self, why: &str) -> String {
         format!("device {}: {why}", self.device.display())
+    }
+}
+
+/// Whether `blkid --probe` found no signature. Any doubt is an error, because a blank disk is formatted.
+fn found_nothing(blkid: &Output) -> Result<bool, String> {
+    match blkid.status.code() {
+        Some(0) => Ok(false),
+        // The status is also 2 for a device that cannot be opened, but then there is a message.
+        Some(2) if blkid.stderr.is_empty() => Ok(true),
+        _ => Err(format!("blkid: {}", rkube_process::child::failure(blkid))),
     }
 }
 
@@ -112,6 +119,15 @@ mod tests {
         fn drop(&mut self) {
             let _ = Command::new("losetup").args(["--detach", &self.0]).status();
         }
+    }
+
+    #[test]
+    fn a_disk_is_not_blank_because_blkid_failed() {
+        let after = |script: &str| {
+            found_nothing(&Command::new("sh").args(["-c", script]).output().unwrap()).ok()
+        };
+        assert_eq!(["exit 0", "exit 2"].map(after), [Some(false), Some(true)]);
+        assert_eq!(["kill -KILL $$", "exit 8", "echo denied >&2; exit 2"].map(after), [None; 3]);
     }
 
     #[tokio::test]

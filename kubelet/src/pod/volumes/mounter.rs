@@ -3,7 +3,7 @@
 use std::ffi::OsStr;
 use std::io::ErrorKind;
 use std::path::Path;
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 use std::time::Duration;
 use tokio::process::Command;
 
@@ -18,21 +18,33 @@ pub async fn run<S: AsRef<OsStr>>(
     dir: &Path,
     limit: Duration,
 ) -> Result<(), String> {
-    let mut command = Command::new(tool);
-    command.args(arguments).current_dir(dir).stdin(Stdio::null()).kill_on_drop(true);
-    let output = match tokio::time::timeout(limit, command.output()).await {
-        Ok(Ok(output)) => output,
-        Ok(Err(error)) if error.kind() == ErrorKind::NotFound => {
-            return Err(format!(
-                "this node has no {tool}: install the package that has it ({package})"
-            ));
-        }
-        Ok(Err(error)) => return Err(format!("cannot run {tool}: {error}")),
-        Err(_) => return Err(format!("{tool} did not end within {} s", limit.as_secs())),
-    };
+    let output = output(tool, package, arguments, dir, limit).await?;
     match output.status.success() {
         true => Ok(()),
         false => Err(rkube_process::child::failure(&output).replace('\n', " ")),
+    }
+}
+
+/// Like [`run`], for a tool whose exit status carries a result.
+///
+/// # Errors
+/// The tool could not be started or timed out.
+pub async fn output<S: AsRef<OsStr>>(
+    tool: &str,
+    package: &str,
+    arguments: impl IntoIterator<Item = S>,
+    dir: &Path,
+    limit: Duration,
+) -> Result<Output, String> {
+    let mut command = Command::new(tool);
+    command.args(arguments).current_dir(dir).stdin(Stdio::null()).kill_on_drop(true);
+    match tokio::time::timeout(limit, command.output()).await {
+        Ok(Ok(output)) => Ok(output),
+        Ok(Err(error)) if error.kind() == ErrorKind::NotFound => {
+            Err(format!("this node has no {tool}: install the package that has it ({package})"))
+        }
+        Ok(Err(error)) => Err(format!("cannot run {tool}: {error}")),
+        Err(_) => Err(format!("{tool} did not end within {} s", limit.as_secs())),
     }
 }
 
