@@ -12,7 +12,7 @@ mod plugin;
 mod relay;
 pub mod socket;
 
-pub use choice::may_ask;
+pub use choice::{is_extended, may_ask};
 pub use plugin::Count;
 
 use crate::config::KubeletConfig;

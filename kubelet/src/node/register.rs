@@ -10,7 +10,9 @@
 
 use super::lease;
 use super::machine::{Free, Machine};
-use super::status::{POD_START_STALLED, View, node_status, not_ready, says_the_same};
+use super::status::{
+    POD_START_STALLED, View, allocatable_changes, node_status, not_ready, says_the_same,
+};
 use crate::config::KubeletConfig;
 use crate::context::{Context, Leaving};
 use jiff::Timestamp;
@@ -111,6 +113,7 @@ pub async fn run(context: Arc<Context>, machine: Machine) {
         sent_at: Instant::now(),
         revision: 0,
         known: node.status,
+        unreconciled: None,
         gone: false,
         began: Instant::now(),
     };
@@ -170,6 +173,8 @@ struct Reporter {
     revision: u64,
     /// What the API had before; transitions go on from there.
     known: Option<NodeStatus>,
+    /// The status from the last watch event, until its `allocatable` has been corrected.
+    unreconciled: Option<NodeStatus>,
     gone: bool,
     began: Instant,
 }
@@ -186,12 +191,18 @@ impl Reporter {
         let status = node_status(config, view, before, Timestamp::now());
         let is_old_news = self.sent.as_ref().is_some_and(|sent| says_the_same(sent, &status));
         let is_promise_old = !matters(self.promised, view.promise, view.free.disk_size);
-        if is_old_news && is_promise_old && self.sent_at.elapsed() < HEARTBEAT {
+        let changes = self.unreconciled.as_ref().map(|s| allocatable_changes(s, &view.devices));
+        let changes = changes.unwrap_or_default();
+        let is_current = is_old_news && is_promise_old && changes.is_empty();
+        if is_current && self.sent_at.elapsed() < HEARTBEAT {
             return;
         }
         let api: Api<Node> = Api::all(client.clone());
         let annotations = json!({(LOCAL_FREE): view.promise.to_string()});
         let mut patch = json!({"metadata": {"annotations": annotations}, "status": status});
+        for (name, amount) in changes {
+            patch["status"]["allocatable"][name] = json!(amount);
+        }
         if let Some(fields) = patch["status"].as_object_mut() {
             if self.sent.as_ref().is_some_and(|sent| sent.images == status.images) {
                 // The longest part, and the one that changes least.
@@ -212,7 +223,7 @@ impl Reporter {
         {
             Ok(node) => {
                 self.revision = revision(&node).unwrap_or(0);
-                self.sent = Some(status);
+                (self.sent, self.unreconciled) = (Some(status), None);
                 context.csi.on_told(view.volumes_in_use.clone());
                 if view.is_leaving {
                     context.leaving.send_replace(Leaving::Told);
@@ -259,6 +270,7 @@ impl Reporter {
         context.csi.on_attached(attached.map(|volume| volume.name.clone()).collect());
         let is_newer = revision(&node).is_none_or(|revision| revision > self.revision);
         view.pod_cidr = node.spec.and_then(|spec| spec.pod_cidr).filter(|cidr| !cidr.is_empty());
+        self.unreconciled.clone_from(&node.status);
         // Such as that we are not alive: say that we are.
         let is_changed = |sent: &NodeStatus| !agrees(node.status.as_ref(), sent);
         if is_newer && self.sent.as_ref().is_some_and(is_changed) {

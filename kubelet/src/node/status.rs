@@ -2,7 +2,7 @@
 
 use super::machine::{Free, Machine};
 use crate::config::KubeletConfig;
-use crate::devices::Count;
+use crate::devices::{Count, is_extended};
 use crate::eviction::signal::Pressure;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
@@ -96,6 +96,23 @@ pub fn node_status(
             .then(|| view.volumes_in_use.iter().cloned().collect()),
         ..NodeStatus::default()
     }
+}
+
+/// The changes to `allocatable` that make it equal to `capacity` for the extended resources that an
+/// administrator advertises by patching the node. `None` removes a resource.
+pub fn allocatable_changes(
+    stored: &NodeStatus,
+    devices: &BTreeMap<String, Count>,
+) -> BTreeMap<String, Option<Quantity>> {
+    let amounts = [&stored.capacity, &stored.allocatable];
+    let names = amounts.into_iter().flatten().flat_map(BTreeMap::keys);
+    names
+        .filter(|name| is_extended(name) && !devices.contains_key(*name))
+        .filter_map(|name| {
+            let [capacity, allocatable] = amounts.map(|amounts| amounts.as_ref()?.get(name));
+            (capacity != allocatable).then(|| (name.clone(), capacity.cloned()))
+        })
+        .collect()
 }
 
 /// Whether two statuses say the same apart from when it was said.
@@ -280,6 +297,18 @@ mod tests {
         assert_eq!((not_ready(&view), view.is_unanswered), (None, false));
         view.on_runtime(Ok(RuntimeStatus::default()), at(33));
         assert!(not_ready(&view).is_some(), "its own word counts at once");
+    }
+
+    #[test]
+    fn allocatable_follows_the_capacity_of_advertised_resources() {
+        let stored = serde_json::json!({
+            "capacity": {"cpu": "2", "a.io/new": "4", "a.io/more": "2", "a.io/same": "1", "a.io/gpu": "2"},
+            "allocatable": {"cpu": "1", "a.io/gone": "1", "a.io/more": "1", "a.io/same": "1", "a.io/gpu": "1"},
+        });
+        let devices = [("a.io/gpu".to_owned(), Count { all: 2, healthy: 1 })].into();
+        let changes = allocatable_changes(&serde_json::from_value(stored).unwrap(), &devices);
+        let expected = serde_json::json!({"a.io/new": "4", "a.io/more": "2", "a.io/gone": null});
+        assert_eq!(serde_json::json!(changes), expected);
     }
 
     #[test]

@@ -61,6 +61,22 @@ async fn containers_get_healthy_devices_that_the_plugin_prefers_and_those_of_ini
 }
 
 #[tokio::test]
+async fn a_resource_in_the_nodes_capacity_is_allocatable_until_it_is_removed() {
+    let (node, path) = (Node::start().await, "/api/v1/nodes/n1");
+    let mut object = node.api.until(path, "registered", |node| node.is_some()).await;
+    object["status"]["capacity"][RESOURCE] = "4".into();
+    node.api.put(path, object);
+    has(&node, 4, 4).await;
+
+    let mut object = node.api.get(path).unwrap();
+    object["status"]["capacity"].as_object_mut().unwrap().remove(RESOURCE);
+    node.api.put(path, object);
+    let is_gone =
+        |node: Option<&Value>| node.is_some_and(|n| n["status"]["allocatable"][RESOURCE].is_null());
+    node.api.until(path, "without the resource", is_gone).await;
+}
+
+#[tokio::test]
 async fn no_restart_gives_a_device_twice() {
     let (mut node, widgets) = (Node::start().await, Widgets::of("/w"));
     let serving = plug(&node, &widgets, "device-plugins", &["a", "b"]).await;
