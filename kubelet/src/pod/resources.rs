@@ -1,5 +1,6 @@
 //! Requests and limits as the kernel takes them: shares, quota, memory, oom_score_adj.
 
+use super::containers::{Role, specs};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
 use rkube_api::quantity::Quantity;
@@ -63,21 +64,20 @@ pub fn quota(cpu_milli: i64) -> i64 {
     (cpu_milli * PERIOD / 1000).max(MIN_QUOTA)
 }
 
-fn all(pod: &Pod) -> impl Iterator<Item = &Container> {
-    super::containers::specs(pod).map(|(container, _)| container)
-}
-
-/// The pod's class of service.
+/// The pod's QoS class, from its pod-level resources or, without those, from its containers.
 pub fn qos_class(pod: &Pod) -> &'static str {
-    let said = |a: Amount| a.cpu_milli.is_some() || a.memory.is_some();
-    if !all(pod).any(|c| said(requests(c)) || said(limits(c))) {
+    let none = (Amount::default(), Amount::default());
+    let amounts: Vec<(Amount, Amount)> = match of_whole(pod) {
+        whole if whole != none => vec![whole],
+        _ => specs(pod).map(|(container, _)| (requests(container), limits(container))).collect(),
+    };
+    if amounts.iter().all(|amounts| *amounts == none) {
         return "BestEffort";
     }
-    let guaranteed = |c: &Container| {
-        let limits = limits(c);
-        limits.cpu_milli.is_some() && limits.memory.is_some() && requests(c) == limits
+    let is_guaranteed = |(requests, limits): &(Amount, Amount)| {
+        limits.cpu_milli.is_some() && limits.memory.is_some() && requests == limits
     };
-    if all(pod).all(guaranteed) { "Guaranteed" } else { "Burstable" }
+    if amounts.iter().all(is_guaranteed) { "Guaranteed" } else { "Burstable" }
 }
 
 /// Pods that the cluster can't do without begin at this priority.
@@ -93,25 +93,42 @@ pub fn oom_score_adj(pod: &Pod, container: &Container, node_memory: i64) -> i64 
         "Guaranteed" => -997,
         "BestEffort" => 1000,
         _ => {
-            let request = requests(container).memory.unwrap_or(0);
+            let request = protected_memory(pod, container);
             let share = 1000 - 1000 * i128::from(request) / i128::from(node_memory.max(1));
-            i64::try_from(share).unwrap_or(999).clamp(2, 999)
+            i64::try_from(share).unwrap_or(999).clamp(3, 999)
         }
     }
 }
 
-/// A container's resources for the runtime.
+/// The memory request that lowers a container's `oom_score_adj`. A sidecar counts at least as much as
+/// the smallest regular container, and the containers share the rest of a pod-level request equally.
+fn protected_memory(pod: &Pod, container: &Container) -> i64 {
+    let request = |container: &Container| requests(container).memory.unwrap_or(0);
+    let with_role = |role: Role| specs(pod).filter(move |(_, r)| *r == role).map(|(c, _)| c);
+    let mut own = request(container);
+    if with_role(Role::Sidecar).any(|sidecar| sidecar.name == container.name) {
+        own = own.max(with_role(Role::Main).map(request).min().unwrap_or(0));
+    }
+    let claimed = total(pod, |c| Some(requests(c).memory.unwrap_or(0))).unwrap_or(0);
+    let rest = of_whole(pod).0.memory.map_or(0, |whole| (whole - claimed).max(0));
+    let containers = specs(pod).filter(|(_, role)| *role != Role::Ephemeral).count();
+    own + rest / i64::try_from(containers).unwrap_or(1).max(1)
+}
+
+/// A container's resources for the runtime. A pod-level limit applies to each container that has none,
+/// because language runtimes size heaps and thread pools by the container's own cgroup.
 pub fn linux_resources(
     pod: &Pod,
     container: &Container,
     node_memory: i64,
 ) -> LinuxContainerResources {
-    let limits = limits(container);
+    let (limits, (_, whole)) = (limits(container), of_whole(pod));
+    let cpu_limit = limits.cpu_milli.or(whole.cpu_milli);
     LinuxContainerResources {
         cpu_period: PERIOD,
-        cpu_quota: limits.cpu_milli.map_or(0, quota),
-        cpu_shares: shares(requests(container).cpu_milli.unwrap_or(0)),
-        memory_limit_in_bytes: limits.memory.unwrap_or(0),
+        cpu_quota: cpu_limit.map_or(0, quota),
+        cpu_shares: shares(requests(container).cpu_milli.or(cpu_limit).unwrap_or(0)),
+        memory_limit_in_bytes: limits.memory.or(whole.memory).unwrap_or(0),
         oom_score_adj: oom_score_adj(pod, container, node_memory),
         ..LinuxContainerResources::default()
     }
@@ -143,10 +160,10 @@ impl PodLimits {
 /// if one of them says nothing.
 pub fn total(pod: &Pod, get: fn(&Container) -> Option<i64>) -> Option<i64> {
     let (mut together, mut alone) = (Some(0), Some(0));
-    for (container, role) in super::containers::specs(pod) {
+    for (container, role) in specs(pod) {
         let value = get(container);
         match role {
-            super::containers::Role::Init => {
+            Role::Init => {
                 alone = alone
                     .zip(value)
                     .zip(together)
@@ -265,6 +282,39 @@ mod tests {
         assert_eq!(
             [qos_class(&none), qos_class(&full), qos_class(&part)],
             ["BestEffort", "Guaranteed", "Burstable"]
+        );
+    }
+
+    fn with_pod_level(resources: serde_json::Value) -> Pod {
+        let own = json!({"limits": {"cpu": "100m", "memory": "100"}});
+        let containers = json!([{"name": "a"}, {"name": "b", "resources": own}]);
+        serde_json::from_value(json!({"spec": {"containers": containers, "resources": resources}}))
+            .unwrap()
+    }
+
+    #[test]
+    fn pod_level_resources_decide_the_class_and_limit_containers_without_limits() {
+        let pod = with_pod_level(json!({"limits": {"cpu": "1", "memory": "500"}}));
+        assert_eq!(qos_class(&pod), "Guaranteed");
+        let given = specs(&pod).map(|(container, _)| linux_resources(&pod, container, 1000));
+        let given: Vec<_> =
+            given.map(|r| (r.cpu_quota, r.cpu_shares, r.memory_limit_in_bytes)).collect();
+        assert_eq!(given, [(100_000, 1024, 500), (10_000, 102, 100)]);
+    }
+
+    #[test]
+    fn oom_scores_count_pod_level_requests_and_protect_sidecars() {
+        let scores = |pod: &Pod| -> Vec<i64> {
+            specs(pod).map(|(container, _)| oom_score_adj(pod, container, 1000)).collect()
+        };
+        assert_eq!(scores(&with_pod_level(json!({"requests": {"memory": "500"}}))), [800, 700]);
+        let spec = json!({
+            "initContainers": [{"name": "init"}, {"name": "sidecar", "restartPolicy": "Always"}],
+            "containers": [{"name": "a", "resources": {"requests": {"memory": "300"}}}],
+        });
+        assert_eq!(
+            scores(&serde_json::from_value(json!({"spec": spec})).unwrap()),
+            [999, 700, 700]
         );
     }
 
