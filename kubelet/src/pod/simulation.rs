@@ -294,7 +294,7 @@ fn a_running_container_is_given_what_becomes_allocated() {
     state.on_container(Container { annotations, ..app }, at(0));
     let conditions = |state: &State| {
         let status = super::status::status(state, &Node::default(), at(0));
-        let all = status.conditions.unwrap().into_iter().skip(4);
+        let all = status.conditions.unwrap().into_iter().skip(5);
         all.map(|c| (c.type_, c.reason)).collect::<Vec<_>>()
     };
 

@@ -28,7 +28,8 @@ pub struct Node {
 }
 
 /// Conditions that are the kubelet's to write; all others belong to somebody else.
-pub const OWN_CONDITIONS: [&str; 7] = [
+pub const OWN_CONDITIONS: [&str; 8] = [
+    "PodScheduled",
     "PodReadyToStartContainers",
     "Initialized",
     "Ready",
@@ -247,6 +248,8 @@ fn conditions(state: &State, phase: &str, now: Timestamp) -> Vec<PodCondition> {
         ("Initialized", initialized(state, phase)),
         ("Ready", ready),
         ("ContainersReady", containers),
+        // The scheduler never sees a pod that was created with a node, nor later generations of a pod.
+        ("PodScheduled", Ok(())),
     ];
     let lasting = entries.map(|(name, value)| condition(state, name, value, now));
     let optional = disrupted(state, now).into_iter().chain(restarting_all(state, now));

@@ -87,8 +87,7 @@ impl Node {
         let path = format!("/api/v1/namespaces/default/pods/{name}");
         let mut spec = spec;
         spec["nodeName"] = "n1".into();
-        let status =
-            json!({"phase": "Pending", "conditions": [{"type": "PodScheduled", "status": "True"}]});
+        let status = json!({"phase": "Pending", "conditions": [{"type": "example.com/other", "status": "True"}]});
         self.api.put(&path, json!({"metadata": {"generation": 1}, "spec": spec, "status": status}));
         path
     }
@@ -149,7 +148,8 @@ async fn a_pod_runs_with_one_write_and_goes_when_deleted() {
     let path = node.pod("web", json!({"containers": [{"name": "app", "image": "web:1"}]}));
     let pod = node.api.until(&path, "running", |pod| phase(pod) == "Running").await;
     assert_eq!(condition(Some(&pod), "Ready"), "True");
-    assert_eq!(condition(Some(&pod), "PodScheduled"), "True", "others' conditions stay");
+    assert_eq!(condition(Some(&pod), "example.com/other"), "True", "others' conditions stay");
+    assert_eq!(condition(Some(&pod), "PodScheduled"), "True", "also without a scheduler");
     assert_eq!(pod["status"]["hostIP"], "192.0.2.1");
     assert_eq!(pod["status"]["containerStatuses"][0]["ready"], true);
     assert_eq!(node.api.writes("pods/web/status").len(), 1);
