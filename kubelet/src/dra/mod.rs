@@ -79,6 +79,13 @@ impl Dra {
         let _turn = self.turns.take(&claim.uid).await;
         // Before anything is written down, so that a pod whose driver never came can be deleted.
         let drivers = self.drivers.of(claim)?;
+        // A driver that tracks claims by name would undo this claim when it unprepares the old one.
+        if let Some(uid) = self.records.lock().predecessor(pod, claim) {
+            let name = &claim.name;
+            return Err(format!(
+                "old ResourceClaim with same name {name} and different UID {uid} still exists"
+            ));
+        }
         self.records.lock().put(pod, claim)?;
         let mut devices = Vec::new();
         for driver in drivers {

@@ -66,6 +66,14 @@ impl Records {
         Ok(false)
     }
 
+    /// The UID of a deleted claim with the same name that another pod still has.
+    pub fn predecessor(&self, pod: &str, claim: &Claim) -> Option<&str> {
+        let others = self.pods.iter().filter(|(other, _)| *other != pod);
+        let mut held = others.flat_map(|(_, claims)| claims.iter().flatten());
+        let has_name = |held: &Claim| held.namespace == claim.namespace && held.name == claim.name;
+        held.find(|held| has_name(held) && held.uid != claim.uid).map(|held| held.uid.as_str())
+    }
+
     pub fn put(&mut self, pod: &str, claim: &Claim) -> Result<(), String> {
         let mut claims = self.of_pod(pod);
         if claims.contains(claim) {

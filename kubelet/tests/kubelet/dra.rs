@@ -68,6 +68,22 @@ async fn a_shared_claim_outlives_restarts_and_is_unprepared_after_its_last_pod()
 }
 
 #[tokio::test]
+async fn a_recreated_claim_is_prepared_after_the_old_one_is_unprepared() {
+    let (node, gadgets) = start().await;
+    let _serving = plug(&node, &gadgets);
+    let first = claiming(&node, "first");
+    has_device(&node, &first).await;
+    let mut claim = node.api.get(CLAIM).unwrap();
+    claim["metadata"]["uid"] = "c2".into();
+    node.api.put(CLAIM, claim);
+    let second = claiming(&node, "second");
+    waits(&node, &second, "same name c and different UID c1 still exists").await;
+    delete(&node, &first).await;
+    node.running(&second).await;
+    assert_eq!(gadgets.calls(), ["Prepare c", "Unprepare c", "Prepare c"]);
+}
+
+#[tokio::test]
 async fn a_pod_neither_starts_nor_ends_before_its_driver_agrees() {
     let (node, gadgets) = start().await;
     gadgets.set(Mode::Fails);
