@@ -79,7 +79,7 @@ impl Cgroups {
         if let Some(limit) = limits.memory
             && let Some(used) = self.usage(cgroup)
         {
-            resize::fits_memory("the pod", used.working_set, limit).map_err(io::Error::other)?;
+            resize::fits_memory("pod", used.working_set, limit).map_err(io::Error::other)?;
         }
         if let Some(slice) = names::slice(cgroup) {
             return systemd::set(slice, &systemd::limits(limits));

@@ -13,6 +13,7 @@ mod lifecycle;
 mod limits;
 mod namespace_locks;
 mod nodes;
+mod pod_resize;
 mod pod_security;
 mod pods;
 mod policy;
@@ -134,6 +135,7 @@ pub fn plugins() -> Vec<Box<dyn Plugin>> {
         Box::new(classes::RuntimeClass),
         Box::new(classes::DefaultIngressClass),
         Box::new(admin_access::DeviceAdminAccess),
+        Box::new(pod_resize::PodResizeValidator),
         Box::new(Policies::new(true)),
         Box::new(Webhooks::new(true, Arc::clone(&conditions))),
         Box::new(Policies::new(false)),

@@ -202,6 +202,29 @@ async fn a_limit_range_fills_and_bounds() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_resize_beyond_the_nodes_allocatable_is_forbidden() {
+    let harness = Harness::start().await;
+    let admin = harness.admin();
+    let node = json!({"metadata": {"name": "n1"}, "status": {"allocatable": {"cpu": "2"}}});
+    admin.post("/api/v1/nodes", &node).await.expect(201);
+    let mut pod = pod_with("p", json!({"requests": {"cpu": "1"}}));
+    pod["spec"]["nodeName"] = "n1".into();
+    admin.post(PODS, &pod).await.expect(201);
+    let resize = async |cpu: &str| {
+        let container = json!({"name": "c", "resources": {"requests": {"cpu": cpu}}});
+        let patch = json!({"spec": {"containers": [container]}});
+        admin
+            .patch(&format!("{PODS}/p/resize"), "application/strategic-merge-patch+json", &patch)
+            .await
+    };
+    resize("2").await.expect(200);
+    let status = resize("2001m").await.expect(403);
+    let message = status["message"].as_str().unwrap();
+    assert!(message.ends_with("resources: cpu, requested: 2001, allocatable: 2000"), "{message}");
+    assert_eq!(status["details"]["causes"][0]["reason"], "NodeCapacity");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn priorities_come_from_classes() {
     let harness = Harness::start().await;
     let admin = harness.admin();

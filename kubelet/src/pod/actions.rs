@@ -534,7 +534,7 @@ impl Job {
         for (name, id) in containers {
             let used = stats.iter().find(|stats| stats.container == *id);
             if let Some((used, limit)) = used.zip(resources::limits(&self.spec_of(name)).memory) {
-                resize::fits_memory(&format!("container {name}"), used.working_set_bytes, limit)?;
+                resize::fits_memory(&format!("container {name:?}"), used.working_set_bytes, limit)?;
             }
         }
         Ok(())

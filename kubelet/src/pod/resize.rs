@@ -107,9 +107,9 @@ pub fn admit(wanted: Amount, capacity: Amount, taken: Amount) -> Result<(), Pend
 pub fn fits_memory(who: &str, working_set: u64, limit: i64) -> Result<(), String> {
     match i128::from(working_set) <= i128::from(limit) {
         true => Ok(()),
-        false => {
-            Err(format!("cannot decrease memory limit to {limit}: {who} uses {working_set} bytes"))
-        }
+        false => Err(format!(
+            "cannot decrease memory limits: attempting to set {who} memory limit ({limit}) below current usage ({working_set})"
+        )),
     }
 }
 

@@ -30,9 +30,10 @@ async fn a_memory_limit_is_not_lowered_below_what_is_in_use() {
     let app = |limit: &str| json!([{"name": "app", "image": "web:1", "resources": {"limits": {"memory": limit}}}]);
     let path = node.pod("p", json!({"containers": app("8Mi")}));
     node.running(&path).await;
-    for (limit, told) in
-        [("2Mi", "container app uses 3145728 bytes"), ("4Mi", r#""limits":{"memory":"4Mi"}"#)]
-    {
+    for (limit, told) in [
+        ("2Mi", "(2097152) below current usage (3145728)"),
+        ("4Mi", r#""limits":{"memory":"4Mi"}"#),
+    ] {
         let mut pod = node.api.get(&path).unwrap();
         pod["spec"]["containers"] = app(limit);
         node.api.put(&path, pod);

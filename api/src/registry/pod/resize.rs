@@ -1,6 +1,6 @@
 //! `pods/resize`: other amounts of CPU and memory for the containers of a pod that runs.
 
-use super::default::qos_class;
+use super::default::{self, qos_class};
 use crate::registry::access::{
     carry_over, equivalent, existing, fields, get, items, items_mut, remove, text,
 };
@@ -14,7 +14,8 @@ const LISTS: [&str; 2] = ["containers", "initContainers"];
 const CHANGEABLE: [&str; 2] = ["cpu", "memory"];
 
 /// Makes `new` the old pod with nothing but the new resources of its containers. A list with other
-/// containers or another order is kept as it was sent, so that validation rejects it.
+/// containers or another order, and changed pod-level resources, are kept as they were sent, so that
+/// validation rejects them.
 pub(super) fn prepare(new: &mut Value, old: &Value) {
     let wanted = new.get("spec").cloned().unwrap_or_default();
     for half in ["spec", "status"] {
@@ -30,6 +31,12 @@ pub(super) fn prepare(new: &mut Value, old: &Value) {
             carry_over(container, wanted, "resizePolicy");
         }
     }
+    // A pod that an earlier release stored lacks the default requests that `wanted` has.
+    let mut defaulted = spec.clone();
+    default::pod(&mut defaulted);
+    if !equivalent(resources_of(&wanted), resources_of(&defaulted)) {
+        carry_over(spec, &wanted, "resources");
+    }
 }
 
 fn names<'a>(spec: &'a Value, list: &str) -> impl Iterator<Item = &'a str> {
@@ -39,8 +46,21 @@ fn names<'a>(spec: &'a Value, list: &str) -> impl Iterator<Item = &'a str> {
 /// The faults of a change of resources.
 pub(super) fn faults(faults: &mut Faults, new: &Value, old: &Value) {
     if let Some(list) = LISTS.into_iter().find(|list| !names(new, list).eq(names(old, list))) {
-        let detail = "containers may not be added, removed, renamed or reordered on resize";
-        return faults.forbidden(&SPEC.field(list), detail);
+        let path = SPEC.field(list);
+        if names(new, list).count() != names(old, list).count() {
+            return faults
+                .forbidden(&path, format!("{list} may not be added or removed on resize"));
+        }
+        for (index, (now, before)) in names(new, list).zip(names(old, list)).enumerate() {
+            if now != before {
+                let detail = format!("{list} may not be renamed or reordered on resize");
+                faults.forbidden(&path.index(index).field("name"), detail);
+            }
+        }
+        return;
+    }
+    if !equivalent(resources_of(new), resources_of(old)) {
+        faults.forbidden(&SPEC.field("resources"), "pod-level resources cannot be resized");
     }
     if qos_class(new) != qos_class(old) {
         let detail = "Pod QOS Class may not change as a result of resizing";
@@ -117,6 +137,36 @@ mod tests {
         prepare(&mut new, &pod("1"));
         assert_eq!(new, pod("2"));
         assert_eq!(found(&new), Vec::<String>::new());
+    }
+
+    #[test]
+    fn containers_cannot_be_renamed_or_removed() {
+        let mut new = pod("1");
+        new["spec"]["containers"][0]["name"] = "other".into();
+        let renamed = "containers may not be renamed or reordered on resize";
+        assert_eq!(found(&new), [format!("spec.containers[0].name: Forbidden: {renamed}")]);
+        new["spec"]["containers"] = json!([]);
+        let removed = "containers may not be added or removed on resize";
+        assert_eq!(found(&new), [format!("spec.containers: Forbidden: {removed}")]);
+    }
+
+    #[test]
+    fn containers_are_resized_but_pod_level_resources_are_not() {
+        let with_limit = |cpu: &str, limit: &str| {
+            let mut pod = pod(cpu);
+            pod["spec"]["resources"] = json!({"limits": {"cpu": limit}});
+            pod
+        };
+        let errors = |mut new: Value| {
+            let (old, mut errors) = (with_limit("1", "4"), Faults::default());
+            default::pod(&mut new["spec"]);
+            prepare(&mut new, &old);
+            faults(&mut errors, &new["spec"], &old["spec"]);
+            Vec::from_iter(errors.0.iter().map(ToString::to_string))
+        };
+        assert_eq!(errors(with_limit("2", "4")), Vec::<String>::new());
+        let rejected = "spec.resources: Forbidden: pod-level resources cannot be resized";
+        assert_eq!(errors(with_limit("1", "5")), [rejected]);
     }
 
     #[test]
