@@ -30,6 +30,12 @@ pub async fn route(
     query: Query,
     request: Request<RequestBody>,
 ) -> Response<Body> {
+    let plain_error = |error: &ApiError| response::error(error, PLAIN);
+    let long = info.is_long_running();
+    let timeout = match query.get("timeout").filter(|_| !long).map_or(Ok(None), parse_timeout) {
+        Ok(asked) => asked.unwrap_or(Duration::MAX).min(api.config.request_timeout),
+        Err(error) => return plain_error(&error),
+    };
     if let Some(response) = route_anonymous(api, &info, &query, &request) {
         return response;
     }
@@ -42,7 +48,6 @@ pub async fn route(
     if info.path == member_requests::PATH {
         return Box::pin(member_requests::add_member(api, request)).await;
     }
-    let plain_error = |error: &ApiError| response::error(error, PLAIN);
     if !identity.is_authenticated() {
         return plain_error(&unauthorized());
     }
@@ -66,11 +71,6 @@ pub async fn route(
     if !info.is_resource {
         return Box::pin(route_path(api, identity, &info, &query, request)).await;
     }
-    let long = info.is_long_running();
-    let timeout = match query.get("timeout").filter(|_| !long).map_or(Ok(None), parse_timeout) {
-        Ok(asked) => asked.unwrap_or(Duration::MAX).min(api.config.request_timeout),
-        Err(error) => return plain_error(&error),
-    };
     let (parts, body) = request.into_parts();
     let accepted = accepted_or_plain(&parts.headers);
     let kind = api.served.resource_anywhere(&api.storage, &info).await;

@@ -146,7 +146,9 @@ async fn nodes_renew_their_certificates_alone() {
 async fn the_timeout_parameter_must_be_a_duration() {
     let h = Harness::start().await;
     for (timeout, code) in [("32s", 200), ("0s", 200), ("", 200), ("soon", 400), ("5", 400)] {
-        h.admin().get(&format!("/api/v1/secrets?timeout={timeout}")).await.expect(code);
+        for path in ["/api/v1/secrets", "/version"] {
+            h.admin().get(&format!("{path}?timeout={timeout}")).await.expect(code);
+        }
     }
 }
 
