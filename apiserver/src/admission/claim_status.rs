@@ -3,7 +3,7 @@
 //! Access to `resourceclaims/status` alone does not let a driver allocate devices or overwrite what
 //! another driver reports. Each needs a permission on a subresource that exists only in RBAC rules.
 
-use crate::authz::Attributes;
+use crate::authz::{self, Attributes};
 use crate::context::Cx;
 use crate::core::Core;
 use rkube_api::registry::{Kind, Target};
@@ -30,7 +30,7 @@ pub fn authorize(
     if (kind.group.as_str(), kind.plural.as_str(), target) != (GROUP, RESOURCE, Target::Status) {
         return Ok(());
     }
-    let may = |verb: &str, subresource: &str, namespace: &str, name: &str| {
+    let denial = |verb: &str, subresource: &str, namespace: &str, name: &str| {
         let asked = Attributes {
             is_resource: true,
             verb,
@@ -41,19 +41,21 @@ pub fn authorize(
             name,
             ..Attributes::default()
         };
-        api.decide(&cx.identity, &asked).is_ok()
+        let why = api.decide(&cx.identity, &asked).err()?;
+        Some(authz::forbidden(&cx.identity, &asked, &why).message)
     };
-    let forbidden = |path: &str, subresource: &str, verbs: &str| FieldError::Forbidden {
-        path: path.into(),
-        detail: format!(
-            "changing it requires resource=\"{RESOURCE}/{subresource}\", verb=\"{verbs}\" permission"
-        ),
+    let forbidden = |path: &str, subresource: &str, verbs: &str, denial: &str| {
+        let permission = format!("resource=\"{RESOURCE}/{subresource}\", verb=\"{verbs}\"");
+        let detail = format!("changing {path} requires {permission} permission: {denial}");
+        FieldError::Forbidden { path: path.into(), detail }
     };
     let (now, before, verb) = (&new["status"], &old["status"], cx.info.verb);
     let mut faults = Vec::new();
     for key in ["allocation", "reservedFor"] {
-        if now[key] != before[key] && !may(verb, "binding", "", "") {
-            faults.push(forbidden(&format!("status.{key}"), "binding", verb));
+        if now[key] != before[key]
+            && let Some(denial) = denial(verb, "binding", "", "")
+        {
+            faults.push(forbidden(&format!("status.{key}"), "binding", verb, &denial));
         }
     }
     let own_node = cx.identity.extra.get(NODE_NAME);
@@ -63,8 +65,12 @@ pub fn authorize(
     // Whoever deallocates a claim also removes the status of its devices.
     let is_deallocation = now["allocation"].is_null() && now["devices"].is_null();
     for driver in changed_drivers(now, before).into_iter().filter(|_| !is_deallocation) {
-        if !verbs.iter().any(|verb| may(verb, "driver", &cx.info.namespace, driver)) {
-            faults.push(forbidden("status.devices", "driver", &format!("[{}]", verbs.join(" "))));
+        // One permitted verb is enough.
+        let denials: Option<Vec<String>> =
+            verbs.iter().map(|verb| denial(verb, "driver", &cx.info.namespace, driver)).collect();
+        if let Some(denial) = denials.and_then(|mut denials| denials.pop()) {
+            let verbs = format!("[{}]", verbs.join(" "));
+            faults.push(forbidden("status.devices", "driver", &verbs, &denial));
         }
     }
     if faults.is_empty() {

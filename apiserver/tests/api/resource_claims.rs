@@ -132,7 +132,8 @@ async fn a_driver_writes_only_the_status_of_its_own_devices() {
     grant("status", "status", "patch", &[]).await;
     grant("other-driver", "driver", "arbitrary-node:patch", &["b.example"]).await;
     grant("own-node", "driver", "associated-node:patch", &[]).await;
-    assert!(write(devices.clone()).await.refused(422, "Invalid").contains("resourceclaims/driver"));
+    let denial = r#"is forbidden: User "driver" cannot arbitrary-node:patch resource "resourceclaims/driver""#;
+    assert!(write(devices.clone()).await.refused(422, "Invalid").contains(denial));
     grant("own-driver", "driver", "arbitrary-node:patch", &["a.example"]).await;
     write(devices).await.expect(200);
     let deallocated = json!({"allocation": null, "devices": null});

@@ -89,7 +89,8 @@ impl Prober {
                 .map_err(|error| failed(format!("invalid Location {location:?}: {error}")))?;
             if let Some(other) = next.host() {
                 if !other.trim_matches(['[', ']']).eq_ignore_ascii_case(host) {
-                    let warning = format!("Probe terminated redirects at another host: {next}");
+                    let body = shown(response.body());
+                    let warning = format!("Probe terminated redirects, Response body: {body}");
                     return Ok(Success { warning: Some(warning) });
                 }
                 https = next.scheme_str() == Some("https");
@@ -109,7 +110,7 @@ impl Prober {
         https: bool,
         path: &str,
         headers: &[(String, String)],
-    ) -> Result<http::Response<()>, String> {
+    ) -> Result<http::Response<Bytes>, String> {
         let request = get_request(host, port, path, headers)?;
         let stream = dial(host, port).await?;
         if !https {
@@ -205,7 +206,7 @@ fn get_request(
 async fn exchange<S>(
     stream: S,
     request: http::Request<Full<Bytes>>,
-) -> Result<http::Response<()>, String>
+) -> Result<http::Response<Bytes>, String>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -215,9 +216,9 @@ where
     let ask = async {
         let answer = sender.send_request(request).await.map_err(text)?;
         let (head, body) = answer.into_parts();
-        // Reading the body spares the server a reset. Its content does not matter.
-        let _ = Limited::new(body, MAX_BODY_BYTES).collect().await;
-        Ok(http::Response::from_parts(head, ()))
+        // Reading the body spares the server a reset. Only the status code decides the result.
+        let body = Limited::new(body, MAX_BODY_BYTES).collect().await;
+        Ok(http::Response::from_parts(head, body.map(|body| body.to_bytes()).unwrap_or_default()))
     };
     tokio::pin!(ask);
     // The connection is driven only as long as the answer is awaited.
@@ -308,8 +309,9 @@ mod tests {
     async fn redirects_are_followed_on_the_same_host() {
         let prober = Prober::new(Arc::new(FakeRuntime::default()));
         let redirect = async |location: String| {
-            let response =
-                format!("HTTP/1.1 302 Found\r\nlocation: {location}\r\ncontent-length: 0\r\n\r\n");
+            let response = format!(
+                "HTTP/1.1 302 Found\r\nlocation: {location}\r\ncontent-length: 5\r\n\r\nFound"
+            );
             prober.http_get("127.0.0.1", answers(response.leak()).await, false, "/a/b", &[]).await
         };
         let good = answers("HTTP/1.1 204 No Content\r\n\r\n").await;
@@ -320,7 +322,7 @@ mod tests {
         let endless = redirect("../c".into()).await.unwrap_err();
         assert!(endless.ends_with("/c\": stopped after 10 redirects"), "{endless}");
         let elsewhere = redirect(format!("http://localhost:{bad}/")).await.unwrap();
-        assert!(elsewhere.warning.unwrap().starts_with("Probe terminated redirects"));
+        assert_eq!(elsewhere.warning.unwrap(), "Probe terminated redirects, Response body: Found");
     }
 
     #[test]

@@ -147,7 +147,10 @@ impl Needs {
             let mut selected = Vec::new();
             for &device in &supply.devices {
                 let failed = |error| {
-                    let why = format!("a selector of {name} fails on {}: {error}", device.id);
+                    let why = format!(
+                        "a selector of {name} fails on {}: CEL runtime error: {error}",
+                        device.id
+                    );
                     if self.cost.get() > 0 {
                         let error = format!("resourceclaim {:?}: {why}", claim.name());
                         self.selector_error.get_or_init(|| NoDevices::Claim(error.into()));

@@ -264,7 +264,10 @@ fn what_is_wrong_or_not_carried_out_is_named() {
         (json!({"capacity": {"requests": {"memory": "1"}}}), "r: capacity is not supported."),
         (json!({"deviceClassName": "tpu"}), "request r: device class tpu does not exist."),
         (json!({"count": 33}), "needs 33 devices, but a claim holds 32"),
-        (selecting("device.attributes['a.io'].big"), "of r fails on a.io/n/d: no such key: big."),
+        (
+            selecting("device.attributes['a.io'].big"),
+            "of r fails on a.io/n/d: CEL runtime error: no such key: big.",
+        ),
     ] {
         c.refuses(one(request), why);
     }
@@ -275,7 +278,7 @@ fn a_selector_that_fails_on_one_node_keeps_the_pod_off_all() {
     let mut c = Cluster::of(&[("good", gpus(&[0])), ("bad", json!([{"name": "d"}]))]);
     c.refuses(
         one(selecting("device.attributes['a.io'].numa == 0")),
-        "fails on a.io/bad/d: no such key: numa.",
+        "fails on a.io/bad/d: CEL runtime error: no such key: numa.",
     );
 }
 
