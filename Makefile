@@ -16,7 +16,7 @@ BENCH_NEEDED := etcd:etcd-server haproxy:haproxy wrk:wrk
 
 .PHONY: up build packages images clients test lane-e2e lane-beside lint audit newest e2e soak soak-control soak-members \
 	soak-nodes soak-shop vm package vms test-vms test-node vms-image test-s3 test-upgrade test-upstream \
-	properties mutants cargo-mutants fuzz bench clean
+	conformance properties mutants cargo-mutants fuzz bench clean
 
 ## A cluster of three nodes on this machine, until Ctrl-C
 up: packages build images
@@ -187,6 +187,11 @@ test-upstream: $(UPSTREAM_DIR)/bin/kube-apiserver
 $(UPSTREAM_DIR)/bin/kube-apiserver:
 	@command -v micromamba >/dev/null || { echo "Install micromamba, or put kube-apiserver 1.34 and etcd into $(@D)." >&2; exit 1; }
 	micromamba create --yes --prefix $(abspath $(UPSTREAM_DIR)) --override-channels --channel conda-forge kubernetes-server=1.34 etcd
+
+## Upstream's e2e suite, whose binary is E2E, against `rkube up`: see docs/conformance.md
+conformance: NEEDED += jq:jq
+conformance: packages $(if $(RKUBE),,build)
+	tests/upstream/e2e.sh $(or $(RKUBE),target/release/rkube) target/conformance
 
 ## Backups in a bucket of `rclone serve s3`, which rclone has from 1.65 on (Debian 12's is older)
 test-s3:
