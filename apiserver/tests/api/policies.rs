@@ -6,6 +6,15 @@ use serde_json::{Value, json};
 const QUOTAS: &str = "/api/v1/namespaces/default/resourcequotas";
 const CLASSES: &str = "/apis/scheduling.k8s.io/v1/priorityclasses";
 
+/// Sets the CPU in the `requests` or `limits` of container `c` of pod `p`.
+async fn resize_cpu(client: &Client, list: &str, cpu: &str) -> Answer {
+    let container = json!({"name": "c", "resources": {(list): {"cpu": cpu}}});
+    let patch = json!({"spec": {"containers": [container]}});
+    client
+        .patch(&format!("{PODS}/p/resize"), "application/strategic-merge-patch+json", &patch)
+        .await
+}
+
 fn quota(name: &str, spec: Value) -> Value {
     json!({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": name}, "spec": spec})
 }
@@ -188,13 +197,7 @@ async fn a_limit_range_fills_and_bounds() {
         message.ends_with("minimum cpu usage per Container is 50m, but request is 10m"),
         "{message}"
     );
-    let resize = async |cpu: &str| {
-        let container = json!({"name": "c", "resources": {"limits": {"cpu": cpu}}});
-        let patch = json!({"spec": {"containers": [container]}});
-        admin
-            .patch(&format!("{PODS}/p/resize"), "application/strategic-merge-patch+json", &patch)
-            .await
-    };
+    let resize = async |cpu: &str| resize_cpu(&admin, "limits", cpu).await;
     resize("400m").await.expect(200);
     assert!(resize("64").await.refused(403, "Forbidden").ends_with("is 500m, but limit is 64"));
     admin.send(http::Method::DELETE, ranges, &[], "").await.expect(200);
@@ -210,13 +213,7 @@ async fn a_resize_beyond_the_nodes_allocatable_is_forbidden() {
     let mut pod = pod_with("p", json!({"requests": {"cpu": "1"}}));
     pod["spec"]["nodeName"] = "n1".into();
     admin.post(PODS, &pod).await.expect(201);
-    let resize = async |cpu: &str| {
-        let container = json!({"name": "c", "resources": {"requests": {"cpu": cpu}}});
-        let patch = json!({"spec": {"containers": [container]}});
-        admin
-            .patch(&format!("{PODS}/p/resize"), "application/strategic-merge-patch+json", &patch)
-            .await
-    };
+    let resize = async |cpu: &str| resize_cpu(&admin, "requests", cpu).await;
     resize("2").await.expect(200);
     let status = resize("2001m").await.expect(403);
     let message = status["message"].as_str().unwrap();
