@@ -31,7 +31,7 @@ async fn a_memory_limit_is_not_lowered_below_what_is_in_use() {
     let path = node.pod("p", json!({"containers": app("8Mi")}));
     node.running(&path).await;
     for (limit, told) in [
-        ("2Mi", "(2097152) below current usage (3145728)"),
+        ("2Mi", r#"container \"app\" memory limit (2097152) below current usage (3145728)"#),
         ("4Mi", r#""limits":{"memory":"4Mi"}"#),
     ] {
         let mut pod = node.api.get(&path).unwrap();
