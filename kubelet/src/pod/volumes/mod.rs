@@ -229,7 +229,9 @@ fn empty_dir(path: &Path, source: &EmptyDirVolumeSource, group: Option<u32>) -> 
     } else if !is_new {
         return Ok(());
     }
-    let mode = if group.is_some() { 0o2777 } else { 0o777 };
+    // As upstream, a tmpfs keeps the sticky bit with which the kernel mounts it.
+    let sticky = if medium == "Memory" { 0o1000 } else { 0 };
+    let mode = sticky | if group.is_some() { 0o2777 } else { 0o777 };
     chown(path, None, group)?;
     fs::set_permissions(path, fs::Permissions::from_mode(mode))
 }
@@ -264,6 +266,20 @@ mod tests {
         assert!(path.join("kept").exists());
         remove(dir.path()).unwrap();
         assert!(!dir.path().exists());
+    }
+
+    #[test]
+    fn an_empty_dir_in_memory_is_sticky() {
+        let in_memory =
+            EmptyDirVolumeSource { medium: Some("Memory".into()), ..Default::default() };
+        let modes = [None, Some(123)].map(|group| {
+            let dir = tempfile::tempdir().unwrap();
+            let path = dir.path().join("volumes/x");
+            let created = empty_dir(&path, &in_memory, group).and_then(|()| fs::metadata(&path));
+            remove(dir.path()).unwrap();
+            created.unwrap().permissions().mode() & 0o7777
+        });
+        assert_eq!(modes, [0o1777, 0o3777]);
     }
 
     #[test]
