@@ -136,7 +136,9 @@ pub fn needs(pod: &Value) -> Vec<(String, String)> {
             found.push(need);
         }
     };
-    for v in list(&spec["volumes"]) {
+    let containers = || list(&spec["initContainers"]).iter().chain(list(&spec["containers"]));
+    let mounts = || containers().flat_map(|c| list(&c["volumeMounts"]));
+    for v in list(&spec["volumes"]).iter().filter(|v| mounts().any(|m| m["name"] == v["name"])) {
         add("configmap", &v["configMap"]["name"], &v["configMap"]);
         add("secret", &v["secret"]["secretName"], &v["secret"]);
         for source in list(&v["projected"]["sources"]) {
@@ -147,7 +149,7 @@ pub fn needs(pod: &Value) -> Vec<(String, String)> {
     for claim in claims_of(pod) {
         add("persistentvolumeclaim", &claim.into(), &Value::Null);
     }
-    for c in list(&spec["initContainers"]).iter().chain(list(&spec["containers"])) {
+    for c in containers() {
         for from in list(&c["envFrom"]) {
             add("configmap", &from["configMapRef"]["name"], &from["configMapRef"]);
             add("secret", &from["secretRef"]["name"], &from["secretRef"]);
@@ -330,15 +332,17 @@ mod tests {
     #[test]
     fn containers_that_crash_pull_and_wait() {
         let pod = json!({"kind": "Pod", "apiVersion": "v1", "metadata": {"name": "p"},
-            "spec": {"nodeName": "n", "volumes": [{"configMap": {"name": "conf"}}], "containers": [
-                {"name": "a", "image": "no/such"}, {"name": "b"}, {"name": "c", "readinessProbe": {"httpGet": {"path": "/ok", "port": 80}}}]},
+            "spec": {"nodeName": "n", "volumes": [{"name": "v", "configMap": {"name": "conf"}},
+                {"name": "unused", "secret": {"secretName": "tls"}}], "containers": [
+                {"name": "a", "image": "no/such"}, {"name": "b", "volumeMounts": [{"name": "v"}]},
+                {"name": "c", "readinessProbe": {"httpGet": {"path": "/ok", "port": 80}}}]},
             "status": {"phase": "Running", "containerStatuses": [
                 {"name": "a", "ready": false, "state": {"waiting": {"reason": "ImagePullBackOff", "message": "not found"}}},
                 {"name": "b", "ready": false, "restartCount": 4, "state": {"waiting": {"reason": "CrashLoopBackOff"}},
                     "lastState": {"terminated": {"exitCode": 137, "reason": "OOMKilled"}}},
                 {"name": "c", "ready": false, "started": true, "state": {"running": {"startedAt": "T"}}}]}});
-        let evidence =
-            Evidence { missing: vec![("configmap".into(), "conf".into())], ..Default::default() };
+        let missing = vec![("configmap".into(), "conf".into()), ("secret".into(), "tls".into())];
+        let evidence = Evidence { missing, ..Default::default() };
         assert_eq!(
             lines(pod, &evidence),
             "pod/p: Running, not ready on node n\n\

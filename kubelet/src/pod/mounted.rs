@@ -1,10 +1,26 @@
 //! What a container mounts of its pod's volumes, as far as the spec says it.
 
+use super::containers::specs;
 use k8s_openapi::api::core::v1::{
-    Container, ImageVolumeSource, ImageVolumeStatus, Pod, VolumeMount, VolumeMountStatus,
+    Container, ImageVolumeSource, ImageVolumeStatus, Pod, Volume, VolumeMount, VolumeMountStatus,
     VolumeStatus,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The volumes that a container of the pod mounts or uses as a device. As upstream, the node ignores the
+/// others, so the objects that they name need not exist.
+pub fn volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {
+    let regular = specs(pod).map(|(c, _)| (&c.volume_mounts, &c.volume_devices));
+    let ephemeral = pod.spec.iter().flat_map(|spec| spec.ephemeral_containers.iter().flatten());
+    let mut used: BTreeSet<&str> = BTreeSet::new();
+    for (mounts, devices) in regular.chain(ephemeral.map(|c| (&c.volume_mounts, &c.volume_devices)))
+    {
+        used.extend(mounts.iter().flatten().map(|mount| mount.name.as_str()));
+        used.extend(devices.iter().flatten().map(|device| device.name.as_str()));
+    }
+    let declared = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    declared.filter(move |volume| used.contains(volume.name.as_str()))
+}
 
 /// The volumes of a container that are images, by name.
 pub fn images<'a>(pod: &'a Pod, container: &Container) -> BTreeMap<&'a str, &'a ImageVolumeSource> {
@@ -51,6 +67,18 @@ pub fn told(
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn a_volume_is_used_if_any_container_names_it() {
+        let mounts = |name: &str| json!([{"name": "c", "volumeMounts": [{"name": name, "mountPath": "/v"}]}]);
+        let names = ["init", "unused", "device", "ephemeral"];
+        let pod = json!({"spec": {"volumes": names.map(|name| json!({"name": name})),
+            "initContainers": mounts("init"), "ephemeralContainers": mounts("ephemeral"),
+            "containers": [{"name": "c", "volumeDevices": [{"name": "device", "devicePath": "/d"}]}]}});
+        let pod: Pod = serde_json::from_value(pod).unwrap();
+        let used: Vec<&str> = volumes(&pod).map(|volume| volume.name.as_str()).collect();
+        assert_eq!(used, ["init", "device", "ephemeral"]);
+    }
 
     #[test]
     fn the_status_tells_what_the_node_has_made_of_the_spec() {

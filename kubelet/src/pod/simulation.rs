@@ -114,6 +114,29 @@ fn what_changes_while_volumes_are_made_is_not_lost() {
 }
 
 #[test]
+fn an_ephemeral_container_waits_for_a_volume_that_was_unused() {
+    let mut state = running();
+    let mut pod = serde_json::to_value(&*state.pod).unwrap();
+    pod["spec"]["volumes"] = json!([{"name": "tools", "emptyDir": {}}]);
+    state.on_pod(serde_json::from_value(pod.clone()).unwrap(), at(1));
+    assert!(keys(&state, 1).is_empty());
+
+    // An attempt that began before the container was added does not cover its volume.
+    state.in_flight = ["prepare"].map(String::from).into();
+    let mounts = json!([{"name": "tools", "mountPath": "/tools"}]);
+    pod["spec"]["ephemeralContainers"] = json!([{"name": "debug", "volumeMounts": mounts}]);
+    state.on_pod(serde_json::from_value(pod).unwrap(), at(2));
+    state.images.insert("debug".into(), ImageState::Present("image".into()));
+    state.on_volumes_changed(at(2));
+    assert!(keys(&state, 2).is_empty());
+    state.in_flight.clear();
+    state.on_volumes_made(Ok(()), at(3));
+    assert_eq!(keys(&state, 3), ["prepare"]);
+    state.on_volumes_made(Ok(()), at(4));
+    assert_eq!(keys(&state, 4), ["start/debug"]);
+}
+
+#[test]
 fn what_is_in_flight_is_not_planned_again() {
     let mut state = one_container();
     state.in_flight = ["prepare", "sandbox/run"].map(String::from).into();

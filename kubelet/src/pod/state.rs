@@ -9,6 +9,7 @@
 use super::admission::Rejection;
 use super::backoff::{BackOff, delay};
 use super::evicted::Eviction;
+use super::mounted;
 use super::probes::{Count, Kind};
 use super::resize::{self, Amounts, Pending};
 use super::restarts;
@@ -65,7 +66,7 @@ const VOLUMES_RETRY_SECONDS: i64 = 2;
 /// The pod's folder, volumes and files.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Volumes {
-    /// Nothing was tried yet.
+    /// At least one has not been tried yet.
     #[default]
     Unprepared,
     /// All are there.
@@ -164,8 +165,8 @@ pub struct State {
     pub images: BTreeMap<String, ImageState>,
     /// Volumes and files.
     pub volumes: Volumes,
-    /// What they are made of has changed while they are being made.
-    pub volumes_changed: bool,
+    /// Set if the attempt in flight to prepare them works on old data: their state after it succeeds.
+    pub volumes_after_attempt: Option<Volumes>,
     /// Volumes are brought up to date then: tokens among their files end, and drivers want to be asked.
     pub refresh_due: Option<Timestamp>,
     /// By container name.
@@ -281,6 +282,11 @@ impl State {
             // The API went back to an earlier state, in which our report has not been made.
             report.revision = 0;
         }
+        if mounted::volumes(&pod).count() > mounted::volumes(&self.pod).count() {
+            // A new ephemeral container is the first to use a volume, and must wait for it.
+            self.volumes = Volumes::Unprepared;
+            self.volumes_after_attempt = self.busy("prepare").then_some(Volumes::Unprepared);
+        }
         self.pod = resize::with(&pod, &self.allocated);
         let meta = &self.pod.metadata;
         let Some(deleted) = &meta.deletion_timestamp else { return };
@@ -352,7 +358,9 @@ impl State {
     /// Something that the volumes are made of has changed. If they are being made just now, that may have
     /// been read before: they are made once more then.
     pub fn on_volumes_changed(&mut self, now: Timestamp) {
-        self.volumes_changed |= self.busy("prepare");
+        if self.busy("prepare") {
+            self.volumes_after_attempt.get_or_insert(Volumes::Outdated);
+        }
         match &mut self.volumes {
             Volumes::Ready => self.volumes = Volumes::Outdated,
             Volumes::Failed { due, .. } => *due = now,
@@ -362,12 +370,11 @@ impl State {
 
     /// The volumes were made, or it is known why not.
     pub fn on_volumes_made(&mut self, result: Result<(), String>, now: Timestamp) {
-        let again = std::mem::take(&mut self.volumes_changed);
+        let next = self.volumes_after_attempt.take();
         self.volumes = match result {
-            Ok(()) if again => Volumes::Outdated,
-            Ok(()) => Volumes::Ready,
+            Ok(()) => next.unwrap_or(Volumes::Ready),
             Err(message) => {
-                let due = if again { now } else { after(now, VOLUMES_RETRY_SECONDS) };
+                let due = if next.is_some() { now } else { after(now, VOLUMES_RETRY_SECONDS) };
                 Volumes::Failed { message, due }
             }
         };

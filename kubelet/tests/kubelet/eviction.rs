@@ -64,6 +64,7 @@ async fn a_pod_that_writes_more_than_it_may_goes() {
     node.runtime.add_image("web:1");
     let mut limited = spec(0);
     limited["volumes"] = json!([{"name": "cache", "emptyDir": {"sizeLimit": "1Mi"}}]);
+    limited["containers"][0]["volumeMounts"] = json!([{"name": "cache", "mountPath": "/cache"}]);
     let pod = node.pod("writer", limited);
     running(&node.api, &pod).await;
     let uid = node.api.get(&pod).unwrap()["metadata"]["uid"].as_str().unwrap().to_owned();
@@ -85,6 +86,7 @@ async fn a_full_disk_gets_back_what_an_evicted_pod_had() {
     node.runtime.add_image("unused:1");
     let mut writer = spec(0);
     writer["volumes"] = json!([{"name": "cache", "emptyDir": {}}]);
+    writer["containers"][0]["volumeMounts"] = json!([{"name": "cache", "mountPath": "/cache"}]);
     let pod = node.pod("writer", writer);
     running(&node.api, &pod).await;
     let uid = node.api.get(&pod).unwrap()["metadata"]["uid"].as_str().unwrap().to_owned();

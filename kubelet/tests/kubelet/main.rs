@@ -377,6 +377,17 @@ async fn variables_and_volumes_come_from_objects() {
 }
 
 #[tokio::test]
+async fn a_volume_that_no_container_uses_does_not_block_the_pod() {
+    let node = Node::start().await;
+    node.runtime.add_image("web:1");
+    let volumes = json!([{"name": "tls", "secret": {"secretName": "missing"}},
+        {"name": "socket", "hostPath": {"path": "/no/such", "type": "Socket"}}]);
+    let containers = json!([{"name": "c", "image": "web:1"}]);
+    let path = node.pod("web", json!({"volumes": volumes, "containers": containers}));
+    node.api.until(&path, "running", |pod| phase(pod) == "Running").await;
+}
+
+#[tokio::test]
 async fn a_class_chooses_the_runtime_and_a_pod_its_signal() {
     let node = Node::start().await;
     node.runtime.add_image("web:1");

@@ -17,6 +17,7 @@ mod subpath;
 mod writer;
 
 use super::env::Place;
+use super::mounted;
 use crate::csi::{self, Csi, Published, Wanted};
 use crate::local::Volumes;
 use crate::mounts::{is_mount, unmount_below};
@@ -62,16 +63,14 @@ fn is_elsewhere(pod: &Pod, volume: &Volume) -> bool {
 /// The claims behind a pod's volumes.
 pub fn claims_of(pod: &Pod) -> BTreeSet<Key> {
     let namespace = pod.namespace().unwrap_or_default();
-    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    let names = volumes.filter_map(|volume| claim_name(&pod.metadata, volume));
+    let names = mounted::volumes(pod).filter_map(|volume| claim_name(&pod.metadata, volume));
     names.map(|name| Key::Claim(namespace.clone(), name)).collect()
 }
 
 /// Objects that the pod's volumes are made from.
 pub fn objects_of(pod: &Pod) -> BTreeSet<Key> {
     let namespace = pod.namespace().unwrap_or_default();
-    let volumes = pod.spec.as_ref().and_then(|s| s.volumes.as_ref()).into_iter().flatten();
-    volumes.flat_map(|volume| payload::objects_of(volume, &namespace)).collect()
+    mounted::volumes(pod).flat_map(|volume| payload::objects_of(volume, &namespace)).collect()
 }
 
 /// What a pod's volumes are made from.
@@ -96,8 +95,7 @@ impl Sources<'_> {
     /// # Errors
     /// Names the volume and what is missing.
     pub async fn prepare(&self) -> Result<(), String> {
-        let volumes = self.pod.spec.as_ref().and_then(|s| s.volumes.as_ref());
-        for volume in volumes.into_iter().flatten() {
+        for volume in mounted::volumes(self.pod) {
             self.prepare_one(volume).await.map_err(|error| {
                 format!("MountVolume.SetUp failed for volume \"{}\" : {error}", volume.name)
             })?;

@@ -33,8 +33,8 @@ pub fn objects_of(volume: &Volume, namespace: &str) -> Vec<Key> {
 
 /// How long the shortest-lived token among a pod's volumes is good for; none without tokens.
 pub fn token_seconds(pod: &Pod) -> Option<i64> {
-    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    let projected = volumes.filter_map(|volume| volume.projected.as_ref());
+    let projected =
+        crate::pod::mounted::volumes(pod).filter_map(|volume| volume.projected.as_ref());
     let sources = projected.flat_map(|projected| projected.sources.iter().flatten());
     let tokens = sources.filter_map(|source| source.service_account_token.as_ref());
     tokens.map(|token| token.expiration_seconds.unwrap_or(TOKEN_SECONDS)).min()
