@@ -18,12 +18,20 @@ pub struct CallError {
 
 impl CallError {
     fn new(call: &'static str, status: &Status) -> Self {
-        Self { call, code: status.code(), message: status.message().to_owned() }
+        // tonic reports a broken connection as Unknown or Internal, as if the plugin had responded.
+        let is_local = std::error::Error::source(status).is_some();
+        let code = if is_local { Code::Unavailable } else { status.code() };
+        Self { call, code, message: status.message().to_owned() }
     }
 
     /// Whether the driver has not answered: nothing is known of what became of the call.
     pub fn is_unanswered(&self) -> bool {
         matches!(self.code, Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled)
+    }
+
+    /// Whether the operation has certainly failed and does not continue in the driver.
+    pub fn is_final(&self) -> bool {
+        !self.is_unanswered() && !matches!(self.code, Code::ResourceExhausted | Code::Aborted)
     }
 
     /// Whether the same call can never succeed.
@@ -49,4 +57,18 @@ pub async fn answer_within<T>(
     let late = |_| Err(Status::deadline_exceeded(format!("no answer in {limit:?}")));
     let answered = tokio::time::timeout(limit, asked).await.unwrap_or_else(late);
     answered.map(Response::into_inner).map_err(|status| CallError::new(call, &status))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io;
+
+    #[test]
+    fn only_an_error_from_the_plugin_is_final() {
+        let broken = Status::from_error(Box::new(io::Error::from(io::ErrorKind::BrokenPipe)));
+        let statuses = [broken, Status::aborted("pending"), Status::unknown("mount failed")];
+        let is_final = statuses.map(|status| CallError::new("Call", &status).is_final());
+        assert_eq!(is_final, [false, false, true]);
+    }
 }

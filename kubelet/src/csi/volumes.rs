@@ -65,26 +65,40 @@ impl Csi {
         let capability = volume.capability(&driver.abilities, group);
 
         let _turn = self.turns.take(&id).await;
+        let was_mounted = self.records.lock().get(&id).is_some_and(|r| r.paths().next().is_some());
+        let must_stage = staging.as_deref().filter(|_| !self.staged.lock().contains(&id));
+        let secrets = match must_stage {
+            Some(_) => self.secret(volume.stage_secret.as_ref()).await?,
+            None => Texts::new(),
+        };
         self.note(volume, |record| {
             // An earlier attempt may have waited for an attachment before the CSIDriver existed.
-            let is_mounted =
-                record.staged.is_some() || record.published.values().any(Option::is_some);
-            record.is_attached &= attaches || is_mounted;
+            record.is_attached &= attaches || was_mounted;
             record.staged = record.staged.take().or_else(|| staging.clone());
             let place = Place { volume: wanted.name.to_owned(), path: target.clone() };
-            record.published.insert(uid, Some(place));
+            record.published.insert(uid.clone(), Some(place));
         })?;
-        if let Some(staging) = staging.as_deref().filter(|_| !self.staged.lock().contains(&id)) {
+        if let Some(staging) = must_stage {
             make(staging)?;
             let request = NodeStageVolumeRequest {
                 volume_id: volume.handle.clone(),
                 publish_context: context.clone(),
                 staging_target_path: text(staging),
                 volume_capability: Some(capability.clone()),
-                secrets: self.secret(volume.stage_secret.as_ref()).await?,
+                secrets,
                 volume_context: volume.attributes.clone(),
             };
-            driver.stage(request).await.map_err(|error| error.to_string())?;
+            if let Err(error) = driver.stage(request).await {
+                // There is nothing to undo, and the driver may reject calls that try to. That would
+                // keep the pod from being deleted and the volume from being detached.
+                if error.is_final() && !was_mounted && self.folders.remove(staging).is_ok() {
+                    self.note(volume, |record| {
+                        record.staged = None;
+                        record.published.insert(uid, None);
+                    })?;
+                }
+                return Err(error.to_string());
+            }
             self.staged.lock().insert(id);
         }
         make(target.parent().unwrap_or(&target))?;

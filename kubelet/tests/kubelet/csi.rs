@@ -15,7 +15,7 @@ use std::fs;
 use std::os::unix::fs::FileTypeExt;
 use std::path::PathBuf;
 use std::time::Duration;
-use tonic::Request;
+use tonic::{Code, Request};
 
 const NAME: &str = "folders.test.rkube.io";
 const VOLUME: &str = "vol-pv-1";
@@ -121,11 +121,14 @@ impl Scene {
     }
 
     fn pod(&self, volume: Value) -> String {
-        let mut volume = volume;
+        self.named_pod("web", volume)
+    }
+
+    fn named_pod(&self, name: &str, mut volume: Value) -> String {
         volume["name"] = "v".into();
         let mounts = json!([{"name": "v", "mountPath": "/data"}]);
         let container = json!({"name": "app", "image": "web:1", "volumeMounts": mounts});
-        self.node.pod("web", json!({"containers": [container], "volumes": [volume]}))
+        self.node.pod(name, json!({"containers": [container], "volumes": [volume]}))
     }
 
     /// Has the pod's volumes looked at, as happens now and then.
@@ -319,6 +322,22 @@ async fn a_pod_stays_until_its_driver_lets_go_of_its_volume() {
     scene.start_driver();
     scene.api().until(&pod, "gone", |pod| pod.is_none()).await;
     scene.until_let_go().await;
+}
+
+#[tokio::test]
+async fn a_failed_stage_is_undone_only_if_it_may_have_had_an_effect() {
+    for (code, is_unstaged) in [(Code::InvalidArgument, false), (Code::DeadlineExceeded, true)] {
+        let scene = Scene::without_attaching("Filesystem").await;
+        let orders = scene.driver.pool.orders();
+        orders.give("NodeStageVolume", &Order::FailAlways(code.into())).unwrap();
+        let pod = scene.pod(claimed());
+        scene.until_told("NodeStageVolume: rpc error").await;
+        scene.api().delete(&pod, 30);
+        scene.api().until(&pod, "gone", |pod| pod.is_none()).await;
+        scene.until_let_go().await;
+        let calls = scene.driver.pool.journal().entries().unwrap();
+        assert_eq!(calls.iter().any(|c| c.call == "NodeUnstageVolume"), is_unstaged, "{code}");
+    }
 }
 
 #[tokio::test]

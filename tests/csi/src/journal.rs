@@ -76,6 +76,8 @@ impl Journal {
 pub enum Order {
     /// It is refused with this code and does nothing.
     Fail(i32),
+    /// The same, also for all later calls.
+    FailAlways(i32),
     /// It waits before it does anything, until [`Orders::release`].
     HoldBefore,
     /// It does all and waits before it answers.
@@ -114,10 +116,12 @@ impl Orders {
     fn take(&self, call: &str) -> Option<Order> {
         let (given, held) = (self.0.join(call), self.0.join(format!("{call}.held")));
         // Of several calls the one that renames it has it.
-        fs::rename(given, &held).ok()?;
+        fs::rename(&given, &held).ok()?;
         let order = serde_json::from_slice(&fs::read(&held).ok()?).ok();
-        if matches!(order, Some(Order::Fail(_))) {
-            let _ = fs::remove_file(held);
+        match order {
+            Some(Order::Fail(_)) => drop(fs::remove_file(held)),
+            Some(Order::FailAlways(_)) => drop(fs::rename(held, given)),
+            _ => {}
         }
         order
     }
@@ -148,7 +152,9 @@ pub(crate) async fn answer<T>(
         orders.wait(&entry.call).await;
     }
     let result = match order {
-        Some(Order::Fail(code)) => Err(Status::new(Code::from_i32(code), "a test ordered it")),
+        Some(Order::Fail(code) | Order::FailAlways(code)) => {
+            Err(Status::new(Code::from_i32(code), "a test ordered it"))
+        }
         _ => work(),
     };
     if order == Some(Order::HoldAfter) {
