@@ -692,7 +692,9 @@ async fn release(context: &Context, uid: &str) -> Result<(), String> {
     let dir = context.config.pod_dir(uid);
     let unmount = move || unmount_below(&dir).map_err(|e| format!("unmount volumes: {e}"));
     tokio::task::spawn_blocking(unmount).await.map_err(|e| e.to_string())??;
-    context.csi.release(uid).await
+    context.csi.release(uid).await?;
+    volumes::exclusive::release(&context.config.pod_dir(uid))
+        .map_err(|error| format!("failed to release ReadWriteOncePod volumes: {error}"))
 }
 
 /// Removes everything on the node that belongs to a pod without processes.

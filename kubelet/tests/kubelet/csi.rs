@@ -341,6 +341,22 @@ async fn a_failed_stage_is_undone_only_if_it_may_have_had_an_effect() {
 }
 
 #[tokio::test]
+async fn a_read_write_once_pod_volume_has_one_pod_at_a_time() {
+    let mut scene = Scene::without_attaching("Filesystem").await;
+    let mut volume = scene.api().get(PV).unwrap();
+    volume["spec"]["accessModes"] = json!(["ReadWriteOncePod"]);
+    scene.api().put(PV, volume);
+    let first = scene.named_pod("first", claimed());
+    scene.node.running(&first).await;
+    scene.node.restart().await;
+    let second = scene.named_pod("second", claimed());
+    scene.until_told("ReadWriteOncePod access mode and is already in use by another pod").await;
+    assert_eq!(phase(scene.api().get(&second).as_ref()), "Pending");
+    scene.api().delete(&first, 30);
+    scene.node.running(&second).await;
+}
+
+#[tokio::test]
 async fn no_pod_begins_with_a_claim_that_is_being_deleted() {
     let scene = Scene::without_attaching("Filesystem").await;
     let mut claim = scene.api().get(CLAIM).unwrap();

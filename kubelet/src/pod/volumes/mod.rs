@@ -5,6 +5,7 @@
 
 mod claim;
 mod disk;
+pub mod exclusive;
 mod host_path;
 pub mod image;
 mod mounter;
@@ -90,7 +91,7 @@ pub struct Sources<'a> {
 }
 
 impl Sources<'_> {
-    /// Makes all volumes, or brings them up to date.
+    /// Creates or updates the volumes that the containers use.
     ///
     /// # Errors
     /// Names the volume and what is missing.
@@ -109,6 +110,9 @@ impl Sources<'_> {
             return Ok(Some(Source::Export(Export::of(nfs, &[]))));
         }
         let bound = claim::find(self.pod, volume, self.objects).await?;
+        if let Some(bound) = &bound {
+            exclusive::acquire(self.dir, &bound.volume).map_err(|error| error.to_string())?;
+        }
         match (self.of_driver(volume, bound.as_ref()), &bound) {
             (Some(wanted), _) => {
                 let Published { path, takes_group } = self.csi.publish(&wanted).await?;

@@ -1,0 +1,49 @@
+//! `ReadWriteOncePod` on the node, for pods that bypass the scheduler or replace a force-deleted pod.
+//!
+//! The pod that uses such a volume has the empty directory `<pod dir>/exclusive/<volume>`, which
+//! outlives the agent.
+
+use k8s_openapi::api::core::v1::PersistentVolume;
+use kube::ResourceExt;
+use parking_lot::Mutex;
+use std::fs;
+use std::io;
+use std::path::Path;
+
+const DIRECTORY: &str = "exclusive";
+const IN_USE: &str =
+    "volume uses the ReadWriteOncePod access mode and is already in use by another pod";
+
+/// Makes the check for other users and the creation of the marker one step.
+static ACQUIRING: Mutex<()> = Mutex::new(());
+
+/// Reserves a volume for the pod if its access mode is `ReadWriteOncePod`.
+///
+/// # Errors
+/// Another pod has the volume, or an I/O error.
+pub fn acquire(pod_dir: &Path, volume: &PersistentVolume) -> io::Result<()> {
+    let mut modes = volume.spec.iter().flat_map(|spec| spec.access_modes.iter().flatten());
+    if !modes.any(|mode| mode == "ReadWriteOncePod") {
+        return Ok(());
+    }
+    let marker = Path::new(DIRECTORY).join(volume.name_any());
+    let _acquiring = ACQUIRING.lock();
+    for entry in fs::read_dir(pod_dir.parent().unwrap_or(pod_dir))? {
+        let other = entry?.path();
+        if other != pod_dir && other.is_dir() && other.join(&marker).try_exists()? {
+            return Err(io::Error::new(io::ErrorKind::ResourceBusy, IN_USE));
+        }
+    }
+    fs::create_dir_all(pod_dir.join(marker))
+}
+
+/// Ends the reservations of a pod whose volumes are unmounted.
+///
+/// # Errors
+/// An I/O error.
+pub fn release(pod_dir: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(pod_dir.join(DIRECTORY)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
+}
