@@ -4,39 +4,59 @@ use super::Csi;
 use super::driver::{Driver, text};
 use super::volume::Volume;
 use super::volumes::Wanted;
+use crate::calls::CallError;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 use kube::api::{Api, Patch, PatchParams};
+use rkube_api::claims::requested;
 use rkube_api::quantity::{Format, Quantity};
 use rkube_proto::csi::{CapacityRange, NodeExpandVolumeRequest};
 use rkube_runtime::EventType;
 use serde_json::{Value, json};
 use std::path::Path;
 
+const NODE_ERROR: &str = "NodeResizeError";
+const CONDITIONS: [&str; 4] =
+    ["Resizing", "FileSystemResizePending", "ControllerResizeError", NODE_ERROR];
+
 /// How far a claim's growth is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Step {
+enum Step<'a> {
     Begun,
     Done,
-    /// The driver will never do it: the resizer may try another size.
-    Infeasible,
+    /// The driver has responded with a final error.
+    Failed(&'a CallError),
 }
 
-/// The claim's status after a step.
-fn status(claim: &PersistentVolumeClaim, bytes: i64, step: Step) -> Value {
-    let name = match step {
-        Step::Begun => json!("NodeResizeInProgress"),
-        Step::Infeasible => json!("NodeResizeInfeasible"),
-        Step::Done => Value::Null,
-    };
-    let mut status = json!({"allocatedResourceStatuses": {"storage": name}});
-    if step == Step::Done {
-        let conditions = claim.status.iter().flat_map(|s| s.conditions.iter().flatten());
-        let is_other = |kind: &str| !matches!(kind, "FileSystemResizePending" | "Resizing");
-        let left: Vec<_> = conditions.filter(|condition| is_other(&condition.type_)).collect();
-        let size = Quantity::from_i64(bytes).with_format(Format::BinarySi).to_string();
-        status["capacity"] = json!({"storage": size});
-        status["conditions"] = if left.is_empty() { Value::Null } else { json!(left) };
+/// The patch of the claim's status after a step towards `bytes`.
+fn status(claim: &PersistentVolumeClaim, bytes: i64, step: Step<'_>, now: Timestamp) -> Value {
+    let conditions = || claim.status.iter().flat_map(|s| s.conditions.iter().flatten());
+    let size = Quantity::from_i64(bytes).with_format(Format::BinarySi);
+    let mut status = json!({"allocatedResourceStatuses": {"storage": "NodeResizeInProgress"}});
+    match step {
+        Step::Begun => {}
+        Step::Done => {
+            let left: Vec<_> = conditions().filter(|c| !CONDITIONS.contains(&&*c.type_)).collect();
+            status["allocatedResourceStatuses"]["storage"] = Value::Null;
+            status["capacity"] = json!({"storage": size.to_string()});
+            status["conditions"] = if left.is_empty() { Value::Null } else { json!(left) };
+        }
+        Step::Failed(error) => {
+            let has_failed_before = conditions().any(|c| c.type_ == NODE_ERROR);
+            // The resizer acts on a changed request only once the current size is infeasible.
+            if error.is_for_good() || (has_failed_before && requested(claim) != Some(size)) {
+                status["allocatedResourceStatuses"]["storage"] = "NodeResizeInfeasible".into();
+            }
+            // Each change of the claim causes another attempt, so the first message stays.
+            if !has_failed_before {
+                let failed = json!({"type": NODE_ERROR, "status": "True",
+                    "lastTransitionTime": Time(now),
+                    "message": format!("failed to expand pvc with {error}")});
+                status["conditions"] = conditions().map(|c| json!(c)).chain([failed]).collect();
+            }
+        }
     }
     json!({"status": status})
 }
@@ -132,11 +152,11 @@ impl Csi {
         let volume = &wanted.volume;
         let api: Api<PersistentVolumeClaim> =
             Api::namespaced(self.client.clone(), &claim.namespace().unwrap_or_default());
-        let say = async |step: Step| {
+        let say = async |step: Step<'_>| {
             if need == Need::Node {
                 return Ok(());
             }
-            let patch = Patch::Merge(status(claim, volume.bytes, step));
+            let patch = Patch::Merge(status(claim, volume.bytes, step, Timestamp::now()));
             let said = api.patch_status(&claim.name_any(), &PatchParams::default(), &patch).await;
             let failed = |error| format!("persistentvolumeclaim {:?}: {error}", claim.name_any());
             said.map(drop).map_err(failed)
@@ -153,8 +173,8 @@ impl Csi {
         match driver.expand(request).await {
             Ok(()) => say(Step::Done).await,
             Err(error) => {
-                if error.is_for_good() {
-                    say(Step::Infeasible).await?;
+                if error.is_final() {
+                    say(Step::Failed(&error)).await?;
                 }
                 Err(error.to_string())
             }
@@ -165,6 +185,31 @@ impl Csi {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use tonic::Code;
+
+    const NOW: Timestamp = Timestamp::UNIX_EPOCH;
+
+    #[test]
+    fn a_failed_expansion_is_reported_and_yields_to_a_changed_request() {
+        let after = |code: Code, request: &str, conditions: Value| {
+            let claim = json!({"spec": {"resources": {"requests": {"storage": request}}},
+                "status": {"conditions": conditions}});
+            let error = CallError { call: "NodeExpandVolume", code, message: "no".into() };
+            let claim = serde_json::from_value(claim).unwrap();
+            let mut status = status(&claim, 2 << 30, Step::Failed(&error), NOW)["status"].take();
+            (status["allocatedResourceStatuses"]["storage"].take(), status["conditions"].take())
+        };
+        let resizing = json!({"type": "Resizing", "status": "True"});
+        let failed = json!({"type": "NodeResizeError", "status": "True",
+            "lastTransitionTime": "1970-01-01T00:00:00Z",
+            "message": "failed to expand pvc with NodeExpandVolume: rpc error: code = Internal desc = no"});
+        let (ongoing, infeasible) = (json!("NodeResizeInProgress"), json!("NodeResizeInfeasible"));
+        let first = after(Code::Internal, "2Gi", json!([resizing]));
+        assert_eq!(first, (ongoing.clone(), json!([resizing, failed])));
+        assert_eq!(after(Code::Internal, "2Gi", json!([failed])), (ongoing, Value::Null));
+        assert_eq!(after(Code::Internal, "1Gi", json!([failed])).0, infeasible);
+        assert_eq!(after(Code::OutOfRange, "2Gi", json!([])).0, infeasible);
+    }
 
     #[test]
     fn a_claim_that_has_grown_waits_for_nothing() {
@@ -172,16 +217,16 @@ mod tests {
         let claim = |conditions: Value| -> PersistentVolumeClaim {
             serde_json::from_value(json!({"status": {"conditions": conditions}})).unwrap()
         };
-        let waiting = claim(json!([condition("FileSystemResizePending")]));
+        let waiting = claim(json!([condition("FileSystemResizePending"), condition(NODE_ERROR)]));
         let done = json!({"status": {"allocatedResourceStatuses": {"storage": null},
             "capacity": {"storage": "2Gi"}, "conditions": null}});
-        assert_eq!(status(&waiting, 2 << 30, Step::Done), done);
+        assert_eq!(status(&waiting, 2 << 30, Step::Done, NOW), done);
         let other = claim(json!([condition("Resizing"), condition("ModifyingVolume")]));
-        let left = status(&other, 2 << 30, Step::Done)["status"]["conditions"].take();
+        let left = status(&other, 2 << 30, Step::Done, NOW)["status"]["conditions"].take();
         assert_eq!(left, json!([condition("ModifyingVolume")]));
         let begun =
             json!({"status": {"allocatedResourceStatuses": {"storage": "NodeResizeInProgress"}}});
-        assert_eq!(status(&waiting, 2 << 30, Step::Begun), begun);
+        assert_eq!(status(&waiting, 2 << 30, Step::Begun, NOW), begun);
     }
 
     #[test]
