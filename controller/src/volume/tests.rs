@@ -262,6 +262,14 @@ mod of_volumes {
     }
 
     #[test]
+    fn a_static_csi_volume_is_released_for_its_driver_to_delete() {
+        let spec = json!({"spec": {"persistentVolumeReclaimPolicy": "Delete",
+            "csi": {"driver": "d", "volumeHandle": "h"}}});
+        let done = actions(volume("v", with(of_claim("u"), spec)), None);
+        assert_eq!(done, [Release(phase("Released"))]);
+    }
+
+    #[test]
     fn a_policy_that_nobody_carries_out_is_told() {
         for (policy, reason) in
             [("Delete", "VolumeFailedDelete"), ("Recycle", "VolumeFailedRecycle")]

@@ -141,11 +141,13 @@ fn free(volume: &PersistentVolume) -> Action {
     })
 }
 
-/// The volume's claim is gone. Whoever made the volume deletes it, if its policy says so.
+/// The volume's claim is gone. With the policy `Delete`, its provisioner deletes it. A CSI driver's
+/// provisioner also deletes the volumes that an administrator has created.
 fn release(volume: &PersistentVolume, now: Timestamp) -> Vec<Action> {
-    let is_made = !annotation(&volume.metadata, PROVISIONED_BY).is_empty();
+    let has_provisioner = !annotation(&volume.metadata, PROVISIONED_BY).is_empty()
+        || volume.spec.as_ref().is_some_and(|spec| spec.csi.is_some());
     let failed = match reclaim_policy(volume) {
-        "Delete" if !is_made => Some((
+        "Delete" if !has_provisioner => Some((
             "VolumeFailedDelete",
             "no provisioner made this volume, so none deletes it: remove what it holds by hand, then the PersistentVolume",
         )),
