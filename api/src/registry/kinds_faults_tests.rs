@@ -585,6 +585,15 @@ fn a_class_that_stands_for_an_extended_resource_is_warned_of() {
 }
 
 #[test]
+fn a_drivers_update_period_gets_a_warning() {
+    for (spec, warnings) in [(json!({}), 0), (json!({"nodeAllocatableUpdatePeriodSeconds": 10}), 1)]
+    {
+        let driver = object("storage.k8s.io/v1", "CSIDriver", json!({"spec": spec}));
+        assert_eq!(kind_of(&driver).strategy.warnings(&driver).len(), warnings);
+    }
+}
+
+#[test]
 fn an_allocation_is_taken_back_but_never_changed() {
     let given = |device: &str| {
         let result = json!({"request": "r", "driver": "a.test", "pool": "p", "device": device});

@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 const SPEC: Path<'static> = Path::root("spec");
 const RECLAIM: &[&str] = &["Delete", "Retain"];
 const BINDING: &[&str] = &["Immediate", "WaitForFirstConsumer"];
+const NO_UPDATE_PERIOD: &str = "spec.nodeAllocatableUpdatePeriodSeconds has no effect: a node reads a driver's volume limit only when the driver registers";
 const FS_GROUP_POLICIES: &[&str] = &["File", "None", "ReadWriteOnceWithFSType"];
 const LIFECYCLES: &[&str] = &["Ephemeral", "Persistent"];
 const MAX_PARAMETERS: usize = 512;
@@ -203,6 +204,10 @@ fn csi_driver() -> Kind {
                 }
             },
             cells: driver_cells,
+            warnings: |driver| {
+                let period = get(spec(driver), "nodeAllocatableUpdatePeriodSeconds");
+                period.map(|_| NO_UPDATE_PERIOD.to_owned()).into_iter().collect()
+            },
             ..Rules::default()
         })
 }
