@@ -78,6 +78,12 @@ pub fn compare(upstream: &Outcome, rkube: &Outcome) -> Vec<Difference> {
     if differences.len() > 1 {
         differences.retain(|difference| difference.pointer != "/written");
     }
+    if let [difference] = &mut differences[..]
+        && difference.pointer == "/written"
+        && upstream.retimed
+    {
+        difference.summary += ", with a new time in managedFields";
+    }
     differences
 }
 

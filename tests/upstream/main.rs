@@ -174,7 +174,9 @@ async fn responses_equal_those_of_kube_apiserver() {
         total.rejected += report.rejected;
         total.listed += report.listed;
         for case in report.cases {
-            found.entry(case.difference.summary.clone()).or_insert((0, case)).0 += 1;
+            let resource = case.sequence.resource(case.sequence.steps.last().unwrap());
+            let summary = format!("{resource}: {}", case.difference.summary);
+            found.entry(summary).or_insert((0, case)).0 += 1;
         }
     }
     let Report { accepted, rejected, listed, .. } = total;
@@ -188,8 +190,7 @@ async fn responses_equal_those_of_kube_apiserver() {
         let case =
             if i < limit as usize { servers.minimize(case.clone()).await } else { case.clone() };
         let Difference { expected, actual, .. } = &case.difference;
-        let resource = case.sequence.resource(case.sequence.steps.last().unwrap());
-        println!("{times} x {resource}: {summary}\n    expected {expected}, got {actual}");
+        println!("{times} x {summary}\n    expected {expected}, got {actual}");
         lines += &format!("{}\n", json!(case));
     }
     let file = directory.join("cases.jsonl");

@@ -79,6 +79,8 @@ pub struct Outcome {
     pub response: Response,
     /// The object has a new resource version.
     pub written: bool,
+    /// The time of an entry in `managedFields` has changed.
+    pub retimed: bool,
 }
 
 impl<'a> Run<'a> {
@@ -112,11 +114,16 @@ impl<'a> Run<'a> {
         if stored && step.subresource == "scale" {
             response.body = self.server.get(&self.object_path()).await.body;
         }
+        let times = |object: &Value| -> Vec<Value> {
+            let entries = object["metadata"]["managedFields"].as_array().into_iter().flatten();
+            entries.map(|entry| entry["time"].clone()).collect()
+        };
+        let retimed = written && times(&response.body) != times(&self.current);
         if stored {
             self.current = response.body.clone();
         }
         replace(&mut response.body, self.unique, NAME);
-        Outcome { response, written }
+        Outcome { response, written, retimed }
     }
 
     async fn send(&self, step: &Step) -> Response {
