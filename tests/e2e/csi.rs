@@ -356,7 +356,11 @@ fn killed(cluster: &Cluster) {
         eventually("the call is under way", 60, || orders.is_held(call).then_some(()));
         let driver = scene.driver_on(node);
         cluster.rkubectl(&["-n", &scene.system.name, "delete", "pod", &driver]).ok();
-        orders.release(call).expect("a held call");
+        // The old driver outlives its pod's object, and would complete the call if it were released.
+        eventually("the new driver has completed the call", 60, || {
+            let calls = scene.pool.journal().entries().expect("a journal");
+            calls.iter().any(|entry| entry.call == call && entry.answer == "Ok").then_some(())
+        });
     };
     for call in held {
         orders.give(call, &Order::HoldAfter).expect("an order");
