@@ -57,7 +57,11 @@ fn has_cluster_ip(spec: &Value) -> bool {
 }
 
 /// Whether nodes listen for it.
-fn has_node_ports(spec: &Value) -> bool {
+fn may_have_node_ports(spec: &Value) -> bool {
+    matches!(text(spec, "type"), "NodePort" | "LoadBalancer")
+}
+
+fn allocates_node_ports(spec: &Value) -> bool {
     match text(spec, "type") {
         "NodePort" => true,
         "LoadBalancer" => spec.get("allocateLoadBalancerNodePorts") != Some(&Value::Bool(false)),
@@ -297,7 +301,7 @@ fn keep_allocated(spec: &mut Value, old: &Value) {
             }
         }
     }
-    if has_node_ports(spec) && has_node_ports(old) {
+    if allocates_node_ports(spec) && allocates_node_ports(old) {
         keep_node_ports(spec, old);
     }
     if needs_health_check(spec)
@@ -343,7 +347,7 @@ fn drop_unneeded(spec: &mut Value, old: &Value) {
             remove(spec, key);
         }
     }
-    if has_node_ports(old) && !has_node_ports(spec) {
+    if may_have_node_ports(old) && !may_have_node_ports(spec) {
         let before: Vec<i64> = items(old, "ports").map(|(_, p)| node_port(p)).collect();
         for port in items_mut(spec, "ports").filter(|p| before.contains(&node_port(p))) {
             remove(port, "nodePort");

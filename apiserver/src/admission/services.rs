@@ -53,10 +53,7 @@ pub fn allocate(
         return Ok(wanted);
     }
     addresses(config, view, service, old, attempt, &mut wanted).map_err(invalid)?;
-    let ports = kind == "NodePort"
-        || kind == "LoadBalancer"
-            && service["spec"]["allocateLoadBalancerNodePorts"] != Value::Bool(false);
-    if ports {
+    if kind == "NodePort" || kind == "LoadBalancer" {
         node_ports(config, view, service, old, attempt, &mut wanted).map_err(invalid)?;
     }
     if kind == "LoadBalancer" && service["spec"]["externalTrafficPolicy"] == "Local" {
@@ -201,16 +198,18 @@ fn node_ports(
 ) -> Result<(), FieldError> {
     let had: Vec<u64> = old.map(ports_of).unwrap_or_default();
     let mut own: Vec<u64> = ports_of(service);
+    let spec = &service["spec"];
+    let allocates = spec["type"] == "NodePort" || spec["allocateLoadBalancerNodePorts"] != false;
     let Some(ports) = service["spec"]["ports"].as_array_mut() else { return Ok(()) };
     let mut conditions: Vec<u64> = Vec::new();
     for (i, port) in ports.iter_mut().enumerate() {
         let asked = port["nodePort"].as_u64().unwrap_or(0);
-        if asked == 0 {
+        if asked == 0 && allocates {
             let allocated = allocate_port(config, view, &own, attempt)?;
             port["nodePort"] = allocated.into();
             own.push(allocated);
             conditions.push(allocated);
-        } else if !had.contains(&asked) && !conditions.contains(&asked) {
+        } else if asked != 0 && !had.contains(&asked) && !conditions.contains(&asked) {
             check_port(config, view, asked, &format!("spec.ports[{i}].nodePort"))?;
             conditions.push(asked);
         }

@@ -76,3 +76,22 @@ async fn a_local_balancer_has_a_port_to_ask_for_endpoints() {
     let changed = admin.patch(&path, MERGE, &cluster).await.expect(200);
     assert!(changed["spec"]["healthCheckNodePort"].is_null(), "{changed}");
 }
+
+#[tokio::test]
+async fn a_balancer_that_allocates_no_node_ports_keeps_and_checks_those_it_has() {
+    let h = Harness::start().await;
+    let (admin, path) = (h.admin(), format!("{SERVICES}/web"));
+    let created = admin.post(SERVICES, &balancer("web", json!({}))).await.expect(201);
+    let port = created["spec"]["ports"][0]["nodePort"].as_u64().expect("a node port");
+    let off = json!({"spec": {"allocateLoadBalancerNodePorts": false}});
+    let changed = admin.patch(&path, MERGE, &off).await.expect(200);
+    assert_eq!(changed["spec"]["ports"][0]["nodePort"], port);
+    for invalid in [port, 22] {
+        let spec = json!({"allocateLoadBalancerNodePorts": false, "ports": [{"port": 80, "nodePort": invalid}]});
+        let message = admin.post(SERVICES, &balancer("other", spec)).await.refused(422, "Invalid");
+        assert!(message.contains("spec.ports[0].nodePort"), "{message}");
+    }
+    let plain =
+        admin.patch(&path, MERGE, &json!({"spec": {"type": "ClusterIP"}})).await.expect(200);
+    assert!(plain["spec"]["ports"][0]["nodePort"].is_null(), "{plain}");
+}
