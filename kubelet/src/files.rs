@@ -13,6 +13,17 @@ pub fn remove_if_there(file: &Path) -> io::Result<()> {
     fs::remove_file(file).or_else(|error| if is_missing(&error) { Ok(()) } else { Err(error) })
 }
 
+/// Removes a directory with its contents, unless it does not exist.
+///
+/// # Errors
+/// Any other I/O error.
+pub fn remove_dir_if_there(dir: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
+}
+
 /// The names in a folder; none if there is no folder.
 pub fn names(dir: &Path) -> impl Iterator<Item = String> + use<> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();

@@ -377,10 +377,7 @@ fn make_data(home: &Path) -> io::Result<()> {
 /// Removes a volume's folder, wherever it stands.
 fn discard(home: &Path) -> io::Result<()> {
     tools::unmount(&home.join("mount"))?;
-    match fs::remove_dir_all(home) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
+    crate::files::remove_dir_if_there(home)
 }
 
 /// A name comes from a request and becomes a folder's.

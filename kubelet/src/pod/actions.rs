@@ -14,6 +14,7 @@ use super::{demands, lifecycle, mounted, resize, views, volumes};
 use crate::cgroup::Cgroups;
 use crate::cni_results;
 use crate::context::Context;
+use crate::files::remove_dir_if_there;
 use crate::mounts::unmount_below;
 use crate::node::machine::most_tasks;
 use crate::pod::containers::{Role, find_any};
@@ -714,12 +715,7 @@ pub async fn clean(
         context.volumes.take_back_devices()?;
         if let Some((namespace, name)) = name {
             let logs = config.log_dir(&namespace, &name, &uid);
-            match fs::remove_dir_all(&logs) {
-                Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
-                    return Err(format!("remove {}: {e}", logs.display()));
-                }
-                _ => {}
-            }
+            remove_dir_if_there(&logs).map_err(|e| format!("remove {}: {e}", logs.display()))?;
         }
         let cgroup = config.cgroup_of(&uid);
         context.cgroups.remove(&cgroup).map_err(|e| format!("remove cgroup {cgroup}: {e}"))
