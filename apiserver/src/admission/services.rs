@@ -202,11 +202,15 @@ fn node_ports(
     let allocates = spec["type"] == "NodePort" || spec["allocateLoadBalancerNodePorts"] != false;
     let Some(ports) = service["spec"]["ports"].as_array_mut() else { return Ok(()) };
     let mut conditions: Vec<u64> = Vec::new();
-    for (i, port) in ports.iter_mut().enumerate() {
-        let asked = port["nodePort"].as_u64().unwrap_or(0);
+    for i in 0..ports.len() {
+        let asked = ports[i]["nodePort"].as_u64().unwrap_or(0);
         if asked == 0 && allocates {
+            if let Some(shared) = shared_node_port(ports, &ports[i]).filter(|_| old.is_none()) {
+                ports[i]["nodePort"] = shared.into();
+                continue;
+            }
             let allocated = allocate_port(config, view, &own, attempt)?;
-            port["nodePort"] = allocated.into();
+            ports[i]["nodePort"] = allocated.into();
             own.push(allocated);
             conditions.push(allocated);
         } else if asked != 0 && !had.contains(&asked) && !conditions.contains(&asked) {
@@ -216,6 +220,16 @@ fn node_ports(
     }
     wanted.extend(conditions.into_iter().map(|p| none_has(format!("nodePort={p}"))));
     Ok(())
+}
+
+/// The node port that the same port has for another protocol, if it is free for this protocol.
+/// As upstream, only a new Service shares node ports in this way.
+fn shared_node_port(ports: &[Value], port: &Value) -> Option<u64> {
+    let is_taken = |number: u64| {
+        ports.iter().any(|p| p["nodePort"] == number && p["protocol"] == port["protocol"])
+    };
+    let siblings = ports.iter().filter(|p| p["port"] == port["port"]);
+    siblings.filter_map(|p| p["nodePort"].as_u64()).find(|&n| n != 0 && !is_taken(n))
 }
 
 /// The port at which a load balancer asks each node whether it has endpoints.

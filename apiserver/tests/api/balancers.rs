@@ -95,3 +95,23 @@ async fn a_balancer_that_allocates_no_node_ports_keeps_and_checks_those_it_has()
         admin.patch(&path, MERGE, &json!({"spec": {"type": "ClusterIP"}})).await.expect(200);
     assert!(plain["spec"]["ports"][0]["nodePort"].is_null(), "{plain}");
 }
+
+#[tokio::test]
+async fn the_protocols_of_one_port_share_a_node_port() {
+    let h = Harness::start().await;
+    let node_ports = async |name: &str, requested: [u64; 3]| -> [u64; 3] {
+        let ports = json!([
+            {"name": "tcp", "port": 53, "nodePort": requested[0]},
+            {"name": "udp", "port": 53, "protocol": "UDP", "nodePort": requested[1]},
+            {"name": "metrics", "port": 9153, "nodePort": requested[2]},
+        ]);
+        let service = balancer(name, json!({"ports": ports}));
+        let created = h.admin().post(SERVICES, &service).await.expect(201);
+        [0, 1, 2].map(|i| created["spec"]["ports"][i]["nodePort"].as_u64().unwrap())
+    };
+    let [tcp, udp, metrics] = node_ports("allocated", [0, 0, 0]).await;
+    assert!(tcp == udp && tcp != metrics, "{tcp} {udp} {metrics}");
+    assert_eq!(node_ports("requested", [0, 30010, 30011]).await, [30010, 30010, 30011]);
+    let [tcp, ..] = node_ports("taken", [0, 30020, 30020]).await;
+    assert_ne!(tcp, 30020);
+}
