@@ -28,6 +28,8 @@ use std::sync::Arc;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const CONCURRENT_SEQUENCES: usize = 8;
+/// The number of sequences between two lines of progress.
+const PROGRESS_INTERVAL: usize = 5000;
 /// Minimizing a case takes about a second, so a run that finds more reports the rest as generated.
 const MAX_MINIMIZED_CASES: usize = 100;
 
@@ -166,9 +168,12 @@ async fn responses_equal_those_of_kube_apiserver() {
             servers.run(&Generator::sequence(&catalog, &servers.known, seed)).await
         })
     });
-    let mut runs = runs.buffer_unordered(CONCURRENT_SEQUENCES);
+    let mut runs = runs.buffer_unordered(CONCURRENT_SEQUENCES).enumerate();
     let (mut total, mut found) = (Report::default(), BTreeMap::<String, (u64, Case)>::new());
-    while let Some(report) = runs.next().await {
+    while let Some((done, report)) = runs.next().await {
+        if done > 0 && done % PROGRESS_INTERVAL == 0 {
+            println!("{done} of {count} sequences done");
+        }
         let report = report.unwrap();
         total.accepted += report.accepted;
         total.rejected += report.rejected;
@@ -176,6 +181,9 @@ async fn responses_equal_those_of_kube_apiserver() {
         for case in report.cases {
             let resource = case.sequence.resource(case.sequence.steps.last().unwrap());
             let summary = format!("{resource}: {}", case.difference.summary);
+            if !found.contains_key(&summary) {
+                println!("new difference: {summary}");
+            }
             found.entry(summary).or_insert((0, case)).0 += 1;
         }
     }
