@@ -4,8 +4,7 @@
 use crate::admission::Chain;
 use crate::aggregation::Aggregation;
 use crate::audit::Audit;
-use crate::authn::Identity;
-use crate::authz::{self, Attributes};
+use crate::authz::Authorizer;
 use crate::config::ApiServerConfig;
 use crate::contact::Contact;
 use crate::diagnostics::Diagnostics;
@@ -19,7 +18,6 @@ use crate::metrics::Metrics;
 use crate::openapi::OpenApi;
 use crate::peers::PeerStatuses;
 use crate::pki::Pki;
-use crate::rbac;
 use crate::retention::Retention;
 use crate::served::Served;
 use crate::settings::Settings;
@@ -36,7 +34,7 @@ use tokio_util::sync::CancellationToken;
 /// An API server's data, which all requests share.
 pub struct Core {
     /// The settings.
-    pub config: ApiServerConfig,
+    pub config: Arc<ApiServerConfig>,
     /// The keys and certificates.
     pub keys: Keyring,
     /// What all members go by.
@@ -47,8 +45,8 @@ pub struct Core {
     pub usages: Usages,
     /// The way to what stands behind Services.
     pub dialer: Dialer,
-    /// Roles and bindings, made ready.
-    pub rbac: rbac::Authorizer,
+    /// Decides what a user may do.
+    pub authorizer: Authorizer,
     /// The store.
     pub storage: Storage,
     /// How far back its revisions may be read.
@@ -62,7 +60,7 @@ pub struct Core {
     /// The servers behind this one.
     pub aggregation: Aggregation,
     /// Connections to webhooks.
-    pub webhooks: WebhookClient,
+    pub webhooks: Arc<WebhookClient>,
     /// The audit log, if there is one.
     pub audit: Option<Audit>,
     /// Whose requests are due.
@@ -78,7 +76,7 @@ pub struct Core {
     /// Cancelled when watches must end.
     pub stopping: CancellationToken,
     /// What is served besides, and what tells of it.
-    pub served: Served,
+    pub served: Arc<Served>,
     /// The OpenAPI documents.
     pub openapi: OpenApi,
     /// Whether this member hears of a leader.
@@ -104,35 +102,5 @@ impl Core {
         (group, version, plural): (&str, &str, &str),
     ) -> Result<&'static Arc<Kind>, ApiError> {
         self.registry.resource(group, version, plural).ok_or_else(ApiError::no_route)
-    }
-
-    /// A refusal that follows from what this member knows rests on the last state.
-    ///
-    /// # Errors
-    /// 403 in upstream's words, or that the last state can't be had.
-    pub async fn authorize(
-        &self,
-        identity: &Identity,
-        asked: &Attributes<'_>,
-    ) -> Result<(), ApiError> {
-        if self.decide(identity, asked).is_ok() {
-            return Ok(());
-        }
-        self.storage.fresh_view().await?;
-        let decided = self.decide(identity, asked);
-        decided.map(|_| ()).map_err(|why| authz::forbidden(identity, asked, &why))
-    }
-
-    /// Whether a user may do this, by what this member knows; why, if there is something to say.
-    ///
-    /// # Errors
-    /// Why not.
-    pub fn decide(&self, identity: &Identity, asked: &Attributes<'_>) -> Result<String, String> {
-        authz::authorize(identity, asked, &self.storage.graph(), &self.roles())
-    }
-
-    /// Who holds which rules, by what this member knows.
-    pub fn roles(&self) -> Arc<rbac::Index> {
-        self.rbac.index(&self.storage.view())
     }
 }

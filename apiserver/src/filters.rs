@@ -210,7 +210,7 @@ async fn act_as_wished(
         return Err(unauthorized());
     }
     for asked in wish.asked() {
-        api.authorize(identity, &asked).await?;
+        api.authorizer.authorize(identity, &asked).await?;
     }
     let other = wish.granted();
     tracing::info!(user = identity.user, acts_as = other.user, "impersonation");

@@ -1,12 +1,11 @@
 //! Objects between the store's bytes, JSON values and responses.
 
-use crate::core::Core;
 use crate::{certificates, codec, join_token};
 use bytes::Bytes;
 use jiff::Timestamp;
 use rkube_api::ApiError;
 use rkube_api::patch::managed;
-use rkube_api::registry::{Kind, index_terms};
+use rkube_api::registry::{self, Kind, index_terms};
 use rkube_api::schema::transcode;
 use rkube_store::{Header, Key, NewObject, Object};
 use serde::Deserialize;
@@ -60,10 +59,10 @@ fn read(
 /// # Errors
 /// 400 if it is nested too deeply, 500 if it can't be encoded.
 pub fn encode(
-    api: &Core,
     kind: &Kind,
     value: &Value,
     now: Timestamp,
+    event_ttl: Duration,
 ) -> Result<NewObject, ApiError> {
     let converted;
     let (stored_kind, value) = match &kind.stored_as {
@@ -71,11 +70,11 @@ pub fn encode(
         Some(conversion) => {
             converted = (conversion.to_stored)(value.clone());
             let stored =
-                api.registry.resource(&conversion.group, &conversion.version, &kind.plural);
+                registry::builtin().resource(&conversion.group, &conversion.version, &kind.plural);
             (stored.map_or(kind, |k| k.as_ref()), &converted)
         }
     };
-    let header = header(stored_kind, value, now, api.config.event_ttl);
+    let header = header(stored_kind, value, now, event_ttl);
     let object = NewObject::encode(value, header).map_err(ApiError::internal)?;
     if is_too_deep(&object.json) {
         return Err(ApiError::bad_request(format!(

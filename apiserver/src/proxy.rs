@@ -97,7 +97,7 @@ fn target(api: &Arc<Core>, cx: &Cx) -> Result<Option<(String, String)>, ApiError
 pub(crate) fn authorize_create(api: &Core, cx: &Cx) -> Result<(), ApiError> {
     let mut asked = Attributes::of(&cx.info, "");
     asked.verb = "create";
-    let decided = api.decide(&cx.identity, &asked);
+    let decided = api.authorizer.decide(&cx.identity, &asked);
     decided.map(|_| ()).map_err(|why| authz::forbidden(&cx.identity, &asked, &why))
 }
 

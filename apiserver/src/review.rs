@@ -154,7 +154,7 @@ fn access(api: &Core, identity: &Identity, spec: &Value) -> Value {
         name: resource("name"),
         field_selector: &selector,
     };
-    let (allowed, why) = match api.decide(identity, &asked) {
+    let (allowed, why) = match api.authorizer.decide(identity, &asked) {
         Ok(why) => (true, why),
         Err(why) => (false, why),
     };
@@ -187,7 +187,7 @@ fn rules(api: &Core, identity: &Identity, spec: &Value) -> Result<Value, ApiErro
     if namespace.is_empty() {
         return Err(ApiError::bad_request("no namespace on request"));
     }
-    let (mut held, faults) = api.roles().rules(identity, namespace);
+    let (mut held, faults) = api.authorizer.roles().rules(identity, namespace);
     if identity.is_in(crate::authn::MASTERS) && held.is_empty() {
         held.extend(Rule::all());
     }

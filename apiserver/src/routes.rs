@@ -54,10 +54,10 @@ pub async fn route(
     let selector = query.get("fieldSelector").unwrap_or("");
     let asked = Attributes::of(&info, selector);
     let notes: Notes = request.extensions().get().cloned().unwrap_or_default();
-    let authorized = api.authorize(identity, &asked).await;
+    let authorized = api.authorizer.authorize(identity, &asked).await;
     if notes.are_kept() {
         let decision = if authorized.is_ok() { "allow" } else { "forbid" };
-        let (Ok(reason) | Err(reason)) = api.decide(identity, &asked);
+        let (Ok(reason) | Err(reason)) = api.authorizer.decide(identity, &asked);
         notes.annotate("authorization.k8s.io/decision", decision);
         notes.annotate("authorization.k8s.io/reason", &reason);
     }

@@ -3,10 +3,11 @@
 //! States: starting (the store and the PKI are open, the objects that every cluster has are being
 //! made), ready, stopping (not ready, watches end, requests in flight finish), stopped.
 
-use crate::admission::{self, Chain};
+use crate::admission::{self, Chain, PluginContext};
 use crate::aggregation::Aggregation;
 use crate::audit::Audit;
 use crate::authn::Identity;
+use crate::authz::Authorizer;
 use crate::config::ApiServerConfig;
 use crate::contact::Contact;
 use crate::core::Core;
@@ -32,9 +33,7 @@ use crate::storage::Storage;
 use crate::usage::Usages;
 use crate::users::Users;
 use crate::webhook_client::WebhookClient;
-use crate::{
-    LocalService, background, connection, leader, member_requests, rbac, snapshot, store_setup,
-};
+use crate::{LocalService, background, connection, leader, member_requests, snapshot, store_setup};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use rkube_api::ApiError;
@@ -94,8 +93,19 @@ impl ApiServer {
         let leadership = storage.leadership();
         let kubelets = Kubelets::new(storage.clone(), keys.clone());
         let dialer = Dialer::new(storage.clone(), kubelets.clone(), &config.cluster_domain);
+        let config = Arc::new(config);
+        let authorizer = Authorizer::new(storage.clone());
+        let served = Arc::new(Served::new(registry, address));
+        let webhooks = Arc::new(WebhookClient::new(dialer.clone()));
+        let plugin_context = PluginContext {
+            config: Arc::clone(&config),
+            storage: storage.clone(),
+            authorizer: authorizer.clone(),
+            served: Arc::clone(&served),
+            webhooks: Arc::clone(&webhooks),
+        };
         let core = Arc::new(Core {
-            rbac: rbac::Authorizer::default(),
+            authorizer,
             settings: Settings::of(&storage.view()),
             storage,
             retention: Retention::open(&config.store_dir(), config.watch_history),
@@ -103,9 +113,9 @@ impl ApiServer {
             kubelets,
             registry,
             schema: rkube_api::schema::builtin(),
-            admission: Chain::new(admission::plugins()),
+            admission: Chain::new(admission::plugins(), plugin_context),
             aggregation: Aggregation::default(),
-            webhooks: WebhookClient::new(dialer.clone()),
+            webhooks,
             dialer,
             audit,
             fairness: Fairness::new(&config),
@@ -114,7 +124,7 @@ impl ApiServer {
             metrics: Metrics::new(),
             diagnostics: Diagnostics::default(),
             stopping: CancellationToken::new(),
-            served: Served::new(registry, address),
+            served,
             openapi: OpenApi::new(),
             contact: Contact::default(),
             caught_up: CaughtUp::default(),

@@ -1,6 +1,6 @@
 //! Custom objects between the version in which they are stored and the one that a client sees.
 
-use crate::core::Core;
+use crate::webhook_client::WebhookClient;
 use crate::{conversion, object};
 use jiff::Timestamp;
 use rkube_api::ApiError;
@@ -9,6 +9,7 @@ use rkube_api::schema::structural;
 use rkube_store::{Event, EventKind, NewObject, Object};
 use serde_json::Value;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Stored objects as a client of the kind gets to see them: in its version, with what the schema
 /// fills and without what it does not know. Objects of kinds that are compiled in come back as they
@@ -17,7 +18,7 @@ use std::sync::Arc;
 /// # Errors
 /// 500 if an object can't be converted.
 pub async fn shown(
-    api: &Core,
+    webhooks: &WebhookClient,
     kind: &Kind,
     objects: Vec<Arc<Object>>,
 ) -> Result<Vec<Arc<Object>>, ApiError> {
@@ -33,7 +34,7 @@ pub async fn shown(
         }
     }
     let (places, values): (Vec<usize>, Vec<Value>) = old.into_iter().unzip();
-    let converted = converted(api, kind, values, &wanted).await?;
+    let converted = converted(webhooks, kind, values, &wanted).await?;
     let mut objects = objects;
     for (place, mut value) in places.into_iter().zip(converted) {
         structural::prune(&custom.node, &mut value);
@@ -60,14 +61,14 @@ fn as_seen(kind: &Kind, value: &Value, stored: &Object) -> Result<NewObject, Api
 /// # Errors
 /// 500 if it can't be converted.
 pub async fn shown_one(
-    api: &Core,
+    webhooks: &WebhookClient,
     kind: &Kind,
     object: Arc<Object>,
 ) -> Result<Arc<Object>, ApiError> {
     if kind.custom.is_none() {
         return Ok(object);
     }
-    let mut list = shown(api, kind, vec![object]).await?;
+    let mut list = shown(webhooks, kind, vec![object]).await?;
     list.pop().ok_or_else(|| ApiError::internal("the object got lost"))
 }
 
@@ -76,7 +77,7 @@ pub async fn shown_one(
 /// # Errors
 /// 500 if one can't be converted.
 pub async fn shown_events(
-    api: &Core,
+    webhooks: &WebhookClient,
     kind: &Kind,
     events: Vec<Arc<Event>>,
 ) -> Result<Vec<Arc<Event>>, ApiError> {
@@ -88,7 +89,7 @@ pub async fn shown_events(
         objects.push(Arc::clone(&event.object));
         objects.extend(event.previous.clone());
     }
-    let seen = shown(api, kind, objects.clone()).await?;
+    let seen = shown(webhooks, kind, objects.clone()).await?;
     if seen.iter().zip(&objects).all(|(a, b)| Arc::ptr_eq(a, b)) {
         return Ok(events);
     }
@@ -109,9 +110,13 @@ pub async fn shown_events(
 ///
 /// # Errors
 /// 500 if it can't be converted.
-pub async fn in_form(api: &Core, kind: &Kind, value: Value) -> Result<Value, ApiError> {
+pub async fn in_form(
+    webhooks: &WebhookClient,
+    kind: &Kind,
+    value: Value,
+) -> Result<Value, ApiError> {
     let Some(custom) = &kind.custom else { return Ok(value) };
-    let mut values = converted(api, kind, vec![value], &kind.api_version()).await?;
+    let mut values = converted(webhooks, kind, vec![value], &kind.api_version()).await?;
     let mut value = values.pop().ok_or_else(|| ApiError::internal("the object got lost"))?;
     structural::prune(&custom.node, &mut value);
     kind.strategy.default(&mut value);
@@ -123,21 +128,22 @@ pub async fn in_form(api: &Core, kind: &Kind, value: Value) -> Result<Value, Api
 /// # Errors
 /// 500 if it can't be converted or encoded.
 pub async fn for_store(
-    api: &Core,
+    webhooks: &WebhookClient,
     kind: &Kind,
     value: &Value,
     now: Timestamp,
+    event_ttl: Duration,
 ) -> Result<NewObject, ApiError> {
     let Some(custom) = kind.custom.as_ref().filter(|c| c.stored_as != kind.api_version()) else {
-        return object::encode(api, kind, value, now);
+        return object::encode(kind, value, now, event_ttl);
     };
-    let stored = converted(api, kind, vec![value.clone()], &custom.stored_as).await?;
-    object::encode(api, kind, stored.first().unwrap_or(value), now)
+    let stored = converted(webhooks, kind, vec![value.clone()], &custom.stored_as).await?;
+    object::encode(kind, stored.first().unwrap_or(value), now, event_ttl)
 }
 
 /// Values in another version of their kind.
 async fn converted(
-    api: &Core,
+    webhooks: &WebhookClient,
     kind: &Kind,
     mut values: Vec<Value>,
     wanted: &str,
@@ -150,6 +156,6 @@ async fn converted(
         return Ok(values);
     };
     let others = values.iter_mut().filter(|v| v["apiVersion"] != wanted);
-    conversion::convert(&api.webhooks, webhook, others.collect(), wanted).await?;
+    conversion::convert(webhooks, webhook, others.collect(), wanted).await?;
     Ok(values)
 }

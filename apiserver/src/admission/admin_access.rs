@@ -1,13 +1,12 @@
 //! Administrative access reaches devices that others have, so it is asked for and granted only in namespaces
 //! that are labelled for it. Upstream has this among the rules of the kinds; ours see no other objects.
 
+use super::PluginContext;
 use super::attributes::{Attributes, Operation};
 use super::chain::{Answer, Plugin};
 use super::lifecycle::namespace_key;
-use crate::core::Core;
 use rkube_api::{ApiError, FieldError};
 use serde_json::Value;
-use std::sync::Arc;
 
 const LABEL: &str = "resource.kubernetes.io/admin-access";
 
@@ -32,10 +31,10 @@ impl Plugin for DeviceAdminAccess {
             && matches!(a.operation, Operation::Create | Operation::Update)
     }
 
-    fn validate<'a>(&'a self, api: &'a Arc<Core>, a: &'a Attributes<'_>) -> Answer<'a> {
+    fn validate<'a>(&'a self, context: &'a PluginContext, a: &'a Attributes<'_>) -> Answer<'a> {
         Box::pin(async move {
             let Some(path) = newly_set(&a.object, a.old) else { return Ok(()) };
-            let stored = api.storage.fresh_view().await?.get(&namespace_key(&a.namespace));
+            let stored = context.storage.fresh_view().await?.get(&namespace_key(&a.namespace));
             let namespace = stored.and_then(|n| serde_json::from_slice::<Value>(&n.json()).ok());
             if namespace.is_some_and(|n| n["metadata"]["labels"][LABEL] == "true") {
                 return Ok(());

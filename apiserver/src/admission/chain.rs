@@ -11,12 +11,11 @@
 //! [`super::plugins`], where upstream has it (`AllOrderedPlugins`). A plugin that only computes implements
 //! `admit_now` or `validate_now`; one that waits for somebody implements `admit` or `validate`.
 
+use super::PluginContext;
 use super::attributes::Attributes;
 use super::namespace_locks::NamespaceLocks;
-use crate::core::Core;
 use futures::future::BoxFuture;
 use rkube_api::ApiError;
-use std::sync::Arc;
 
 /// What a plugin answers.
 pub type Answer<'a> = BoxFuture<'a, Result<(), ApiError>>;
@@ -33,8 +32,12 @@ pub trait Plugin: Send + Sync {
     ///
     /// # Errors
     /// The refusal, as the client gets to see it.
-    fn admit<'a>(&'a self, api: &'a Arc<Core>, attributes: &'a mut Attributes<'_>) -> Answer<'a> {
-        Box::pin(std::future::ready(self.admit_now(api, attributes)))
+    fn admit<'a>(
+        &'a self,
+        context: &'a PluginContext,
+        attributes: &'a mut Attributes<'_>,
+    ) -> Answer<'a> {
+        Box::pin(std::future::ready(self.admit_now(context, attributes)))
     }
 
     /// [`Plugin::admit`] for a plugin that never waits.
@@ -43,7 +46,7 @@ pub trait Plugin: Send + Sync {
     /// The refusal, as the client gets to see it.
     fn admit_now(
         &self,
-        _api: &Arc<Core>,
+        _context: &PluginContext,
         _attributes: &mut Attributes<'_>,
     ) -> Result<(), ApiError> {
         Ok(())
@@ -53,15 +56,23 @@ pub trait Plugin: Send + Sync {
     ///
     /// # Errors
     /// The refusal, as the client gets to see it.
-    fn validate<'a>(&'a self, api: &'a Arc<Core>, attributes: &'a Attributes<'_>) -> Answer<'a> {
-        Box::pin(std::future::ready(self.validate_now(api, attributes)))
+    fn validate<'a>(
+        &'a self,
+        context: &'a PluginContext,
+        attributes: &'a Attributes<'_>,
+    ) -> Answer<'a> {
+        Box::pin(std::future::ready(self.validate_now(context, attributes)))
     }
 
     /// [`Plugin::validate`] for a plugin that never waits.
     ///
     /// # Errors
     /// The refusal, as the client gets to see it.
-    fn validate_now(&self, _api: &Arc<Core>, _attributes: &Attributes<'_>) -> Result<(), ApiError> {
+    fn validate_now(
+        &self,
+        _context: &PluginContext,
+        _attributes: &Attributes<'_>,
+    ) -> Result<(), ApiError> {
         Ok(())
     }
 }
@@ -69,41 +80,38 @@ pub trait Plugin: Send + Sync {
 /// All plugins.
 pub struct Chain {
     plugins: Vec<Box<dyn Plugin>>,
+    /// What the plugins work with.
+    pub context: PluginContext,
     /// Held while a namespace's quotas are charged.
     pub quota_locks: NamespaceLocks,
 }
 
 impl Chain {
     /// A chain of these, in this order. Each is asked in both phases.
-    pub fn new(plugins: Vec<Box<dyn Plugin>>) -> Self {
-        Chain { plugins, quota_locks: NamespaceLocks::default() }
+    pub fn new(plugins: Vec<Box<dyn Plugin>>, context: PluginContext) -> Self {
+        Chain { plugins, context, quota_locks: NamespaceLocks::default() }
     }
 
     /// Completes the object.
     ///
     /// # Errors
     /// The first refusal.
-    pub async fn mutate(
-        &self,
-        api: &Arc<Core>,
-        attributes: &mut Attributes<'_>,
-    ) -> Result<(), ApiError> {
-        self.mutate_round(api, attributes).await?;
+    pub async fn mutate(&self, attributes: &mut Attributes<'_>) -> Result<(), ApiError> {
+        self.mutate_round(attributes).await?;
         if attributes.rounds.wanted {
             attributes.rounds.second = true;
-            self.mutate_round(api, attributes).await?;
+            self.mutate_round(attributes).await?;
         }
         Ok(())
     }
 
-    async fn mutate_round(
-        &self,
-        api: &Arc<Core>,
-        attributes: &mut Attributes<'_>,
-    ) -> Result<(), ApiError> {
+    async fn mutate_round(&self, attributes: &mut Attributes<'_>) -> Result<(), ApiError> {
         for plugin in &self.plugins {
             if plugin.handles(attributes) {
-                plugin.admit(api, attributes).await.inspect_err(|e| told(plugin.name(), e))?;
+                plugin
+                    .admit(&self.context, attributes)
+                    .await
+                    .inspect_err(|e| told(plugin.name(), e))?;
             }
         }
         Ok(())
@@ -113,14 +121,13 @@ impl Chain {
     ///
     /// # Errors
     /// The first refusal.
-    pub async fn validate(
-        &self,
-        api: &Arc<Core>,
-        attributes: &Attributes<'_>,
-    ) -> Result<(), ApiError> {
+    pub async fn validate(&self, attributes: &Attributes<'_>) -> Result<(), ApiError> {
         for plugin in &self.plugins {
             if plugin.handles(attributes) {
-                plugin.validate(api, attributes).await.inspect_err(|e| told(plugin.name(), e))?;
+                plugin
+                    .validate(&self.context, attributes)
+                    .await
+                    .inspect_err(|e| told(plugin.name(), e))?;
             }
         }
         Ok(())

@@ -3,9 +3,9 @@
 //! Access to `resourceclaims/status` alone does not let a driver allocate devices or overwrite what
 //! another driver reports. Each needs a permission on a subresource that exists only in RBAC rules.
 
+use crate::authz::Authorizer;
 use crate::authz::{self, Attributes};
 use crate::context::Cx;
-use crate::core::Core;
 use rkube_api::registry::{Kind, Target};
 use rkube_api::{ApiError, FieldError};
 use serde_json::{Value, json};
@@ -21,7 +21,7 @@ const NODE_NAME: &str = "authentication.kubernetes.io/node-name";
 /// # Errors
 /// 422 with the permissions that are missing, as in upstream.
 pub fn authorize(
-    api: &Core,
+    authorizer: &Authorizer,
     cx: &Cx,
     kind: &Kind,
     target: Target,
@@ -41,7 +41,7 @@ pub fn authorize(
             name,
             ..Attributes::default()
         };
-        let why = api.decide(&cx.identity, &asked).err()?;
+        let why = authorizer.decide(&cx.identity, &asked).err()?;
         Some(authz::forbidden(&cx.identity, &asked, &why).message)
     };
     let forbidden = |path: &str, subresource: &str, verbs: &str, denial: &str| {

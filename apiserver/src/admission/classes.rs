@@ -1,13 +1,12 @@
 //! Classes that an object is given or that it names: storage, ingress, runtime.
 
+use super::PluginContext;
 use super::attributes::{Attributes, Operation};
 use super::chain::Plugin;
-use crate::core::Core;
 use rkube_api::claims::{DEFAULT_CLASS, OLD_CLASS};
 use rkube_api::{ApiError, ingress};
 use rkube_store::{Key, Scope, View};
 use serde_json::{Map, Value};
-use std::sync::Arc;
 
 /// Gives a claim without a class the default one.
 pub struct DefaultStorageClass;
@@ -27,11 +26,11 @@ impl Plugin for DefaultStorageClass {
         a.operation == Operation::Create && a.is_main("", "persistentvolumeclaims")
     }
 
-    fn admit_now(&self, api: &Arc<Core>, a: &mut Attributes<'_>) -> Result<(), ApiError> {
+    fn admit_now(&self, context: &PluginContext, a: &mut Attributes<'_>) -> Result<(), ApiError> {
         // An empty class is a word too: no class at all.
         let said = a.object["spec"]["storageClassName"].is_string()
             || !a.object["metadata"]["annotations"][OLD_CLASS].is_null();
-        if !said && let Some(class) = default_storage_class(&api.storage.view()) {
+        if !said && let Some(class) = default_storage_class(&context.storage.view()) {
             a.object["spec"]["storageClassName"] = class.into();
         }
         Ok(())
@@ -47,10 +46,10 @@ impl Plugin for DefaultIngressClass {
         a.operation == Operation::Create && a.is_main("networking.k8s.io", "ingresses")
     }
 
-    fn admit_now(&self, api: &Arc<Core>, a: &mut Attributes<'_>) -> Result<(), ApiError> {
+    fn admit_now(&self, context: &PluginContext, a: &mut Attributes<'_>) -> Result<(), ApiError> {
         let said = a.object["spec"]["ingressClassName"].is_string()
             || !a.object["metadata"]["annotations"][ingress::OLD_CLASS].is_null();
-        if !said && let Some(class) = default_ingress_class(&api.storage.view()) {
+        if !said && let Some(class) = default_ingress_class(&context.storage.view()) {
             a.object["spec"]["ingressClassName"] = class.into();
         }
         Ok(())
@@ -91,13 +90,13 @@ impl Plugin for RuntimeClass {
         a.operation == Operation::Create && a.is_main("", "pods")
     }
 
-    fn admit_now(&self, api: &Arc<Core>, a: &mut Attributes<'_>) -> Result<(), ApiError> {
+    fn admit_now(&self, context: &PluginContext, a: &mut Attributes<'_>) -> Result<(), ApiError> {
         let spec = &a.object["spec"];
         let class = match spec["runtimeClassName"].as_str().filter(|name| !name.is_empty()) {
             None => Value::Null,
             Some(name) => {
                 let key = Key::new("runtimeclasses.node.k8s.io", "", name);
-                let found = api.storage.view().get(&key);
+                let found = context.storage.view().get(&key);
                 let found = found.and_then(|o| serde_json::from_slice(&o.json()).ok());
                 found.ok_or_else(|| {
                     a.forbidden(format!("pod rejected: RuntimeClass {name:?} not found"))

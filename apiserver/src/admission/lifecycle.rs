@@ -2,9 +2,9 @@
 //! namespaces stay. What this looks at may be out of date by the time of the write, so a creation
 //! carries the same condition as a precondition.
 
+use super::PluginContext;
 use super::attributes::{Attributes, Operation};
 use super::chain::{Answer, Plugin};
-use crate::core::Core;
 use rkube_api::registry::Kind;
 use rkube_api::{ApiError, Cause};
 use rkube_store::{Key, Object};
@@ -31,7 +31,7 @@ impl Plugin for NamespaceLifecycle {
         }
     }
 
-    fn admit<'a>(&'a self, api: &'a Arc<Core>, a: &'a mut Attributes<'_>) -> Answer<'a> {
+    fn admit<'a>(&'a self, context: &'a PluginContext, a: &'a mut Attributes<'_>) -> Answer<'a> {
         Box::pin(async move {
             if a.operation == Operation::Delete {
                 return check_delete(a);
@@ -40,11 +40,11 @@ impl Plugin for NamespaceLifecycle {
             let is_live = |object: &Option<Arc<Object>>| {
                 object.as_ref().is_some_and(|o| !o.header.terminating)
             };
-            if is_live(&api.storage.view().get(&key)) {
+            if is_live(&context.storage.view().get(&key)) {
                 return Ok(());
             }
             // A refusal needs a state that is as new as any that was ever answered.
-            let namespace = api.storage.fresh_view().await?.get(&key);
+            let namespace = context.storage.fresh_view().await?.get(&key);
             if is_live(&namespace) {
                 return Ok(());
             }

@@ -1,14 +1,13 @@
 //! LimitRanger: containers get a namespace's defaults, and stay within its bounds.
 
+use super::PluginContext;
 use super::attributes::{Attributes, Operation};
 use super::chain::Plugin;
-use crate::core::Core;
 use rkube_api::ApiError;
 use rkube_api::amounts::{Amounts, amounts, sum};
 use rkube_api::quantity::Quantity;
 use rkube_store::{Scope, View};
 use serde_json::{Map, Value};
-use std::sync::Arc;
 
 const RESOURCE: &str = "limitranges";
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
@@ -35,18 +34,18 @@ impl Plugin for LimitRanger {
         }
     }
 
-    fn admit_now(&self, api: &Arc<Core>, a: &mut Attributes<'_>) -> Result<(), ApiError> {
+    fn admit_now(&self, context: &PluginContext, a: &mut Attributes<'_>) -> Result<(), ApiError> {
         if a.is_main("", "pods") {
-            for range in ranges(&api.storage.view(), &a.namespace) {
+            for range in ranges(&context.storage.view(), &a.namespace) {
                 fill(&mut a.object, &range);
             }
         }
         Ok(())
     }
 
-    fn validate_now(&self, api: &Arc<Core>, a: &Attributes<'_>) -> Result<(), ApiError> {
+    fn validate_now(&self, context: &PluginContext, a: &Attributes<'_>) -> Result<(), ApiError> {
         let mut faults = Vec::new();
-        for range in ranges(&api.storage.view(), &a.namespace) {
+        for range in ranges(&context.storage.view(), &a.namespace) {
             for limit in range["spec"]["limits"].as_array().into_iter().flatten() {
                 check(limit, a.kind.plural == "pods", &a.object["spec"], &mut faults);
             }

@@ -6,6 +6,7 @@
 
 mod admin_access;
 mod attributes;
+mod certificates;
 mod chain;
 mod claim_status;
 mod classes;
@@ -13,6 +14,7 @@ mod lifecycle;
 mod limits;
 mod namespace_locks;
 mod nodes;
+mod plugin_context;
 mod pod_resize;
 mod pod_security;
 mod pods;
@@ -29,14 +31,15 @@ pub use attributes::{Attributes, Operation};
 pub use chain::Chain;
 pub use classes::{default_ingress_class, default_storage_class};
 pub use lifecycle::{FIRST_NAMESPACES, namespace_fault, namespace_key};
+pub use plugin_context::PluginContext;
 
 use crate::admission::chain::Plugin;
 use crate::admission::webhook::{Conditions, Webhooks};
+use crate::authz::{self, Authorizer};
+use crate::certificates::PLURAL;
 use crate::config::ApiServerConfig;
 use crate::context::Cx;
-use crate::core::Core;
 use crate::rbac::escalation;
-use crate::{authz, certificates};
 use policy::{CelConditions, Policies};
 use rkube_api::ApiError;
 use rkube_api::registry::certificate::CERTIFICATES;
@@ -51,12 +54,17 @@ use std::sync::Arc;
 ///
 /// # Errors
 /// 403 in upstream's words.
-pub fn guard_create(api: &Core, cx: &Cx, kind: &Kind, new: &mut Value) -> Result<(), ApiError> {
-    if (kind.group.as_str(), kind.plural.as_str()) == (CERTIFICATES, certificates::PLURAL) {
+pub fn guard_create(
+    authorizer: &Authorizer,
+    cx: &Cx,
+    kind: &Kind,
+    new: &mut Value,
+) -> Result<(), ApiError> {
+    if (kind.group.as_str(), kind.plural.as_str()) == (CERTIFICATES, PLURAL) {
         certificates::admit_create(cx, new)?;
     }
-    certificates::admit_bundle(api, cx, kind, new, None)?;
-    check_escalation(api, cx, kind, new, None)
+    certificates::admit_bundle(authorizer, cx, kind, new, None)?;
+    check_escalation(authorizer, cx, kind, new, None)
 }
 
 /// The same for a changed object.
@@ -64,20 +72,20 @@ pub fn guard_create(api: &Core, cx: &Cx, kind: &Kind, new: &mut Value) -> Result
 /// # Errors
 /// 403 in upstream's words.
 pub fn guard_update(
-    api: &Core,
+    authorizer: &Authorizer,
     cx: &Cx,
     kind: &Kind,
     target: Target,
     (new, old): (&Value, &Value),
 ) -> Result<(), ApiError> {
-    certificates::admit_update(api, cx, kind, target, new, old)?;
-    certificates::admit_bundle(api, cx, kind, new, Some(old))?;
-    claim_status::authorize(api, cx, kind, target, (new, old))?;
-    check_escalation(api, cx, kind, new, Some(old))
+    certificates::admit_update(authorizer, cx, kind, target, new, old)?;
+    certificates::admit_bundle(authorizer, cx, kind, new, Some(old))?;
+    claim_status::authorize(authorizer, cx, kind, target, (new, old))?;
+    check_escalation(authorizer, cx, kind, new, Some(old))
 }
 
 fn check_escalation(
-    api: &Core,
+    authorizer: &Authorizer,
     cx: &Cx,
     kind: &Kind,
     new: &Value,
@@ -86,8 +94,8 @@ fn check_escalation(
     if kind.group != RBAC {
         return Ok(());
     }
-    let may = |asked: &authz::Attributes<'_>| api.decide(&cx.identity, asked).is_ok();
-    escalation::check(&cx.identity, &api.roles(), &may, kind, (new, old))
+    let may = |asked: &authz::Attributes<'_>| authorizer.decide(&cx.identity, asked).is_ok();
+    escalation::check(&cx.identity, &authorizer.roles(), &may, kind, (new, old))
 }
 
 /// Gives a new or changed object what is given out but once: addresses and ports of Services, pod

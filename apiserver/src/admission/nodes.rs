@@ -4,16 +4,15 @@
 //! it can't write about others, and of its own Node it can't change taints or the labels that
 //! schedulers are meant to rely on.
 
+use super::PluginContext;
 use super::attributes::{Attributes, Operation};
 use super::chain::Plugin;
 use crate::context::Cx;
-use crate::core::Core;
 use rkube_api::ApiError;
 use rkube_api::meta::metadata_str;
 use rkube_api::registry::Kind;
 use rkube_store::Precondition;
 use serde_json::{Value, json};
-use std::sync::Arc;
 
 /// See the module.
 pub struct NodeRestriction;
@@ -28,7 +27,7 @@ impl Plugin for NodeRestriction {
         writes && a.identity().node_name().is_some() && !matches!(a.subresource, "eviction")
     }
 
-    fn admit_now(&self, _api: &Arc<Core>, a: &mut Attributes<'_>) -> Result<(), ApiError> {
+    fn admit_now(&self, _context: &PluginContext, a: &mut Attributes<'_>) -> Result<(), ApiError> {
         let old = (!a.old.is_null()).then_some(a.old);
         node_restriction(a.cx, a.kind, &a.object, old)
     }
@@ -48,7 +47,7 @@ impl Plugin for TaintNodesByCondition {
         a.operation == Operation::Create && a.is_main("", "nodes")
     }
 
-    fn admit_now(&self, _api: &Arc<Core>, a: &mut Attributes<'_>) -> Result<(), ApiError> {
+    fn admit_now(&self, _context: &PluginContext, a: &mut Attributes<'_>) -> Result<(), ApiError> {
         let taint = json!({"key": NOT_READY, "effect": "NoSchedule"});
         let Some(spec) = a.object.get_mut("spec").filter(|spec| spec.is_object()) else {
             a.object["spec"] = json!({"taints": [taint]});

@@ -1,13 +1,12 @@
 //! PodResizeValidator: rejects a resize that the pod's node could never satisfy.
 
+use super::PluginContext;
 use super::attributes::{Attributes, Operation};
 use super::chain::Plugin;
-use crate::core::Core;
 use rkube_api::quantity::Quantity;
 use rkube_api::{ApiError, Cause, quota};
 use rkube_store::Key;
 use serde_json::Value;
-use std::sync::Arc;
 
 /// Compares the requests of a resized pod with its node's allocatable CPU and memory.
 pub struct PodResizeValidator;
@@ -21,13 +20,13 @@ impl Plugin for PodResizeValidator {
         a.operation == Operation::Update && a.subresource == "resize"
     }
 
-    fn validate_now(&self, api: &Arc<Core>, a: &Attributes<'_>) -> Result<(), ApiError> {
+    fn validate_now(&self, context: &PluginContext, a: &Attributes<'_>) -> Result<(), ApiError> {
         let spec = &a.object["spec"];
         let name = spec["nodeName"].as_str().unwrap_or("");
         if name.is_empty() || *spec == a.old["spec"] {
             return Ok(());
         }
-        let node = api.storage.view().get(&Key::new("nodes", "", name));
+        let node = context.storage.view().get(&Key::new("nodes", "", name));
         let node: Value = node
             .and_then(|node| serde_json::from_slice(&node.json()).ok())
             .ok_or_else(|| a.forbidden(format!("node {name:?} not found")))?;

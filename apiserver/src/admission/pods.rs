@@ -1,14 +1,13 @@
 //! What every pod gets.
 
+use super::PluginContext;
 use super::attributes::{Attributes, Operation};
 use super::chain::Plugin;
 use crate::config::ApiServerConfig;
-use crate::core::Core;
 use rkube_api::ApiError;
 use rkube_api::authority::ROOT_CA;
 use rkube_store::{Key, View};
 use serde_json::{Value, json};
-use std::sync::Arc;
 
 /// Where containers look for the token.
 const TOKEN_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -29,9 +28,9 @@ impl Plugin for ServiceAccount {
         a.operation == Operation::Create && a.is_main("", "pods")
     }
 
-    fn admit_now(&self, api: &Arc<Core>, a: &mut Attributes<'_>) -> Result<(), ApiError> {
+    fn admit_now(&self, context: &PluginContext, a: &mut Attributes<'_>) -> Result<(), ApiError> {
         set_account(&mut a.object);
-        use_service_account(&api.storage.view(), &a.namespace, &mut a.object)
+        use_service_account(&context.storage.view(), &a.namespace, &mut a.object)
     }
 }
 
@@ -47,8 +46,8 @@ impl Plugin for DefaultTolerationSeconds {
         matches!(a.operation, Operation::Create | Operation::Update) && a.is_main("", "pods")
     }
 
-    fn admit_now(&self, api: &Arc<Core>, a: &mut Attributes<'_>) -> Result<(), ApiError> {
-        tolerate_loss(&api.config, &mut a.object);
+    fn admit_now(&self, context: &PluginContext, a: &mut Attributes<'_>) -> Result<(), ApiError> {
+        tolerate_loss(&context.config, &mut a.object);
         Ok(())
     }
 }

@@ -1,13 +1,12 @@
 //! Priority: a pod's class becomes its number, and there is but one default class.
 
+use super::PluginContext;
 use super::attributes::{Attributes, Operation};
 use super::chain::Plugin;
-use crate::core::Core;
 use rkube_api::ApiError;
 use rkube_api::registry::SYSTEM_PRIORITY_CLASSES;
 use rkube_store::{Key, Scope, View};
 use serde_json::{Map, Value};
-use std::sync::Arc;
 
 const CLASSES: &str = "priorityclasses.scheduling.k8s.io";
 const GROUP: &str = "scheduling.k8s.io";
@@ -30,14 +29,14 @@ impl Plugin for Priority {
         }
     }
 
-    fn admit_now(&self, api: &Arc<Core>, a: &mut Attributes<'_>) -> Result<(), ApiError> {
+    fn admit_now(&self, context: &PluginContext, a: &mut Attributes<'_>) -> Result<(), ApiError> {
         if a.kind.plural != "pods" {
             return Ok(());
         }
         match a.operation {
             Operation::Create => {
                 let computed =
-                    computed(&api.storage.view(), &a.object).map_err(|e| a.forbidden(e))?;
+                    computed(&context.storage.view(), &a.object).map_err(|e| a.forbidden(e))?;
                 complete(&mut a.object, computed).map_err(|e| a.forbidden(e))
             }
             _ => {
@@ -47,7 +46,7 @@ impl Plugin for Priority {
         }
     }
 
-    fn validate_now(&self, api: &Arc<Core>, a: &Attributes<'_>) -> Result<(), ApiError> {
+    fn validate_now(&self, context: &PluginContext, a: &Attributes<'_>) -> Result<(), ApiError> {
         if a.operation == Operation::Delete {
             return match SYSTEM_PRIORITY_CLASSES.iter().any(|(name, ..)| *name == a.name) {
                 true => Err(a.forbidden("this is a system priority class and cannot be deleted")),
@@ -57,7 +56,7 @@ impl Plugin for Priority {
         if a.kind.plural == "pods" || a.object["globalDefault"] != Value::Bool(true) {
             return Ok(());
         }
-        match default_class(&api.storage.view()) {
+        match default_class(&context.storage.view()) {
             Some(class) if class["metadata"]["name"] != a.name.as_str() => {
                 let name = class["metadata"]["name"].as_str().unwrap_or("");
                 Err(a.forbidden(format!(

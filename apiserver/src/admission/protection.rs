@@ -3,12 +3,11 @@
 //! A new one gets a finalizer; the leader takes it away once nobody uses what is to go
 //! ([`crate::leader`]).
 
+use super::PluginContext;
 use super::attributes::{Attributes, Operation};
 use super::chain::Plugin;
-use crate::core::Core;
 use rkube_api::ApiError;
 use serde_json::json;
-use std::sync::Arc;
 
 /// Claims in the store's keys.
 pub const CLAIMS: &str = "persistentvolumeclaims";
@@ -35,7 +34,7 @@ impl Plugin for StorageObjectInUseProtection {
         a.operation == Operation::Create && (a.is_main("", CLAIMS) || a.is_main("", VOLUMES))
     }
 
-    fn admit_now(&self, _api: &Arc<Core>, a: &mut Attributes<'_>) -> Result<(), ApiError> {
+    fn admit_now(&self, _context: &PluginContext, a: &mut Attributes<'_>) -> Result<(), ApiError> {
         let wanted = finalizer(&a.kind.plural);
         let list = &mut a.object["metadata"]["finalizers"];
         match list.as_array_mut() {

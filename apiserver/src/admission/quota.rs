@@ -7,7 +7,7 @@
 //! written by the controller of quotas.
 
 use super::attributes::{Attributes, Operation};
-use crate::core::Core;
+use super::{Chain, PluginContext};
 use crate::object;
 use crate::storage::Settled;
 use rkube_api::ApiError;
@@ -18,7 +18,6 @@ use rkube_api::registry::Kind;
 use rkube_store::{Precondition, Scope, View, Write};
 use serde_json::Value;
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 /// The quotas in the store's keys.
 pub const RESOURCE: &str = "resourcequotas";
@@ -37,20 +36,20 @@ struct Charge {
 /// # Errors
 /// 403 if a quota would be exceeded; what the store says.
 pub async fn propose(
-    api: &Arc<Core>,
+    chain: &Chain,
     a: &Attributes<'_>,
     preconditions: Vec<Precondition>,
     write: Write,
 ) -> Result<Settled, ApiError> {
-    let term = a.cx.term;
-    let _lock = api.admission.quota_locks.of(&a.namespace).await?;
+    let (context, term) = (&chain.context, a.cx.term);
+    let _lock = chain.quota_locks.of(&a.namespace).await?;
     let own = preconditions.len();
     let mut fresh = false;
     for _ in 0..ATTEMPTS {
-        let charge = match charge(api, &api.storage.view(), a) {
+        let charge = match charge(context, &context.storage.view(), a) {
             // A refusal needs a state that is as new as any that was ever answered.
             Err(_) if !fresh => {
-                api.storage.fresh_view().await?;
+                context.storage.fresh_view().await?;
                 fresh = true;
                 continue;
             }
@@ -60,10 +59,10 @@ pub async fn propose(
         all.extend(charge.preconditions);
         let mut writes = vec![write.clone()];
         writes.extend(charge.writes);
-        match api.storage.propose(term, all, writes).await? {
+        match context.storage.propose(term, all, writes).await? {
             Settled::Refused { precondition, .. } if precondition >= own => {
                 // Another member was faster: what it has written must be seen.
-                api.storage.fresh_view().await?;
+                context.storage.fresh_view().await?;
             }
             settled => return Ok(settled),
         }
@@ -73,12 +72,12 @@ pub async fn propose(
 }
 
 /// Whether a change of an object of the kind may change what it uses.
-pub fn measures(api: &Core, kind: &Kind, subresource: &str, namespace: &str) -> bool {
+pub fn measures(context: &PluginContext, kind: &Kind, subresource: &str, namespace: &str) -> bool {
     let measured = ["pods", "services", "persistentvolumeclaims"];
     kind.group.is_empty()
         && measured.contains(&kind.plural.as_str())
         && matches!(subresource, "" | "resize")
-        && has_quota(&api.storage.view(), namespace)
+        && has_quota(&context.storage.view(), namespace)
 }
 
 fn has_quota(view: &View, namespace: &str) -> bool {
@@ -89,9 +88,9 @@ fn has_quota(view: &View, namespace: &str) -> bool {
 ///
 /// # Errors
 /// 403 if a quota would be exceeded.
-pub fn check(api: &Arc<Core>, a: &Attributes<'_>) -> Result<(), ApiError> {
-    let view = api.storage.view();
-    if concerns(&view, a) { charge(api, &view, a).map(|_| ()) } else { Ok(()) }
+pub fn check(context: &PluginContext, a: &Attributes<'_>) -> Result<(), ApiError> {
+    let view = context.storage.view();
+    if concerns(&view, a) { charge(context, &view, a).map(|_| ()) } else { Ok(()) }
 }
 
 /// Whether there may be a quota for such a write at all.
@@ -104,15 +103,17 @@ pub fn concerns(view: &View, a: &Attributes<'_>) -> bool {
     handled && a.kind.namespaced && has_quota(view, &a.namespace)
 }
 
-fn charge(api: &Core, view: &View, a: &Attributes<'_>) -> Result<Charge, ApiError> {
-    let kind = api.kind(("", "v1", RESOURCE))?;
+fn charge(context: &PluginContext, view: &View, a: &Attributes<'_>) -> Result<Charge, ApiError> {
+    let kind = rkube_api::registry::builtin()
+        .resource("", "v1", RESOURCE)
+        .ok_or_else(ApiError::no_route)?;
     let resource = a.kind.store_resource();
     let mut charge = Charge::default();
     for object in view.range(&Scope::namespace(RESOURCE, &a.namespace), None) {
         let mut quota = object::packed_of(kind, &object)?;
         let Some(used) = charged(view, &resource, a, &quota)? else { continue };
         quota["status"] = usage::status(&quota["spec"], &used);
-        let new = object::encode(api, kind, &quota, a.cx.now)?;
+        let new = object::encode(kind, &quota, a.cx.now, context.config.event_ttl)?;
         charge.preconditions.push(Precondition::RevisionIs(object.key.clone(), object.revision));
         charge.writes.push(Write::Put(object.key.clone(), new));
     }

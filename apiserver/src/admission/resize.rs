@@ -1,16 +1,15 @@
 //! PersistentVolumeClaimResize: a claim grows only once it has a volume, and only if its class says that
 //! volumes can grow.
 
+use super::PluginContext;
 use super::attributes::{Attributes, Operation};
 use super::chain::Plugin;
 use super::protection::CLAIMS;
-use crate::core::Core;
 use rkube_api::ApiError;
 use rkube_api::claims::OLD_CLASS;
 use rkube_api::quantity::Quantity;
 use rkube_store::Key;
 use serde_json::Value;
-use std::sync::Arc;
 
 /// See the module.
 pub struct PersistentVolumeClaimResize;
@@ -24,10 +23,10 @@ impl Plugin for PersistentVolumeClaimResize {
         a.operation == Operation::Update && a.is_main("", CLAIMS)
     }
 
-    fn validate_now(&self, api: &Arc<Core>, a: &Attributes<'_>) -> Result<(), ApiError> {
+    fn validate_now(&self, context: &PluginContext, a: &Attributes<'_>) -> Result<(), ApiError> {
         let class = |name: &str| -> Option<Value> {
             let found =
-                api.storage.view().get(&Key::new("storageclasses.storage.k8s.io", "", name));
+                context.storage.view().get(&Key::new("storageclasses.storage.k8s.io", "", name));
             serde_json::from_slice(&found?.json()).ok()
         };
         match refusal(&a.object, a.old, class) {

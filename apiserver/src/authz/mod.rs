@@ -4,8 +4,10 @@
 //! own objects only. What else anybody may do stands in roles and bindings ([`crate::rbac`]).
 
 mod attributes;
+mod authorizer;
 
 pub use attributes::Attributes;
+pub use authorizer::Authorizer;
 
 use crate::authn::{Identity, MASTERS};
 use crate::rbac::Index;

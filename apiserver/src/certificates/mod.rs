@@ -1,35 +1,24 @@
-//! CertificateSigningRequests: who may make, approve and sign them, and the signing. And
-//! ClusterTrustBundles: who may speak for a signer.
+//! The signers of CertificateSigningRequests, and the contents of ClusterTrustBundles.
 //!
-//! A certificate is an identity, so the rules are strict: of what is asked for, `request` reads what
-//! counts, `rules` says whether a signer may sign it, `sign` makes the certificate, and `keep` does so
-//! wherever somebody has approved.
+//! A certificate is an identity, so the rules are strict: `request` parses the request, `rules` decides
+//! whether a signer may sign it, `sign` issues the certificate, and `due` does so for approved requests.
 
-mod bundle;
+pub mod bundle;
 pub mod due;
 pub mod request;
 pub mod rules;
 pub mod sign;
 pub mod state;
 
-use crate::authn::MASTERS;
-use crate::authz::Attributes;
-use crate::context::Cx;
-use crate::core::Core;
-use crate::rbac::escalation::only_let_go;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use request::Request;
-use rkube_api::meta::metadata_str;
-use rkube_api::registry::certificate::CERTIFICATES;
-use rkube_api::registry::{Kind, Target};
-use rkube_api::{ApiError, FieldError};
-use serde_json::{Value, json};
+use serde_json::Value;
 
-const BUNDLES: &str = "clustertrustbundles";
 /// The resource.
 pub const PLURAL: &str = "certificatesigningrequests";
-const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
+/// The signer of client certificates for users.
+pub const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
 /// The signer of nodes' own certificates.
 pub const KUBELET_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
 const KUBELET_SERVING: &str = "kubernetes.io/kubelet-serving";
@@ -47,112 +36,4 @@ pub fn parse(csr: &Value) -> Result<Request, String> {
 /// The signer that is asked.
 pub fn signer(csr: &Value) -> &str {
     csr["spec"]["signerName"].as_str().unwrap_or("")
-}
-
-/// Writes into a new request who asks.
-///
-/// # Errors
-/// 422 for a request that can't be read, 403 for one that nobody may make.
-pub fn admit_create(cx: &Cx, csr: &mut Value) -> Result<(), ApiError> {
-    let name = metadata_str(csr, "name").to_owned();
-    let spec = &mut csr["spec"];
-    spec["username"] = cx.identity.user.as_str().into();
-    spec["groups"] = json!(cx.identity.groups);
-    if !cx.identity.uid.is_empty() {
-        spec["uid"] = cx.identity.uid.as_str().into();
-    }
-    if !cx.identity.extra.is_empty() {
-        spec["extra"] = json!(cx.identity.extra);
-    }
-    if csr["spec"]["request"].as_str().unwrap_or("").is_empty() {
-        // Validation says so.
-        return Ok(());
-    }
-    let request = parse(csr).map_err(|why| {
-        let value = csr["spec"]["request"].clone();
-        let fault = FieldError::Invalid { path: "spec.request".into(), value, detail: why };
-        ApiError::invalid(CERTIFICATES, "CertificateSigningRequest", &name, &[fault])
-    })?;
-    if signer(csr) == CLIENT && request.organizations.iter().any(|o| o == MASTERS) {
-        let why = format!("use of {CLIENT} signer with {MASTERS} group is not allowed");
-        return Err(ApiError::forbidden(CERTIFICATES, PLURAL, &name, why));
-    }
-    Ok(())
-}
-
-/// Holds a change of a request against what its writer may do to requests of its signer.
-///
-/// # Errors
-/// 403 in upstream's words.
-pub fn admit_update(
-    api: &Core,
-    cx: &Cx,
-    kind: &Kind,
-    target: Target,
-    new: &Value,
-    old: &Value,
-) -> Result<(), ApiError> {
-    if (kind.group.as_str(), kind.plural.as_str()) != (CERTIFICATES, PLURAL) {
-        return Ok(());
-    }
-    let verb = match target {
-        Target::Approval => "approve",
-        Target::Status if new["status"] != old["status"] => "sign",
-        _ => return Ok(()),
-    };
-    let name = signer(old);
-    if may(api, cx, verb, name) {
-        return Ok(());
-    }
-    let why = format!("user not permitted to {verb} requests with signerName {name:?}");
-    Err(ApiError::forbidden(CERTIFICATES, PLURAL, metadata_str(old, "name"), why))
-}
-
-/// Whether somebody may do something in a signer's name, or in that of all of its domain.
-fn may(api: &Core, cx: &Cx, verb: &str, signer: &str) -> bool {
-    let domain = format!("{}/*", signer.split('/').next().unwrap_or(""));
-    let may = |name: &str| {
-        let asked = Attributes {
-            is_resource: true,
-            verb,
-            group: CERTIFICATES,
-            resource: "signers",
-            name,
-            ..Attributes::default()
-        };
-        api.decide(&cx.identity, &asked).is_ok()
-    };
-    may(signer) || may(&domain)
-}
-
-/// Holds a new or changed bundle against what its writer may say for its signer, and reads what is new
-/// in it.
-///
-/// # Errors
-/// 403 and 422 in upstream's words.
-pub fn admit_bundle(
-    api: &Core,
-    cx: &Cx,
-    kind: &Kind,
-    new: &Value,
-    old: Option<&Value>,
-) -> Result<(), ApiError> {
-    if (kind.group.as_str(), kind.plural.as_str()) != (CERTIFICATES, BUNDLES) {
-        return Ok(());
-    }
-    let (name, signer) = (metadata_str(new, "name"), signer(new));
-    let lets_go = old.is_some_and(|old| only_let_go(new, old));
-    if !signer.is_empty() && !lets_go && !may(api, cx, "attest", signer) {
-        let why = format!("user not permitted to attest for signerName {signer:?}");
-        return Err(ApiError::forbidden(CERTIFICATES, BUNDLES, name, why));
-    }
-    let text = |bundle: &Value| bundle["spec"]["trustBundle"].as_str().unwrap_or("").to_owned();
-    let faults = match old {
-        Some(old) if text(old) == text(new) => Vec::new(),
-        _ => bundle::faults(&text(new)),
-    };
-    match faults.is_empty() {
-        true => Ok(()),
-        false => Err(ApiError::invalid(CERTIFICATES, &kind.kind, name, &faults)),
-    }
 }

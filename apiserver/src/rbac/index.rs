@@ -56,11 +56,11 @@ pub struct Index {
 
 /// Keeps the index of the latest state.
 #[derive(Default)]
-pub struct Authorizer {
+pub struct IndexCache {
     latest: Mutex<Arc<Index>>,
 }
 
-impl Authorizer {
+impl IndexCache {
     /// The index of a state; the last one if no role or binding was written since.
     pub fn index(&self, view: &View) -> Arc<Index> {
         let marks = RESOURCES.map(|resource| view.mark(resource));

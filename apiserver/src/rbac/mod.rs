@@ -9,7 +9,7 @@ pub mod escalation;
 mod index;
 pub mod rule;
 
-pub use index::{Authorizer, Index};
+pub use index::{Index, IndexCache};
 pub use rule::Rule;
 
 /// The resources of roles and bindings in the store.

@@ -66,8 +66,8 @@ pub async fn admit(
     let mut admitted =
         Attributes::of(cx, pods, None, operation, object, dry).with_object_kind(object_kind, id);
     pod.clone_into(&mut admitted.name);
-    api.admission.mutate(api, &mut admitted).await?;
-    api.admission.validate(api, &admitted).await?;
+    api.admission.mutate(&mut admitted).await?;
+    api.admission.validate(&admitted).await?;
     Ok(admitted.object)
 }
 

@@ -36,7 +36,7 @@ pub async fn objects(api: &Core, cx: &Cx, kind: &Kind) -> Result<Vec<Arc<Object>
     let revision = api.storage.view().revision();
     let place = |value: Value| {
         let [namespace, name] = ["namespace", "name"].map(|key| metadata_str(&value, key));
-        let new = encode(api, kind, &value, cx.now)?;
+        let new = encode(kind, &value, cx.now, api.config.event_ttl)?;
         Ok(Arc::new(Object::place(key_of(kind, namespace, name), &new, revision, revision)))
     };
     values.into_iter().map(place).collect()

@@ -20,8 +20,8 @@ pub async fn admit(api: &Arc<Core>, cx: &Cx, kind: &Kind) -> Result<(), ApiError
     let operation = (Operation::Connect, cx.info.subresource.as_str());
     let mut admitted = Attributes::of(cx, kind, None, operation, options, false)
         .with_object_kind(GroupVersionKind::new("v1", &named), None);
-    api.admission.mutate(api, &mut admitted).await?;
-    api.admission.validate(api, &admitted).await
+    api.admission.mutate(&mut admitted).await?;
+    api.admission.validate(&admitted).await
 }
 
 /// The options of a stream; None for what is none (a log).

@@ -116,9 +116,9 @@ pub async fn create_value(
     complete(cx, kind, id, &mut value, managed);
     let operation = (Operation::Create, "");
     let mut admitted = Attributes::of(cx, kind, Some(id), operation, value, dry);
-    api.admission.mutate(api, &mut admitted).await?;
+    api.admission.mutate(&mut admitted).await?;
     kind.strategy.prepare_create(&mut admitted.object);
-    admission::guard_create(api, cx, kind, &mut admitted.object)?;
+    admission::guard_create(&api.authorizer, cx, kind, &mut admitted.object)?;
     bump_generation(kind, Target::Main, &mut admitted.object, &Value::Null);
     // What another attempt begins with: most objects have nothing to allocate anew.
     let unallocated = (generated || admission::allocates(kind)).then(|| admitted.object.clone());
@@ -129,16 +129,23 @@ pub async fn create_value(
         let key = key_of(kind, &cx.info.namespace, name);
         if dry {
             dry_checks(api, kind, &key).await?;
-            quota::check(api, &admitted)?;
+            quota::check(&api.admission.context, &admitted)?;
             return Ok(Created::Dry(admitted.plain_object()));
         }
         let conditions = Conditions::of(kind, &key, wanted);
         let write = Write::Put(
             key.clone(),
-            versions::for_store(api, kind, &admitted.object, cx.now).await?,
+            versions::for_store(
+                &api.webhooks,
+                kind,
+                &admitted.object,
+                cx.now,
+                api.config.event_ttl,
+            )
+            .await?,
         );
         let settled = if quota::concerns(&api.storage.view(), &admitted) {
-            quota::propose(api, &admitted, conditions.all.clone(), write).await?
+            quota::propose(&api.admission, &admitted, conditions.all.clone(), write).await?
         } else {
             admitted.object = Value::Null;
             api.storage.propose(cx.term, conditions.all.clone(), vec![write]).await?
@@ -147,7 +154,7 @@ pub async fn create_value(
             Settled::Applied(objects) => {
                 let object = objects.into_iter().next().flatten();
                 let object = object.ok_or_else(|| ApiError::internal("nothing was written"))?;
-                return versions::shown_one(api, kind, object).await.map(Created::Kept);
+                return versions::shown_one(&api.webhooks, kind, object).await.map(Created::Kept);
             }
             Settled::Refused { precondition, current } => {
                 let failed = conditions.meaning(precondition);
@@ -202,7 +209,7 @@ async fn allocate(
         let name = metadata::name(value);
         return Err(ApiError::invalid(&kind.group, &kind.kind, name, &faults));
     }
-    api.admission.validate(api, admitted).await?;
+    api.admission.validate(admitted).await?;
     if attempt == 1 {
         admitted.cx.warn(kind.strategy.warnings(&admitted.object));
         admitted.cx.warn(kind.idle_warning());

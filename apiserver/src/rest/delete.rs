@@ -181,7 +181,7 @@ pub async fn delete(
         .ok_or_else(|| ApiError::not_found(&kind.group, &kind.plural, &cx.info.name))?;
     let deleted = match deleted {
         Deleted::Terminating(object) => {
-            Deleted::Terminating(versions::shown_one(api, kind, object).await?)
+            Deleted::Terminating(versions::shown_one(&api.webhooks, kind, object).await?)
         }
         other => other,
     };
@@ -263,8 +263,8 @@ async fn admit(
         admitted.namespace.clone_from(&admitted.name);
     }
     let mut admitted = admitted.with_old(old);
-    api.admission.mutate(api, &mut admitted).await?;
-    api.admission.validate(api, &admitted).await
+    api.admission.mutate(&mut admitted).await?;
+    api.admission.validate(&admitted).await
 }
 
 /// Writes into the object that it is going away; says whether that is news.
@@ -357,7 +357,7 @@ pub async fn delete_collection(
     let view = api.storage.fresh_view().await?;
     let most = if options.limit == 0 { usize::MAX } else { options.limit };
     let all: Vec<Arc<Object>> = view.range(&scope, None).collect();
-    let all = versions::shown(api, kind, all).await?.into_iter();
+    let all = versions::shown(&api.webhooks, kind, all).await?.into_iter();
     let objects: Vec<Arc<Object>> = all.filter(|o| selection.matches(kind, o)).take(most).collect();
     for object in &objects {
         delete_key(api, cx, kind, &object.key, &deletion).await?;

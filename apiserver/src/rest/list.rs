@@ -221,7 +221,7 @@ async fn cut(
         _ if kind.custom.is_some() && !selection.is_everything() => {
             // What a selector sees may differ from what is stored.
             let all = view.range(scope, after).collect();
-            let all = versions::shown(api, kind, all).await?.into_iter();
+            let all = versions::shown(&api.webhooks, kind, all).await?.into_iter();
             all.filter(meant).take(one_more).collect()
         }
         Some(term) => view
@@ -252,7 +252,7 @@ async fn cut(
                 Some(Continue::encode(revision, &last.key, since, page.remaining));
         }
     }
-    page.objects = versions::shown(api, kind, objects).await?;
+    page.objects = versions::shown(&api.webhooks, kind, objects).await?;
     Ok(page)
 }
 

@@ -293,6 +293,6 @@ async fn get(api: &Arc<Core>, cx: &Cx, kind: &Arc<Kind>) -> Result<Response<Body
     let object = view
         .get(&key)
         .ok_or_else(|| ApiError::not_found(&kind.group, &kind.plural, &cx.info.name))?;
-    let object = versions::shown_one(api, kind, object).await?;
+    let object = versions::shown_one(&api.webhooks, kind, object).await?;
     respond(cx, kind, StatusCode::OK, &object)
 }

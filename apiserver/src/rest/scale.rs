@@ -38,7 +38,7 @@ pub async fn get(api: &Arc<Core>, cx: &Cx, kind: &Arc<Kind>) -> Result<Response<
     let object = view
         .get(&key_of(kind, &cx.info.namespace, &cx.info.name))
         .ok_or_else(|| ApiError::not_found(&kind.group, &kind.plural, &cx.info.name))?;
-    let object = versions::shown_one(api, kind, object).await?;
+    let object = versions::shown_one(&api.webhooks, kind, object).await?;
     respond(cx, kind, &value_of(kind, &object)?)
 }
 

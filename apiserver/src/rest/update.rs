@@ -109,7 +109,7 @@ async fn create_absent(
 /// 403 if not.
 pub async fn authorize_create(api: &Core, cx: &Cx) -> Result<(), ApiError> {
     let info = RequestInfo { verb: "create", ..cx.info.clone() };
-    api.authorize(&cx.identity, &authz::Attributes::of(&info, "")).await
+    api.authorizer.authorize(&cx.identity, &authz::Attributes::of(&info, "")).await
 }
 
 fn no_revision(kind: &Kind, name: &str) -> ApiError {
@@ -203,8 +203,12 @@ pub async fn modify_value(
 /// What came of a change as a client of the kind gets to see it.
 async fn shown(api: &Core, kind: &Kind, changed: Changed) -> Result<Changed, ApiError> {
     Ok(match changed {
-        Changed::Kept(object) => Changed::Kept(versions::shown_one(api, kind, object).await?),
-        Changed::Removed(object) => Changed::Removed(versions::shown_one(api, kind, object).await?),
+        Changed::Kept(object) => {
+            Changed::Kept(versions::shown_one(&api.webhooks, kind, object).await?)
+        }
+        Changed::Removed(object) => {
+            Changed::Removed(versions::shown_one(&api.webhooks, kind, object).await?)
+        }
         dry => dry,
     })
 }
@@ -271,7 +275,7 @@ async fn try_modify(
         let error = ApiError::not_found(&kind.group, &kind.plural, &cx.info.name);
         return Ok(Tried::Seen(Err(error)));
     };
-    let seen = versions::shown_one(api, kind, Arc::clone(&current)).await?;
+    let seen = versions::shown_one(&api.webhooks, kind, Arc::clone(&current)).await?;
     let decide = || {
         let old = packed_of(kind, &seen)?;
         let new = make(&old)?;
@@ -295,7 +299,9 @@ async fn try_modify(
         let removed = remove(api, cx, key, current.revision).await?;
         return Ok(removed.map_or(Tried::Changed, |o| Tried::Done(Changed::Removed(o))));
     }
-    let new = versions::for_store(api, kind, &prepared.value, cx.now).await?;
+    let new =
+        versions::for_store(&api.webhooks, kind, &prepared.value, cx.now, api.config.event_ttl)
+            .await?;
     // The expiry of an event alone is no change.
     if current.has_json_of(&new) {
         return Ok(Tried::Seen(Ok(Changed::Kept(current))));
@@ -303,17 +309,19 @@ async fn try_modify(
     let mut preconditions = vec![Precondition::RevisionIs(key.clone(), current.revision)];
     preconditions.extend(prepared.wanted);
     let write = Write::Put(key.clone(), new);
-    let settled = match quota::measures(api, kind, change.subresource, &key.namespace) {
-        false => {
-            drop((old, prepared.value));
-            api.storage.propose(cx.term, preconditions, vec![write]).await?
-        }
-        true => {
-            let operation = (Operation::Update, change.subresource);
-            let charged = Attributes::of(cx, kind, None, operation, prepared.value, false);
-            quota::propose(api, &charged.with_old(&old), preconditions, write).await?
-        }
-    };
+    let settled =
+        match quota::measures(&api.admission.context, kind, change.subresource, &key.namespace) {
+            false => {
+                drop((old, prepared.value));
+                api.storage.propose(cx.term, preconditions, vec![write]).await?
+            }
+            true => {
+                let operation = (Operation::Update, change.subresource);
+                let charged = Attributes::of(cx, kind, None, operation, prepared.value, false);
+                quota::propose(&api.admission, &charged.with_old(&old), preconditions, write)
+                    .await?
+            }
+        };
     match settled {
         Settled::Applied(objects) => {
             let object = objects.into_iter().next().flatten();
@@ -390,10 +398,10 @@ async fn prepare(
         admitted = admitted.with_object_kind(kind, Some(id));
     }
     let mut admitted = admitted.with_old(shown.old());
-    api.admission.mutate(api, &mut admitted).await?;
+    api.admission.mutate(&mut admitted).await?;
     shown.put(kind, &mut new, &mut admitted.object);
     own(&mut new);
-    admission::guard_update(api, cx, kind, change.target, (&new, old))?;
+    admission::guard_update(&api.authorizer, cx, kind, change.target, (&new, old))?;
     let view = api.storage.view();
     let wanted = admission::allocate(&api.config, &view, kind, &mut new, Some(old), attempt)?;
     let faults = kind.validate_update(change.target, &new, old);
@@ -403,7 +411,7 @@ async fn prepare(
     }
     cx.warn(kind.strategy.warnings(&new));
     admitted.object = shown.take(kind, &mut new);
-    api.admission.validate(api, &admitted).await?;
+    api.admission.validate(&admitted).await?;
     shown.put(kind, &mut new, &mut admitted.object);
     ignore_new_times(&mut new, old);
     Ok(Prepared { value: new, wanted })
@@ -564,7 +572,7 @@ pub async fn store_at(
     value: &Value,
     revision: u64,
 ) -> Result<Option<Arc<Object>>, ApiError> {
-    let new = encode(api, kind, value, cx.now)?;
+    let new = encode(kind, value, cx.now, api.config.event_ttl)?;
     let preconditions = vec![Precondition::RevisionIs(key.clone(), revision)];
     let writes = vec![Write::Put(key.clone(), new)];
     match api.storage.propose(cx.term, preconditions, writes).await? {

@@ -181,7 +181,7 @@ async fn initial(
     let selection = &options.selection;
     let meant = |o: &Arc<Object>| selection.is_everything() || selection.matches(kind, o);
     if kind.custom.is_some() {
-        let all = versions::shown(api, kind, view.range(scope, None).collect()).await?;
+        let all = versions::shown(&api.webhooks, kind, view.range(scope, None).collect()).await?;
         return Ok(all.into_iter().filter(meant).collect());
     }
     Ok(match selection.index_term(kind) {
@@ -351,7 +351,8 @@ impl Stream {
         let bytes = events.iter().map(|event| event.object.json_len()).sum();
         let pause = gathering(self.watch.watchers(), bytes);
         self.gathers_until = pause.map(|pause| Instant::now() + pause);
-        let events = versions::shown_events(&self.writer.api, &self.writer.kind, events).await?;
+        let events =
+            versions::shown_events(&self.writer.api.webhooks, &self.writer.kind, events).await?;
         let mut piece = Vec::new();
         for event in &events {
             self.change(&mut piece, event)?;

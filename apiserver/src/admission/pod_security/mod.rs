@@ -9,14 +9,13 @@ mod checks;
 use super::attributes::{Attributes, Operation};
 use super::chain::Plugin;
 use super::lifecycle::namespace_key;
-use crate::core::Core;
+use crate::admission::PluginContext;
 use checks::{LATEST, Level, Minor, SECCOMP_OF_CONTAINER, SECCOMP_OF_POD, violations};
 use rkube_api::{ApiError, FieldError};
 use rkube_store::{Scope, View};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
 
 const PREFIX: &str = "pod-security.kubernetes.io/";
 /// Workloads by plural, and where their template's spec stands.
@@ -54,15 +53,15 @@ impl Plugin for PodSecurity {
         }
     }
 
-    fn validate_now(&self, api: &Arc<Core>, a: &Attributes<'_>) -> Result<(), ApiError> {
+    fn validate_now(&self, context: &PluginContext, a: &Attributes<'_>) -> Result<(), ApiError> {
         if a.is_main("", "namespaces") {
             check_labels(a)?;
             if let Some(policy) = stricter(a) {
-                a.cx.warn(existing_pods(&api.storage.view(), &a.name, &policy));
+                a.cx.warn(existing_pods(&context.storage.view(), &a.name, &policy));
             }
             return Ok(());
         }
-        let Some(labels) = namespace_labels(&api.storage.view(), &a.namespace) else {
+        let Some(labels) = namespace_labels(&context.storage.view(), &a.namespace) else {
             return Ok(());
         };
         let enforced = Policy::enforce(&labels);

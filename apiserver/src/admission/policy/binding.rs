@@ -2,7 +2,7 @@
 
 use super::super::attributes::Attributes;
 use super::super::webhook::hook::{Rule, in_namespaces, of_objects, readable};
-use crate::core::Core;
+use crate::admission::PluginContext;
 use crate::versions;
 use rkube_api::ApiError;
 use rkube_api::cel::policy::{Mutating, Validating};
@@ -147,7 +147,7 @@ impl Policy {
     /// Why there are none: what is wrong with the policy (`true`) or with the binding.
     pub async fn params(
         &self,
-        api: &Core,
+        context: &PluginContext,
         binding: &Binding,
         a: &Attributes<'_>,
     ) -> Result<Vec<Value>, (bool, String)> {
@@ -156,12 +156,12 @@ impl Policy {
             return Ok(vec![Value::Null]);
         }
         let (group, short) = version.split_once('/').unwrap_or(("", version));
-        let snapshot = api.served.refresh(&api.storage);
+        let snapshot = context.served.refresh(&context.storage);
         let kind = snapshot.registry.kind(group, short, name).ok_or_else(|| {
             let what = format!("{version}, Kind={name}");
             (true, format!("failed to find resource referenced by paramKind: '{what}'"))
         })?;
-        let found = binding.collect(api, kind, a).await.map_err(|why| (false, why))?;
+        let found = binding.collect(context, kind, a).await.map_err(|why| (false, why))?;
         if found.is_empty() && binding.param["parameterNotFoundAction"] == "Deny" {
             let why = "no params found for policy binding with `Deny` parameterNotFoundAction";
             return Err((false, why.into()));
@@ -185,7 +185,7 @@ impl Binding {
 
     async fn collect(
         &self,
-        api: &Core,
+        context: &PluginContext,
         kind: &Kind,
         a: &Attributes<'_>,
     ) -> Result<Vec<Value>, String> {
@@ -205,10 +205,10 @@ impl Binding {
             (true, given) => given,
         };
         let resource = kind.store_resource();
-        let view = api.storage.view();
+        let view = context.storage.view();
         if !text("name").is_empty() {
             let key = Key::new(&resource, namespace, text("name"));
-            return shown(api, kind, view.get(&key).into_iter().collect()).await;
+            return shown(context, kind, view.get(&key).into_iter().collect()).await;
         }
         let selector = LabelSelector::from_value(&self.param["selector"]);
         let selector = selector.map_err(|e| e.to_string())?;
@@ -216,15 +216,19 @@ impl Binding {
             true => Scope::namespace(&resource, namespace),
             false => Scope::all(&resource),
         };
-        let mut all = shown(api, kind, view.range(&scope, None).collect()).await?;
+        let mut all = shown(context, kind, view.range(&scope, None).collect()).await?;
         all.retain(|value| labelled(&selector, value));
         Ok(all)
     }
 }
 
 /// Parameters as their kind shows them.
-async fn shown(api: &Core, kind: &Kind, objects: Vec<Arc<Object>>) -> Result<Vec<Value>, String> {
-    let objects = versions::shown(api, kind, objects).await.map_err(|e| e.message)?;
+async fn shown(
+    context: &PluginContext,
+    kind: &Kind,
+    objects: Vec<Arc<Object>>,
+) -> Result<Vec<Value>, String> {
+    let objects = versions::shown(&context.webhooks, kind, objects).await.map_err(|e| e.message)?;
     let values = objects.iter().map(|object| json(object));
     Ok(match &kind.stored_as {
         Some(conversion) => values.map(conversion.from_stored).collect(),

@@ -2,9 +2,9 @@
 
 use super::super::attributes::Attributes;
 use super::super::webhook::{Conditions, review};
+use crate::admission::PluginContext;
 use crate::authn::{Identity, service_account_groups, service_account_user};
 use crate::authz;
-use crate::core::Core;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rkube_api::cel::authz::{Answer, Decide, Question};
@@ -12,22 +12,19 @@ use rkube_api::cel::{Value as Cel, policy};
 use rkube_api::registry::Kind;
 use serde_json::Value;
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 /// How many sets of conditions are kept compiled.
 const MOST_KEPT: usize = 256;
 
 /// The server's own rules, asked about whoever makes the request.
 struct Rules {
-    api: Weak<Core>,
+    authorizer: authz::Authorizer,
     identity: Identity,
 }
 
 impl Decide for Rules {
     fn decide(&self, question: &Question) -> Answer {
-        let Some(api) = self.api.upgrade() else {
-            return Answer { error: Some("the server is going".into()), ..Answer::default() };
-        };
         let account = question.service_account.as_ref().map(|(namespace, name)| {
             let user = service_account_user(namespace, name);
             let mut groups = service_account_groups(&user);
@@ -46,7 +43,7 @@ impl Decide for Rules {
             field_selector: question.field_selector.as_deref().unwrap_or_default(),
         };
         let identity = account.as_ref().unwrap_or(&self.identity);
-        match api.decide(identity, &asked) {
+        match self.authorizer.decide(identity, &asked) {
             Ok(reason) => Answer { allowed: true, reason, ..Answer::default() },
             Err(reason) => Answer { reason, ..Answer::default() },
         }
@@ -56,7 +53,7 @@ impl Decide for Rules {
 /// What a request's expressions see of it, when the object is seen as `kind`. The namespace and the
 /// parameter are still to be put in.
 pub fn input(
-    api: &Arc<Core>,
+    context: &PluginContext,
     a: &Attributes<'_>,
     kind: &Kind,
     (object, old): (&Value, &Value),
@@ -86,7 +83,10 @@ pub fn input(
         request: (&request).into(),
         params: Cel::Null,
         namespace: Cel::Null,
-        decide: Arc::new(Rules { api: Arc::downgrade(api), identity: a.identity().clone() }),
+        decide: Arc::new(Rules {
+            authorizer: context.authorizer.clone(),
+            identity: a.identity().clone(),
+        }),
         resource: question,
     }
 }
@@ -118,12 +118,12 @@ impl CelConditions {
 impl Conditions for CelConditions {
     fn hold<'a>(
         &'a self,
-        api: &'a Arc<Core>,
+        context: &'a PluginContext,
         conditions: &'a [(String, String)],
         a: &'a Attributes<'_>,
     ) -> BoxFuture<'a, Result<bool, String>> {
         let objects = (a.plain_object(), a.plain_old());
-        let input = input(api, a, a.kind, (&objects.0, &objects.1));
+        let input = input(context, a, a.kind, (&objects.0, &objects.1));
         Box::pin(std::future::ready(self.compiled(conditions).hold(&input)))
     }
 }

@@ -10,13 +10,13 @@ pub use input::CelConditions;
 use super::attributes::Attributes;
 use super::chain::{Answer, Plugin};
 use super::webhook::{Forms, convert, namespace_object, replace, shown};
-use crate::core::Core;
+use crate::admission::PluginContext;
 use binding::{Binding, Expressions, Policy};
 use parking_lot::Mutex;
 use rkube_api::cel::policy::{Denial, Input, Mutating, Patch};
 use rkube_api::patch::{json, merge, structured};
 use rkube_api::registry::Kind;
-use rkube_api::{ApiError, Cause, Reason};
+use rkube_api::{ApiError, Cause, Reason, schema};
 use rkube_store::Scope;
 use serde_json::Value;
 use std::sync::Arc;
@@ -49,12 +49,12 @@ impl Policies {
     }
 
     /// All bound policies, by name. They are compiled again when one or a binding has changed.
-    fn policies(&self, api: &Core) -> Arc<Vec<Policy>> {
+    fn policies(&self, context: &PluginContext) -> Arc<Vec<Policy>> {
         let (policies, bindings) = match self.mutating {
             true => ("mutatingadmissionpolicies", "mutatingadmissionpolicybindings"),
             false => ("validatingadmissionpolicies", "validatingadmissionpolicybindings"),
         };
-        let view = api.storage.view();
+        let view = context.storage.view();
         let read = |plural: &str| -> Vec<_> {
             view.range(&Scope::all(&format!("{plural}.{GROUP}")), None).collect()
         };
@@ -73,25 +73,25 @@ impl Policies {
         Arc::clone(&known.1)
     }
 
-    async fn hold(&self, api: &Arc<Core>, a: &Attributes<'_>) -> Result<(), ApiError> {
-        let policies = self.policies(api);
+    async fn hold(&self, context: &PluginContext, a: &Attributes<'_>) -> Result<(), ApiError> {
+        let policies = self.policies(context);
         if policies.is_empty() {
             return Ok(());
         }
-        let namespace = namespace(api, a).await?;
+        let namespace = namespace(context, a).await?;
         let labels = namespace.as_ref().map(|n| &n["metadata"]["labels"]);
         let forms = Forms::default();
-        let others = forms.others(api, a.kind);
+        let others = forms.others(context, a.kind);
         let (mut refusals, mut audited) = (Vec::new(), Vec::new());
         for policy in policies.iter() {
             let Some(kind) = policy.matches.wants(a, &others, labels)? else { continue };
             let Expressions::Validating(expressions) = &policy.expressions else { continue };
-            let input = seen_as(api, a, kind, namespace.as_ref()).await?;
+            let input = seen_as(context, a, kind, namespace.as_ref()).await?;
             for binding in &policy.bindings {
                 if binding.matches.wants(a, &others, labels)?.is_none() {
                     continue;
                 }
-                match policy.params(api, binding, a).await {
+                match policy.params(context, binding, a).await {
                     Err(why) => refusals.extend(Refusal::configuration(policy, binding, why)),
                     Ok(params) => {
                         for param in params {
@@ -112,18 +112,22 @@ impl Policies {
         })
     }
 
-    async fn mutate(&self, api: &Arc<Core>, a: &mut Attributes<'_>) -> Result<(), ApiError> {
-        let policies = self.policies(api);
+    async fn mutate(
+        &self,
+        context: &PluginContext,
+        a: &mut Attributes<'_>,
+    ) -> Result<(), ApiError> {
+        let policies = self.policies(context);
         if policies.is_empty() || a.object.is_null() {
             return Ok(());
         }
         if a.rounds.second && a.rounds.left != a.object {
             a.rounds.require();
         }
-        let namespace = namespace(api, a).await?;
+        let namespace = namespace(context, a).await?;
         let labels = namespace.as_ref().map(|n| &n["metadata"]["labels"]);
         let (forms, own) = (Forms::default(), a.kind);
-        let others = forms.others(api, own);
+        let others = forms.others(context, own);
         for policy in policies.iter() {
             let Some(kind) = policy.matches.wants(a, &others, labels)? else { continue };
             for binding in &policy.bindings {
@@ -131,7 +135,7 @@ impl Policies {
                 if binding.matches.wants(a, &others, labels)?.is_none() || !a.rounds.is_due(&id) {
                     continue;
                 }
-                let changed = match policy.params(api, binding, a).await {
+                let changed = match policy.params(context, binding, a).await {
                     Err(why) => match Refusal::configuration(policy, binding, why) {
                         Some(refusal) => return Err(refusal.error(a, "MutatingAdmissionPolicy")),
                         None => false,
@@ -141,7 +145,7 @@ impl Policies {
                         for param in params {
                             let by = (policy, binding);
                             changed |=
-                                change(api, a, by, kind, (&param, namespace.as_ref())).await?;
+                                change(context, a, by, kind, (&param, namespace.as_ref())).await?;
                         }
                         changed
                     }
@@ -168,38 +172,38 @@ impl Plugin for Policies {
         a.kind.group != GROUP
     }
 
-    fn admit<'a>(&'a self, api: &'a Arc<Core>, a: &'a mut Attributes<'_>) -> Answer<'a> {
+    fn admit<'a>(&'a self, context: &'a PluginContext, a: &'a mut Attributes<'_>) -> Answer<'a> {
         match self.mutating {
-            true => Box::pin(self.mutate(api, a)),
+            true => Box::pin(self.mutate(context, a)),
             false => Box::pin(std::future::ready(Ok(()))),
         }
     }
 
-    fn validate<'a>(&'a self, api: &'a Arc<Core>, a: &'a Attributes<'_>) -> Answer<'a> {
+    fn validate<'a>(&'a self, context: &'a PluginContext, a: &'a Attributes<'_>) -> Answer<'a> {
         match self.mutating {
             true => Box::pin(std::future::ready(Ok(()))),
-            false => Box::pin(self.hold(api, a)),
+            false => Box::pin(self.hold(context, a)),
         }
     }
 }
 
 /// The request's namespace, if it is in one.
-async fn namespace(api: &Arc<Core>, a: &Attributes<'_>) -> Result<Option<Value>, ApiError> {
+async fn namespace(context: &PluginContext, a: &Attributes<'_>) -> Result<Option<Value>, ApiError> {
     match a.namespace.is_empty() {
         true => Ok(None),
-        false => namespace_object(api, a).await.map(Some),
+        false => namespace_object(context, a).await.map(Some),
     }
 }
 
 /// What expressions see of the request when its objects are seen as `kind`.
 async fn seen_as(
-    api: &Arc<Core>,
+    context: &PluginContext,
     a: &Attributes<'_>,
     kind: &Kind,
     namespace: Option<&Value>,
 ) -> Result<Input, ApiError> {
-    let (object, old) = shown(api, a, kind).await?;
-    let input = input::input(api, a, kind, (&object, &old));
+    let (object, old) = shown(context, a, kind).await?;
+    let input = input::input(context, a, kind, (&object, &old));
     // A Namespace is in none.
     let namespace = namespace.filter(|_| a.kind.namespaced);
     Ok(Input { namespace: namespace.unwrap_or(&Value::Null).into(), ..input })
@@ -278,7 +282,7 @@ impl Refusal {
 
 /// Carries out a policy's mutations for one parameter; whether the object has changed.
 async fn change(
-    api: &Arc<Core>,
+    context: &PluginContext,
     a: &mut Attributes<'_>,
     (policy, binding): (&Policy, &Binding),
     kind: &Kind,
@@ -286,7 +290,7 @@ async fn change(
 ) -> Result<bool, ApiError> {
     let Expressions::Mutating(expressions) = &policy.expressions else { return Ok(false) };
     let before = a.object.clone();
-    let result = mutations(api, a, expressions, kind, (param, namespace)).await;
+    let result = mutations(context, a, expressions, kind, (param, namespace)).await;
     match result {
         Ok(()) => Ok(a.object != before),
         Err(why) if expressions.fails_open => {
@@ -304,7 +308,7 @@ async fn change(
 }
 
 async fn mutations(
-    api: &Arc<Core>,
+    context: &PluginContext,
     a: &mut Attributes<'_>,
     expressions: &Mutating,
     kind: &Kind,
@@ -312,25 +316,24 @@ async fn mutations(
 ) -> Result<(), String> {
     for place in 0..expressions.len() {
         // Each mutation sees what the one before it has made.
-        let seen = seen_as(api, a, kind, namespace).await.map_err(|e| e.message)?;
+        let seen = seen_as(context, a, kind, namespace).await.map_err(|e| e.message)?;
         let input = Input { params: param.into(), ..seen };
         if place == 0 && !expressions.wants(&input)? {
             return Ok(());
         }
         let patch = expressions.patch(place, &input)?;
         let own = a.object_kind.kind == a.kind.kind;
-        let (object, _) = shown(api, a, kind).await.map_err(|e| e.message)?;
-        let mut object = patched(api, a, kind, object, patch)?;
+        let (object, _) = shown(context, a, kind).await.map_err(|e| e.message)?;
+        let mut object = patched(a, kind, object, patch)?;
         if own {
-            object = convert(api, kind, a.kind, object).await.map_err(|e| e.message)?;
+            object = convert(context, kind, a.kind, object).await.map_err(|e| e.message)?;
         }
-        replace(api, a, object).map_err(|e| e.message)?;
+        replace(a, object).map_err(|e| e.message)?;
     }
     Ok(())
 }
 
 fn patched(
-    api: &Core,
     a: &Attributes<'_>,
     kind: &Kind,
     mut object: Value,
@@ -339,12 +342,14 @@ fn patched(
     match patch {
         Patch::Operations(operations) => {
             let operations = serde_json::to_vec(&operations).map_err(|e| e.to_string())?;
-            let operations = json::read(api.schema, &operations).map_err(|e| e.to_string())?;
+            let operations =
+                json::read(schema::builtin(), &operations).map_err(|e| e.to_string())?;
             json::apply(object, &operations).map_err(|e| e.to_string())
         }
         Patch::Apply(config) => {
             let same = (&kind.group, &kind.version) == (&a.kind.group, &a.kind.version);
-            let types = if a.object_kind.kind == a.kind.kind { kind.schema() } else { api.schema };
+            let types =
+                if a.object_kind.kind == a.kind.kind { kind.schema() } else { schema::builtin() };
             let id = match same {
                 true => a.object_type,
                 false => types.id(&kind.type_name),

@@ -12,7 +12,7 @@ use hook::Hook;
 use super::attributes::{Attributes, Operation};
 use super::chain::{Answer, Plugin};
 use super::lifecycle::namespace_key;
-use crate::core::Core;
+use crate::admission::PluginContext;
 use crate::versions;
 use crate::webhook_client::CallError;
 use futures::future::{BoxFuture, join_all};
@@ -37,7 +37,7 @@ pub trait Conditions: Send + Sync {
     /// Why it can't be told; the failure policy decides then.
     fn hold<'a>(
         &'a self,
-        api: &'a Arc<Core>,
+        context: &'a PluginContext,
         conditions: &'a [(String, String)],
         attributes: &'a Attributes<'_>,
     ) -> BoxFuture<'a, Result<bool, String>>;
@@ -64,12 +64,12 @@ impl Webhooks {
     }
 
     /// All webhooks, in order. They are read again when a configuration has changed.
-    fn hooks(&self, api: &Core) -> Arc<Vec<Hook>> {
+    fn hooks(&self, context: &PluginContext) -> Arc<Vec<Hook>> {
         let resource = match self.mutating {
             true => "mutatingwebhookconfigurations.admissionregistration.k8s.io",
             false => "validatingwebhookconfigurations.admissionregistration.k8s.io",
         };
-        let view = api.storage.view();
+        let view = context.storage.view();
         let configs: Vec<_> = view.range(&Scope::all(resource), None).collect();
         let seen: Vec<(String, u64)> =
             configs.iter().map(|o| (o.key.name.to_string(), o.revision)).collect();
@@ -84,17 +84,17 @@ impl Webhooks {
     /// The kind in whose form a webhook is to be asked; None if it is not.
     async fn wanted<'k>(
         &self,
-        api: &Arc<Core>,
+        context: &PluginContext,
         hook: &Hook,
         (a, forms): (&Attributes<'k>, &'k Forms),
         labels: Option<&Value>,
     ) -> Result<Option<&'k Kind>, ApiError> {
-        let others = || forms.others(api, a.kind);
+        let others = || forms.others(context, a.kind);
         let Some(kind) = hook.wants(a, others, labels)? else { return Ok(None) };
         if hook.conditions.is_empty() {
             return Ok(Some(kind));
         }
-        match self.conditions.hold(api, &hook.conditions, a).await {
+        match self.conditions.hold(context, &hook.conditions, a).await {
             Ok(holds) => Ok(holds.then_some(kind)),
             Err(why) if hook.ignores_failure => {
                 tracing::warn!(webhook = hook.name, why, "conditions failed, failing open");
@@ -104,27 +104,31 @@ impl Webhooks {
         }
     }
 
-    async fn mutate(&self, api: &Arc<Core>, a: &mut Attributes<'_>) -> Result<(), ApiError> {
-        let hooks = self.hooks(api);
+    async fn mutate(
+        &self,
+        context: &PluginContext,
+        a: &mut Attributes<'_>,
+    ) -> Result<(), ApiError> {
+        let hooks = self.hooks(context);
         if hooks.is_empty() {
             return Ok(());
         }
         if a.rounds.second && a.rounds.left != a.object {
             a.rounds.require();
         }
-        let labels = namespace_labels(api, a, &hooks).await?;
+        let labels = namespace_labels(context, a, &hooks).await?;
         let forms = Forms::default();
         for hook in hooks.iter() {
-            let wanted = self.wanted(api, hook, (&*a, &forms), labels.as_ref()).await?;
+            let wanted = self.wanted(context, hook, (&*a, &forms), labels.as_ref()).await?;
             let Some(kind) = wanted else { continue };
             if !a.rounds.is_due(&hook.id) {
                 continue;
             }
-            let verdict = match call(api, a, (hook, kind), true).await? {
+            let verdict = match call(context, a, (hook, kind), true).await? {
                 Some(verdict) => verdict,
                 None => continue,
             };
-            let changed = patch(api, a, hook, kind, &verdict.patch).await?;
+            let changed = patch(context, a, hook, kind, &verdict.patch).await?;
             if changed {
                 a.rounds.changed();
             }
@@ -136,19 +140,19 @@ impl Webhooks {
         Ok(())
     }
 
-    async fn hold(&self, api: &Arc<Core>, a: &Attributes<'_>) -> Result<(), ApiError> {
-        let hooks = self.hooks(api);
+    async fn hold(&self, context: &PluginContext, a: &Attributes<'_>) -> Result<(), ApiError> {
+        let hooks = self.hooks(context);
         if hooks.is_empty() {
             return Ok(());
         }
-        let labels = namespace_labels(api, a, &hooks).await?;
+        let labels = namespace_labels(context, a, &hooks).await?;
         let (mut wanted, forms) = (Vec::new(), Forms::default());
         for hook in hooks.iter() {
-            if let Some(kind) = self.wanted(api, hook, (a, &forms), labels.as_ref()).await? {
+            if let Some(kind) = self.wanted(context, hook, (a, &forms), labels.as_ref()).await? {
                 wanted.push((hook, kind));
             }
         }
-        let calls = wanted.into_iter().map(|invocation| call(api, a, invocation, false));
+        let calls = wanted.into_iter().map(|invocation| call(context, a, invocation, false));
         for answer in join_all(calls).await {
             answer?;
         }
@@ -165,17 +169,17 @@ impl Plugin for Webhooks {
         a.kind.group != GROUP
     }
 
-    fn admit<'a>(&'a self, api: &'a Arc<Core>, a: &'a mut Attributes<'_>) -> Answer<'a> {
+    fn admit<'a>(&'a self, context: &'a PluginContext, a: &'a mut Attributes<'_>) -> Answer<'a> {
         match self.mutating {
-            true => Box::pin(self.mutate(api, a)),
+            true => Box::pin(self.mutate(context, a)),
             false => Box::pin(std::future::ready(Ok(()))),
         }
     }
 
-    fn validate<'a>(&'a self, api: &'a Arc<Core>, a: &'a Attributes<'_>) -> Answer<'a> {
+    fn validate<'a>(&'a self, context: &'a PluginContext, a: &'a Attributes<'_>) -> Answer<'a> {
         match self.mutating {
             true => Box::pin(std::future::ready(Ok(()))),
-            false => Box::pin(self.hold(api, a)),
+            false => Box::pin(self.hold(context, a)),
         }
     }
 }
@@ -185,9 +189,9 @@ impl Plugin for Webhooks {
 pub(super) struct Forms(OnceLock<Vec<Arc<Kind>>>);
 
 impl Forms {
-    pub(super) fn others(&self, api: &Core, kind: &Kind) -> Vec<&Kind> {
+    pub(super) fn others(&self, context: &PluginContext, kind: &Kind) -> Vec<&Kind> {
         let find = || {
-            let snapshot = api.served.refresh(&api.storage);
+            let snapshot = context.served.refresh(&context.storage);
             let stored = kind.store_resource();
             let same = |other: &&Arc<Kind>| {
                 other.plural == kind.plural
@@ -205,7 +209,7 @@ impl Forms {
 /// # Errors
 /// 500 if a custom object can't be converted.
 pub(super) async fn convert(
-    api: &Core,
+    context: &PluginContext,
     from: &Kind,
     to: &Kind,
     value: Value,
@@ -214,7 +218,7 @@ pub(super) async fn convert(
         return Ok(value);
     }
     if to.custom.is_some() {
-        return versions::in_form(api, to, value).await;
+        return versions::in_form(&context.webhooks, to, value).await;
     }
     let stored = match &from.stored_as {
         Some(conversion) => (conversion.to_stored)(value),
@@ -228,19 +232,19 @@ pub(super) async fn convert(
 
 /// The labels of the request's namespace: those that a Namespace is to have, or those that it has.
 async fn namespace_labels(
-    api: &Arc<Core>,
+    context: &PluginContext,
     a: &Attributes<'_>,
     hooks: &[Hook],
 ) -> Result<Option<Value>, ApiError> {
     if a.namespace.is_empty() || !hooks.iter().any(Hook::selects_namespaces) {
         return Ok(None);
     }
-    Ok(Some(namespace_object(api, a).await?["metadata"]["labels"].clone()))
+    Ok(Some(namespace_object(context, a).await?["metadata"]["labels"].clone()))
 }
 
 /// The request's namespace: as a Namespace is to be, or as it is.
 pub(super) async fn namespace_object(
-    api: &Arc<Core>,
+    context: &PluginContext,
     a: &Attributes<'_>,
 ) -> Result<Value, ApiError> {
     let writes = matches!(a.operation, Operation::Create | Operation::Update);
@@ -248,9 +252,9 @@ pub(super) async fn namespace_object(
         return Ok(a.plain_object());
     }
     let key = namespace_key(&a.namespace);
-    let found = match api.storage.view().get(&key) {
+    let found = match context.storage.view().get(&key) {
         Some(object) => Some(object),
-        None => api.storage.fresh_view().await?.get(&key),
+        None => context.storage.fresh_view().await?.get(&key),
     };
     let object = found.ok_or_else(|| ApiError::not_found("", "namespaces", &a.namespace))?;
     serde_json::from_slice(&object.json()).map_err(ApiError::internal)
@@ -258,7 +262,7 @@ pub(super) async fn namespace_object(
 
 /// Asks a webhook; None if the call failed and that is to be ignored.
 async fn call(
-    api: &Arc<Core>,
+    context: &PluginContext,
     a: &Attributes<'_>,
     (hook, kind): Invocation<'_, '_>,
     mutating: bool,
@@ -267,7 +271,7 @@ async fn call(
         let why = format!("admission webhook {:?} does not support dry run", hook.name);
         return Err(ApiError::bad_request(why));
     }
-    match try_call(api, a, (hook, kind), mutating).await {
+    match try_call(context, a, (hook, kind), mutating).await {
         Ok(verdict) => {
             a.cx.warn(verdict.warnings.iter().cloned());
             for (key, value) in &verdict.annotations {
@@ -290,7 +294,7 @@ async fn call(
 }
 
 async fn try_call(
-    api: &Arc<Core>,
+    context: &PluginContext,
     a: &Attributes<'_>,
     (hook, kind): Invocation<'_, '_>,
     mutating: bool,
@@ -298,18 +302,19 @@ async fn try_call(
     let known = hook.versions.iter().find(|v| matches!(v.as_str(), "v1" | "v1beta1"));
     let version =
         known.ok_or("webhook does not accept known AdmissionReview versions (v1, v1beta1)")?;
-    let objects = shown(api, a, kind).await.map_err(|e| e.message)?;
+    let objects = shown(context, a, kind).await.map_err(|e| e.message)?;
     let (uid, body) = review::request(a, kind, version, objects);
     let calling = |e: &CallError| format!("failed to call webhook: {e}");
     let target = hook.target.as_ref().map_err(calling)?;
-    let answer = api.webhooks.call(target, &body, hook.timeout).await.map_err(|e| calling(&e))?;
+    let answer =
+        context.webhooks.call(target, &body, hook.timeout).await.map_err(|e| calling(&e))?;
     review::verdict(&uid, version, &answer, mutating)
         .map_err(|why| format!("received invalid webhook response: {why}"))
 }
 
 /// The object as it shall be and as it stands, as `kind` shows them.
 pub(super) async fn shown(
-    api: &Core,
+    context: &PluginContext,
     a: &Attributes<'_>,
     kind: &Kind,
 ) -> Result<(Value, Value), ApiError> {
@@ -317,12 +322,12 @@ pub(super) async fn shown(
     if a.object_kind.kind != a.kind.kind {
         return Ok((new, old));
     }
-    Ok((convert(api, a.kind, kind, new).await?, convert(api, a.kind, kind, old).await?))
+    Ok((convert(context, a.kind, kind, new).await?, convert(context, a.kind, kind, old).await?))
 }
 
 /// Carries out a webhook's patch and gives the object its defaults again; whether it has changed.
 async fn patch(
-    api: &Core,
+    context: &PluginContext,
     a: &mut Attributes<'_>,
     hook: &Hook,
     kind: &Kind,
@@ -338,22 +343,18 @@ async fn patch(
         )));
     }
     let own = a.object_kind.kind == a.kind.kind;
-    let (before, _) = shown(api, a, kind).await?;
-    let patch = json::read(api.schema, patch).map_err(ApiError::internal)?;
+    let (before, _) = shown(context, a, kind).await?;
+    let patch = json::read(schema::builtin(), patch).map_err(ApiError::internal)?;
     let patched = json::apply(before, &patch).map_err(ApiError::internal)?;
-    let back = if own { convert(api, kind, a.kind, patched).await? } else { patched };
-    replace(api, a, back)
+    let back = if own { convert(context, kind, a.kind, patched).await? } else { patched };
+    replace(a, back)
 }
 
 /// Puts a changed object in the place of the request's, with its defaults; whether it differs.
-pub(super) fn replace(
-    api: &Core,
-    a: &mut Attributes<'_>,
-    mut object: Value,
-) -> Result<bool, ApiError> {
+pub(super) fn replace(a: &mut Attributes<'_>, mut object: Value) -> Result<bool, ApiError> {
     let own = a.object_kind.kind == a.kind.kind;
     if let Some(id) = a.object_type {
-        let types = if own { a.kind.schema() } else { api.schema };
+        let types = if own { a.kind.schema() } else { schema::builtin() };
         let checked = schema::check(types, id, object, FieldValidation::Ignore);
         object =
             checked.map_err(|error| ApiError::new(Reason::InternalError, error.message))?.value;

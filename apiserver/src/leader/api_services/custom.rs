@@ -104,7 +104,8 @@ async fn carry_out(api: &Arc<Core>, term: u64, step: Step) -> Result<(), ApiErro
             let key = object::key_of(kind, "", &format!("{version}.{group}"));
             let spec = spec(&group, &version);
             let object = local::object(&spec, ALWAYS, now);
-            let put = Write::Put(key.clone(), object::encode(api, kind, &object, now)?);
+            let put =
+                Write::Put(key.clone(), object::encode(kind, &object, now, api.config.event_ttl)?);
             (Precondition::Absent(key), put)
         }
         Step::Remove(object) => {

@@ -73,7 +73,10 @@ pub async fn publish(api: &Arc<Core>, term: u64) -> Result<(), ApiError> {
                 PRIORITIES.iter().find(|(name, _)| *name == group).map_or(OTHERS, |p| p.1);
             let spec = spec(group, version, minimum, version_priority(group, version));
             let object = object(&spec, AT_START, now);
-            writes.push(Write::Put(key.clone(), object::encode(api, kind, &object, now)?));
+            writes.push(Write::Put(
+                key.clone(),
+                object::encode(kind, &object, now, api.config.event_ttl)?,
+            ));
             preconditions.push(Precondition::Absent(key));
         }
     }

@@ -1,0 +1,22 @@
+//! The parts of the server that admission plugins may use.
+
+use crate::authz::Authorizer;
+use crate::config::ApiServerConfig;
+use crate::served::Served;
+use crate::storage::Storage;
+use crate::webhook_client::WebhookClient;
+use std::sync::Arc;
+
+/// The parts of the server that admission plugins may use.
+pub struct PluginContext {
+    /// The server's configuration.
+    pub config: Arc<ApiServerConfig>,
+    /// The store.
+    pub storage: Storage,
+    /// Decides what a user may do.
+    pub authorizer: Authorizer,
+    /// The kinds that are served, with those of CustomResourceDefinitions.
+    pub served: Arc<Served>,
+    /// Calls admission and conversion webhooks.
+    pub webhooks: Arc<WebhookClient>,
+}
