@@ -8,7 +8,7 @@ use crate::cli::KubeconfigArgs;
 use anyhow::{Context, Result};
 use http::Uri;
 use rkube_apiserver::config::ApiServerConfig;
-use rkube_apiserver::{certificate_names, pki};
+use rkube_apiserver::pki::{self, certificate_names};
 use rkube_node::token;
 use rkube_process::host;
 use serde_yaml::Value;

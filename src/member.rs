@@ -5,7 +5,7 @@ use crate::cli::{AdminArgs, MemberCommand, Removal};
 use crate::{client, election, recover, revoke};
 use anyhow::{Context, Result, bail};
 use kube::Client;
-use rkube_apiserver::member_requests::{self, warning_of_two};
+use rkube_apiserver::membership::requests::{self, warning_of_two};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -178,7 +178,7 @@ async fn remove(admin: &AdminArgs, args: &Removal) -> Result<String> {
 }
 
 async fn ask_to_remove(client: &Client, member: &str, force: bool) -> Result<Removed> {
-    let path = format!("{}/{member}?force={force}", member_requests::PATH);
+    let path = format!("{}/{member}?force={force}", requests::PATH);
     let request = http::Request::delete(path).body(Vec::new())?;
     client.request(request).await.map_err(|error| match error {
         kube::Error::Api(status) => anyhow::anyhow!("{}", status.message),

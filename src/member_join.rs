@@ -6,10 +6,10 @@
 
 use crate::cli::PeerArgs;
 use anyhow::{Context, Result, bail, ensure};
-use rkube_apiserver::member_file::MemberFile;
-use rkube_apiserver::member_requests::{self, MemberAnswer, MemberRequest};
-use rkube_apiserver::shared_keys::SharedKeys;
-use rkube_apiserver::store_setup::{check_key, member_in};
+use rkube_apiserver::membership::requests::{self, MemberAnswer, MemberRequest};
+use rkube_apiserver::membership::store_setup::{check_key, member_in};
+use rkube_apiserver::pki::member_file::MemberFile;
+use rkube_apiserver::pki::shared_keys::SharedKeys;
 use rkube_apiserver::{ApiServer, ApiServerConfig, HexId, pki};
 use rkube_node::token::{self, Token};
 use std::net::SocketAddr;
@@ -50,7 +50,7 @@ pub async fn ensure_member(args: &PeerArgs, config: &ApiServerConfig) -> Result<
         cluster = %file.cluster_id, member = %file.member_id, members = names.join(", "),
         "joined the control plane; this member votes once it has caught up"
     );
-    if let Some(warning) = member_requests::warning_of_two(names.len()) {
+    if let Some(warning) = requests::warning_of_two(names.len()) {
         tracing::warn!("{warning}");
     }
     Ok(())
@@ -94,7 +94,7 @@ async fn ask(server: &str, token: &Token, config: &ApiServerConfig) -> Result<Me
     );
     let ca = token::fetch_ca(server, token).await?;
     let request = MemberRequest::of(config);
-    token::post(server, token, ca, member_requests::PATH, &request).await.map_err(|error| {
+    token::post(server, token, ca, requests::PATH, &request).await.map_err(|error| {
         let doing = format!("joining the control plane of {server} as {}", config.member_name);
         match error.downcast_ref::<kube::Error>() {
             Some(kube::Error::Api(status)) if status.code == 404 => {
@@ -116,7 +116,7 @@ fn server_is_local(server: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rkube_apiserver::member_file::State;
+    use rkube_apiserver::pki::member_file::State;
 
     fn args(join: Option<&str>, token: Option<&str>) -> PeerArgs {
         PeerArgs {

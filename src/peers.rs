@@ -3,10 +3,10 @@
 use anyhow::{Context, Result};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use rkube_apiserver::member_file::Former;
-use rkube_apiserver::member_requests::MemberRequest;
+use rkube_apiserver::membership::requests::MemberRequest;
+use rkube_apiserver::membership::store_setup::{Identity, Member, Store};
 use rkube_apiserver::pki;
-use rkube_apiserver::store_setup::{Identity, Member, Store};
+use rkube_apiserver::pki::member_file::Former;
 use rkube_apiserver::{ApiServer, ApiServerConfig, PeerStatus, PeerStatuses};
 use rkube_peer::{PeerConfig, PeerTls, Peers, peer_name};
 use rustls::pki_types::CertificateDer;

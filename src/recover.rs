@@ -9,8 +9,8 @@ use crate::cli::MemberRecoverArgs;
 use crate::member::columns;
 use crate::peers;
 use anyhow::{Context, Result, bail};
-use rkube_apiserver::member_file::{Former, MemberFile};
-use rkube_apiserver::store_setup::{self, Identity, LogEnd, Member, Role};
+use rkube_apiserver::membership::store_setup::{self, Identity, LogEnd, Member, Role};
+use rkube_apiserver::pki::member_file::{Former, MemberFile};
 use rkube_apiserver::{ApiServerConfig, HexId};
 use rkube_peer::{Inbox, PeerStatus, Peers, Refusal};
 use std::io::{IsTerminal, Write};
@@ -205,7 +205,7 @@ fn farewell(config: &ApiServerConfig, survey: &LogEnd, identity: Identity) -> St
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rkube_apiserver::store_setup::MemberInfo;
+    use rkube_apiserver::membership::store_setup::MemberInfo;
 
     fn survey(voters: u64) -> LogEnd {
         let member = |id: u64| Member {

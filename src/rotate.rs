@@ -9,9 +9,10 @@ use k8s_openapi::api::core::v1::{Node, Secret};
 use kube::ResourceExt;
 use kube::api::{Api, DeleteParams, ListParams};
 use rkube_api::authority::CA_HASHES;
-use rkube_apiserver::rotation::{PATH, SharedKey, Status, Step};
-use rkube_apiserver::shared_keys::Stage;
-use rkube_apiserver::{ApiServerConfig, FRONT_PROXY_CA, FRONT_PROXY_NAMESPACE, store_setup};
+use rkube_apiserver::membership::rotation::{PATH, SharedKey, Status, Step};
+use rkube_apiserver::membership::store_setup;
+use rkube_apiserver::pki::shared_keys::Stage;
+use rkube_apiserver::{ApiServerConfig, FRONT_PROXY_CA, FRONT_PROXY_NAMESPACE};
 use std::path::Path;
 use std::time::{Duration, Instant};
 

@@ -9,8 +9,8 @@ use crate::{api_address, backup, election, member_join, peers, scheduler_file, s
 use anyhow::{Context, Result, bail, ensure};
 use prometheus_client::registry::Registry;
 use rkube_api::family::{Family, OfFamily};
-use rkube_apiserver::member_requests::warning_of_two;
-use rkube_apiserver::store_setup::Role;
+use rkube_apiserver::membership::requests::warning_of_two;
+use rkube_apiserver::membership::store_setup::Role;
 use rkube_apiserver::{ApiServer, ApiServerConfig, Identity};
 use rkube_controller::{ControllersConfig, Parts, SERVICE_LB};
 use rkube_net::devices;

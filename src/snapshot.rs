@@ -6,9 +6,9 @@ use anyhow::{Context, Result, bail, ensure};
 use http_body_util::BodyExt;
 use kube::client::Body;
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
-use rkube_apiserver::shared_keys::SharedKeys;
-use rkube_apiserver::snapshot_file::{self, Summary};
-use rkube_apiserver::store_setup::{self, REVISIONS_SKIPPED};
+use rkube_apiserver::membership::snapshot_file::{self, Summary};
+use rkube_apiserver::membership::store_setup::{self, REVISIONS_SKIPPED};
+use rkube_apiserver::pki::shared_keys::SharedKeys;
 use rkube_apiserver::{ApiServerConfig, HexId};
 use rkube_process::file::{PRIVATE, Replacement, sync_parent};
 use rkube_process::{folder, host};
@@ -193,7 +193,7 @@ impl Staged {
         let info = store_setup::member_info(config);
         // Nodes that have to join again find their names free, and not taken by who they were.
         let mut gone = Vec::from_iter((!nodes_stay).then(store_setup::heartbeats));
-        gone.push(rkube_apiserver::rotation::records());
+        gone.push(rkube_apiserver::membership::rotation::records());
         let key = config.encryption_key.clone();
         let identity = store_setup::restore(&state, &self.0, &info, key, &gone)
             .context("restoring the snapshot")?;

@@ -1,10 +1,10 @@
 //! What the handlers of one request share.
 
 use crate::audit::Notes;
-use crate::authn::Identity;
-use crate::negotiate::{self, Accepted};
-use crate::query::Query;
-use crate::request_info::RequestInfo;
+use crate::http::negotiate::{self, Accepted};
+use crate::http::query::Query;
+use crate::http::request_info::RequestInfo;
+use crate::identity::Identity;
 use http::{HeaderMap, HeaderValue, Request, header};
 use jiff::Timestamp;
 use parking_lot::Mutex;

@@ -2,29 +2,29 @@
 //! lies in the modules above.
 
 use crate::admission::Chain;
-use crate::aggregation::Aggregation;
 use crate::audit::Audit;
+use crate::authn::bearer::Authenticator;
 use crate::authz::Authorizer;
 use crate::config::ApiServerConfig;
-use crate::contact::Contact;
-use crate::diagnostics::Diagnostics;
-use crate::dial::Dialer;
+use crate::crd::served::Served;
 use crate::fairness::Fairness;
-use crate::health::CaughtUp;
-use crate::heartbeats::Heartbeats;
+use crate::fairness::heartbeats::Heartbeats;
 use crate::keyring::Keyring;
-use crate::kubelets::Kubelets;
-use crate::metrics::Metrics;
+use crate::monitoring::diagnostics::Diagnostics;
+use crate::monitoring::health::CaughtUp;
+use crate::monitoring::metrics::Metrics;
 use crate::openapi::OpenApi;
-use crate::peers::PeerStatuses;
+use crate::outbound::aggregated::Aggregation;
+use crate::outbound::dial::Dialer;
+use crate::outbound::kubelets::Kubelets;
+use crate::outbound::peers::PeerStatuses;
+use crate::outbound::webhook_client::WebhookClient;
 use crate::pki::Pki;
-use crate::retention::Retention;
-use crate::served::Served;
-use crate::settings::Settings;
 use crate::storage::Storage;
+use crate::storage::contact::Contact;
+use crate::storage::retention::Retention;
+use crate::storage::settings::Settings;
 use crate::usage::Usages;
-use crate::users::Users;
-use crate::webhook_client::WebhookClient;
 use rkube_api::ApiError;
 use rkube_api::registry::{Kind, Registry};
 use rkube_api::schema::Schema;
@@ -67,8 +67,8 @@ pub struct Core {
     pub fairness: Fairness,
     /// Renewals of leases that wait for each other.
     pub heartbeats: Heartbeats,
-    /// Who else vouches for users.
-    pub users: Users,
+    /// Authenticates bearer tokens.
+    pub authenticator: Authenticator,
     /// What is counted.
     pub metrics: Metrics,
     /// Components of the same process.

@@ -1,8 +1,8 @@
 //! What is served: the documents below `/api` and `/apis`, made once from the registry.
 
-use crate::body::Body;
-use crate::negotiate::{Clause, Encoding, PLAIN, clauses, not_acceptable};
-use crate::response;
+use crate::http::body::Body;
+use crate::http::negotiate::{Clause, Encoding, PLAIN, clauses, not_acceptable};
+use crate::http::response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;

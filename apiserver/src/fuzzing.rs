@@ -2,9 +2,10 @@
 //! whatever the bytes are. The targets in `fuzz/` call them, and a test here does so with the seeds
 //! that lie there. None of them may panic, hang, or grow beyond a small multiple of its input.
 
-use crate::negotiate;
-use crate::query::Query;
-use crate::{gzip, request_info, rest};
+use crate::http::negotiate;
+use crate::http::query::Query;
+use crate::http::{gzip, request_info};
+use crate::rest;
 use http::Method;
 use rkube_api::jsonpath::Template;
 use rkube_api::patch::{json, managed, merge, strategic};

@@ -1,11 +1,11 @@
 //! What a server has made of the shared keys, replaced whole with each generation of them.
 
 use crate::config::ApiServerConfig;
+use crate::pki::shared_keys::SharedKeys;
+use crate::pki::tls::{self, ServerTls};
 use crate::pki::{Pki, PkiError};
 use crate::service_account::TokenKey;
 use crate::service_account::claims::Claims;
-use crate::shared_keys::SharedKeys;
-use crate::tls::{self, ServerTls};
 use rustls::ClientConfig;
 use std::sync::Arc;
 use std::time::SystemTime;

@@ -1,6 +1,8 @@
 //! Objects between the store's bytes, JSON values and responses.
 
-use crate::{certificates, codec, join_token};
+use crate::authn::join_token;
+use crate::certificates;
+use crate::http::codec;
 use bytes::Bytes;
 use jiff::Timestamp;
 use rkube_api::ApiError;

@@ -1,8 +1,8 @@
 //! Why an API server does not start, or ends.
 
+use crate::config::file::SettingsError;
 use crate::ids::HexId;
-use crate::key_files::PkiError;
-use crate::settings_file::SettingsError;
+use crate::pki::key_files::PkiError;
 use rkube_api::ApiError;
 use std::net::SocketAddr;
 use std::path::PathBuf;

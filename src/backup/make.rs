@@ -9,7 +9,7 @@ use http_body_util::BodyExt;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
-use rkube_apiserver::shared_keys::SharedKeys;
+use rkube_apiserver::pki::shared_keys::SharedKeys;
 use std::sync::Arc;
 use tokio::task::spawn_blocking;
 use tokio_util::io::{StreamReader, SyncIoBridge};

@@ -15,7 +15,7 @@ use archive::{Opened, Passphrase};
 use jiff::Timestamp;
 use place::Place;
 use rkube_apiserver::ApiServerConfig;
-use rkube_apiserver::shared_keys::SharedKeys;
+use rkube_apiserver::pki::shared_keys::SharedKeys;
 use std::sync::Arc;
 
 /// Carries out a subcommand.

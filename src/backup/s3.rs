@@ -8,7 +8,7 @@ use http::{Method, Request, Uri};
 use jiff::Timestamp;
 use ring::hmac;
 use rkube_api::uri::escape;
-use rkube_apiserver::snapshot_file::hex;
+use rkube_apiserver::membership::snapshot_file::hex;
 use rkube_client::{Protocol, Route};
 use sha2::{Digest, Sha256};
 use std::time::Duration;

@@ -255,7 +255,7 @@ async fn subject_review(scene: &Scene<'_>) -> Result<()> {
 }
 
 fn signing_request(signer: &str) -> Result<(Value, String)> {
-    let key = rkube_apiserver::private_key::generate()?;
+    let key = rkube_apiserver::pki::private_key::generate()?;
     let params = rcgen::CertificateParams::new(vec!["e2e.example.com".to_owned()])?;
     let request = params.serialize_request(&key)?.pem()?;
     let certificate = params.self_signed(&key)?.pem();

@@ -112,13 +112,13 @@ pub async fn serving_secret(
     name: &str,
     services: &[&str],
 ) -> Result<String> {
-    let ca_key = rkube_apiserver::private_key::generate()?;
+    let ca_key = rkube_apiserver::pki::private_key::generate()?;
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let ca = params.self_signed(&ca_key)?;
     let issuer = Issuer::new(params, ca_key);
     let names: Vec<String> = services.iter().map(|s| format!("{s}.{namespace}.svc")).collect();
-    let key = rkube_apiserver::private_key::generate()?;
+    let key = rkube_apiserver::pki::private_key::generate()?;
     let certificate = CertificateParams::new(names)?.signed_by(&key, &issuer)?;
     let data = json!({"tls.crt": STANDARD.encode(certificate.pem()),
         "tls.key": STANDARD.encode(key.serialize_pem())});

@@ -93,7 +93,7 @@ impl Authority {
         let mut params = rcgen::CertificateParams::new(Vec::new()).expect("no names");
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         params.distinguished_name.push(rcgen::DnType::CommonName, "test authority");
-        let key = rkube_apiserver::private_key::generate().expect("a key");
+        let key = rkube_apiserver::pki::private_key::generate().expect("a key");
         let certificate = params.self_signed(&key).expect("a certificate");
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(file.path(), certificate.pem()).expect("a file");
@@ -107,7 +107,7 @@ impl Authority {
     /// Puts a new certificate for a host into a Secret.
     pub fn certify(&self, cluster: &Cluster, ns: &str, secret: &str, host: &str) {
         let params = rcgen::CertificateParams::new(vec![host.to_owned()]).expect("a name");
-        let key = rkube_apiserver::private_key::generate().expect("a key");
+        let key = rkube_apiserver::pki::private_key::generate().expect("a key");
         let certificate = params.signed_by(&key, &self.issuer).expect("a certificate");
         let secret = serde_json::json!({
             "apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/tls",

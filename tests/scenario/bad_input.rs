@@ -205,7 +205,7 @@ fn certificate(server: &Server, dir: &Path, ends_in: i64) -> (String, String) {
     let read = |name: &str| std::fs::read_to_string(pki.join(name)).unwrap();
     let ca_key = KeyPair::from_pem(&read("ca.key")).unwrap();
     let issuer = Issuer::from_ca_cert_pem(&read("ca.crt"), ca_key).unwrap();
-    let key = rkube_apiserver::private_key::generate().unwrap();
+    let key = rkube_apiserver::pki::private_key::generate().unwrap();
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, "late");
     params.distinguished_name.push(DnType::OrganizationName, "system:masters");

@@ -8,7 +8,7 @@ use http_body_util::BodyExt;
 use parking_lot::{Mutex, RwLock};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use rkube_apiserver::body::{Body, BoxError};
+use rkube_apiserver::http::body::{Body, BoxError};
 use rkube_apiserver::{ApiServer, Identity};
 use serde_json::Value;
 use std::future::Future;
@@ -69,7 +69,7 @@ impl Wire {
 
     /// An administrator's client that no fault touches but the API server's absence.
     pub fn client(self: &Arc<Self>, user: &str) -> kube::Client {
-        let identity = Identity::new(user, [rkube_apiserver::authn::MASTERS.to_owned()]);
+        let identity = Identity::new(user, [rkube_apiserver::identity::MASTERS.to_owned()]);
         self.link(identity, false, &TaskTracker::new())
     }
 

@@ -1,48 +1,10 @@
 //! Dependencies between the files of a crate point one way.
 
-use crate::imports;
-use std::collections::BTreeSet;
+use crate::imports::{self, Imports};
 use std::path::{Path, PathBuf};
 
 /// A few files may know one another, as the parts of one thing do.
 const MOST_IN_A_CIRCLE: usize = 9;
-
-/// The API server from its data up; what is not named here lies below and knows none of it. The longest
-/// beginning of a file's path counts.
-const API_SERVER: [&[&str]; 6] = [
-    // What there is.
-    &["core", "admission/chain", "admission/attributes", "admission/namespace_locks"],
-    // What holds for every object.
-    &["object", "versions", "certificates", "admission"],
-    // Who answers.
-    &[
-        "aggregation/discovery",
-        "aggregation/proxy",
-        "aggregation/remote",
-        "authenticate",
-        "authority",
-        "components",
-        "join",
-        "member_requests",
-        "members",
-        "node_renewal",
-        "proxy",
-        "resource_metrics",
-        "resource_proxy/mod",
-        "rest",
-        "review",
-        "rotation",
-        "service_account/mod",
-        "service_account/request",
-        "snapshot",
-    ],
-    // What one member does for all.
-    &["leader"],
-    // From a request to who answers it.
-    &["routes", "filters", "local", "connection"],
-    // From start to end.
-    &["background", "server", "lib", "fuzzing"],
-];
 
 /// The crates of the workspace that have a library.
 fn libraries() -> Vec<PathBuf> {
@@ -68,37 +30,19 @@ fn no_circle_of_files_is_large() {
     }
 }
 
-/// How high a file of the API server lies; what is not listed lies below all.
-fn layer_of(file: &str) -> usize {
-    let place = |name: &&&str| file == **name || file.starts_with(&format!("{name}/"));
-    let found = API_SERVER.iter().enumerate().flat_map(|(layer, names)| {
-        names.iter().filter(place).map(move |name| (name.len(), layer + 1))
-    });
-    found.max().map_or(0, |(_, layer)| layer)
-}
-
 #[test]
-fn the_api_server_is_built_in_layers() {
+fn the_api_servers_directories_form_no_cycle() {
     let root = crate::root().join("apiserver/src");
-    let name = |file: &Path| {
-        let file = file.strip_prefix(&root).expect("a file of the crate").with_extension("");
-        file.to_string_lossy().into_owned()
+    let module_of = |file: &PathBuf| -> PathBuf {
+        file.strip_prefix(&root).expect("a file of the crate").iter().take(1).collect()
     };
-    let imports = imports::read(&root.join("lib.rs"));
-    let climbs = |(file, named): (&PathBuf, &BTreeSet<PathBuf>)| {
-        let (file, named) = (name(file), named.iter().map(|other| name(other)));
-        let above = named.filter(|other| layer_of(other) > layer_of(&file));
-        above.map(|other| format!("{file} names {other}")).collect::<Vec<_>>()
-    };
-    let found: Vec<String> = imports.iter().flat_map(climbs).collect();
-    assert!(found.is_empty(), "these name what lies above them: {found:#?}");
-    for listed in API_SERVER.iter().flat_map(|names| names.iter()) {
-        let is_there = imports.keys().any(|file| {
-            let file = name(file);
-            file == **listed || file.starts_with(&format!("{listed}/"))
-        });
-        assert!(is_there, "{listed} is gone");
+    let mut modules = Imports::new();
+    for (file, imported) in imports::read(&root.join("lib.rs")) {
+        modules.entry(module_of(&file)).or_default().extend(imported.iter().map(module_of));
     }
+    assert!(modules[Path::new("rest")].contains(Path::new("core.rs")), "{modules:#?}");
+    let cycles = imports::circles(&modules);
+    assert!(cycles.is_empty(), "these modules import each other: {cycles:#?}");
 }
 
 /// Modules that name one another through a re-export, a parent, a macro and a function's own `use`.

@@ -1,7 +1,7 @@
 //! What a plugin knows of a request, and what it may change.
 
-use crate::authn::Identity;
 use crate::context::Cx;
+use crate::identity::Identity;
 use rkube_api::meta::metadata_str;
 use rkube_api::patch::managed;
 use rkube_api::registry::Kind;

@@ -1,11 +1,11 @@
 //! Admission of CertificateSigningRequests and ClusterTrustBundles: the permissions to request, approve
 //! and sign a certificate, and to attest for a signer.
 
-use crate::authn::MASTERS;
+use crate::authz::rbac::escalation::only_let_go;
 use crate::authz::{Attributes, Authorizer};
 use crate::certificates::{CLIENT, PLURAL, bundle, parse, signer};
 use crate::context::Cx;
-use crate::rbac::escalation::only_let_go;
+use crate::identity::MASTERS;
 use rkube_api::meta::metadata_str;
 use rkube_api::registry::certificate::CERTIFICATES;
 use rkube_api::registry::{Kind, Target};

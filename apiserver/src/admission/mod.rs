@@ -35,11 +35,11 @@ pub use plugin_context::PluginContext;
 
 use crate::admission::chain::Plugin;
 use crate::admission::webhook::{Conditions, Webhooks};
+use crate::authz::rbac::escalation;
 use crate::authz::{self, Authorizer};
 use crate::certificates::PLURAL;
 use crate::config::ApiServerConfig;
 use crate::context::Cx;
-use crate::rbac::escalation;
 use policy::{CelConditions, Policies};
 use rkube_api::ApiError;
 use rkube_api::registry::certificate::CERTIFICATES;

@@ -2,9 +2,9 @@
 
 use crate::authz::Authorizer;
 use crate::config::ApiServerConfig;
-use crate::served::Served;
+use crate::crd::served::Served;
+use crate::outbound::webhook_client::WebhookClient;
 use crate::storage::Storage;
-use crate::webhook_client::WebhookClient;
 use std::sync::Arc;
 
 /// The parts of the server that admission plugins may use.

@@ -4,14 +4,14 @@
 //! added to them; what it serves is asked of it and remembered for a while. Of one that does not answer
 //! aggregated discovery says so, since its objects may be there: nobody must take them for gone.
 
-use super::answers::{Answers, GOOD_FOR};
 use super::proxy::{fetch, hand_on};
 use super::remote::{Remote, available, behind, remotes};
-use super::swagger::Swagger;
-use crate::authn::Identity;
-use crate::body::{Body, RequestBody};
 use crate::core::Core;
-use crate::response;
+use crate::http::body::{Body, RequestBody};
+use crate::http::response;
+use crate::identity::Identity;
+use crate::openapi::swagger::Swagger;
+use crate::outbound::aggregated::{Answers, GOOD_FOR};
 use bytes::Bytes;
 use futures::future::join_all;
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};

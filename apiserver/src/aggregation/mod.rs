@@ -6,15 +6,10 @@
 //! leader looks whether such a server answers and says so in the APIService's conditions; as long as it
 //! doesn't, its requests get 503.
 
-mod answers;
 mod discovery;
-pub mod front_proxy;
 mod proxy;
 pub mod remote;
-mod swagger;
 
-pub use answers::Aggregation;
 pub use discovery::{openapi, respond as discovery, swaggers};
 pub use proxy::{fetch, hand_on};
 pub use remote::behind;
-pub use swagger::{Swagger, merge as merge_swaggers, tag as swagger_tag};

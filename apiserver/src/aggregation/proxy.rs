@@ -1,12 +1,12 @@
 //! Handing a request on to the server behind an APIService.
 
 use super::remote::Remote;
-use crate::authn::Identity;
-use crate::body::{Body, BoxError, RequestBody};
 use crate::core::Core;
-use crate::forward::{pass_back, refused_redirect, strip_hop_headers, switch};
-use crate::response;
-use crate::webhook_client::{tls_config, tls_fault};
+use crate::http::body::{Body, BoxError, RequestBody};
+use crate::http::forward::{pass_back, refused_redirect, strip_hop_headers, switch};
+use crate::http::response;
+use crate::identity::Identity;
+use crate::outbound::webhook_client::{tls_config, tls_fault};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};

@@ -1,6 +1,6 @@
 //! Copies of bodies, taken as they pass, and the objects in them as JSON.
 
-use crate::negotiate::{self, Encoding};
+use crate::http::negotiate::{self, Encoding};
 use flate2::read::GzDecoder;
 use http::{HeaderMap, header};
 use rkube_api::schema::{self, protobuf};

@@ -1,6 +1,6 @@
 //! The file of the audit log. A full `audit.log` becomes `audit-2026-01-31T23-59-59.000.log`, as upstream's.
 
-use crate::access_config::Rotation;
+use crate::config::access::Rotation;
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
 use jiff::{SignedDuration, Timestamp};

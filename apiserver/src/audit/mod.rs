@@ -14,14 +14,14 @@ mod record;
 pub use notes::Notes;
 pub use record::Record;
 
-use crate::access_config::AuditConfig;
-use crate::authn::Identity;
-use crate::body::RequestBody;
-use crate::diagnostics::Diagnostics;
-use crate::request_info::RequestInfo;
-use crate::settings_file::{self, SettingsError};
-use crate::webhook_client::WebhookClient;
-use crate::webhook_file;
+use crate::config::access::AuditConfig;
+use crate::config::file::{self, SettingsError};
+use crate::http::body::RequestBody;
+use crate::http::request_info::RequestInfo;
+use crate::identity::Identity;
+use crate::monitoring::diagnostics::Diagnostics;
+use crate::outbound::webhook_client::WebhookClient;
+use crate::outbound::webhook_file;
 use http::Request;
 use log_file::LogFile;
 use outlets::Outlets;
@@ -39,10 +39,9 @@ pub struct Audit {
 impl Audit {
     /// Reads the settings and opens the log.
     pub fn open(config: &AuditConfig) -> Result<Self, SettingsError> {
-        let policy = settings_file::read("audit policy", &config.policy_file, Policy::parse)?;
-        let webhook = |path: &Path| {
-            settings_file::read("audit webhook", path, |text| webhook_file::parse(text, path))
-        };
+        let policy = file::read("audit policy", &config.policy_file, Policy::parse)?;
+        let webhook =
+            |path: &Path| file::read("audit webhook", path, |text| webhook_file::parse(text, path));
         let log = |path: &Path| {
             let opened = LogFile::open(path, config.rotation);
             opened.map_err(|e| SettingsError {

@@ -3,7 +3,7 @@
 
 use super::backlog::{Backlog, Line};
 use super::log_file::LogFile;
-use crate::webhook_client::{CallError, Target, WebhookClient};
+use crate::outbound::webhook_client::{CallError, Target, WebhookClient};
 use bytes::Bytes;
 use jiff::Timestamp;
 use parking_lot::Mutex;
@@ -123,8 +123,8 @@ fn may_pass(error: &CallError) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::access_config::Rotation;
-    use crate::webhook_client::Credentials;
+    use crate::config::access::Rotation;
+    use crate::outbound::webhook_client::Credentials;
     use futures::FutureExt;
 
     #[tokio::test]

@@ -1,8 +1,8 @@
 //! The audit policy: the first rule that fits a request says how much is told of it.
 
-use crate::authn::Identity;
-use crate::request_info::RequestInfo;
-use crate::settings_file::{self, each, require};
+use crate::config::file::{self, each, require};
+use crate::http::request_info::RequestInfo;
+use crate::identity::Identity;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
@@ -71,7 +71,7 @@ struct Resources {
 impl Policy {
     /// Reads and checks one.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let policy: Policy = settings_file::of_kind(text, "Policy", &["audit.k8s.io/v1"])?;
+        let policy: Policy = file::of_kind(text, "Policy", &["audit.k8s.io/v1"])?;
         require(!policy.rules.is_empty(), "rules: at least one is required")?;
         each("rules", &policy.rules, Rule::check)?;
         Ok(policy)
@@ -169,7 +169,7 @@ impl Resources {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::query::Query;
+    use crate::http::query::Query;
 
     fn policy(rules: &str) -> Result<Policy, String> {
         Policy::parse(&format!("apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: [{rules}]"))
@@ -202,7 +202,8 @@ mod tests {
         ] {
             let policy = policy(&format!("{{level: Metadata, {condition}}}")).unwrap();
             let told = paths.iter().filter_map(|(letter, path)| {
-                let info = crate::request_info::parse(&http::Method::GET, path, &Query::default());
+                let info =
+                    crate::http::request_info::parse(&http::Method::GET, path, &Query::default());
                 policy.treatment(&jane, &info.unwrap()).map(|_| letter)
             });
             assert_eq!(told.collect::<String>(), expected, "{condition}");

@@ -1,6 +1,6 @@
 //! What is asked of a request when somebody has to allow it.
 
-use crate::request_info::RequestInfo;
+use crate::http::request_info::RequestInfo;
 
 /// What is asked for; the parts of a request that rules look at.
 #[derive(Clone, Copy, Debug, Default)]

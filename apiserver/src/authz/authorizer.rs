@@ -1,8 +1,8 @@
 //! Authorization against the current contents of the store.
 
 use super::{Attributes, authorize, forbidden};
-use crate::authn::Identity;
-use crate::rbac::{Index, IndexCache};
+use crate::authz::rbac::{Index, IndexCache};
+use crate::identity::Identity;
 use crate::storage::Storage;
 use rkube_api::ApiError;
 use std::sync::Arc;

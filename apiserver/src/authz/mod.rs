@@ -1,16 +1,18 @@
 //! Who may do what.
 //!
 //! `system:masters` may do everything. A node may do what its kubelet and its proxy need, on its
-//! own objects only. What else anybody may do stands in roles and bindings ([`crate::rbac`]).
+//! own objects only. What else anybody may do stands in roles and bindings ([`crate::authz::rbac`]).
 
 mod attributes;
 mod authorizer;
+pub mod rbac;
 
 pub use attributes::Attributes;
 pub use authorizer::Authorizer;
 
-use crate::authn::{Identity, MASTERS};
-use crate::rbac::Index;
+use crate::identity::{Identity, MASTERS};
+use crate::storage::graph::NodeGraph;
+use rbac::Index;
 use rkube_api::authority::ROOT_CA;
 use rkube_api::gateway::{self, Kind};
 use rkube_api::selector::FieldSelector;
@@ -19,17 +21,6 @@ use rkube_api::{ApiError, Reason, balancer};
 /// Namespace and name of the ConfigMaps for what is on every node: whom cluster DNS asks, and where Ingresses are
 /// reached.
 const SETTINGS: [(&str, &str); 2] = [("kube-system", "kube-dns"), balancer::SETTINGS];
-
-/// What the rules for nodes need to know of the cluster.
-pub trait NodeGraph {
-    /// Whether this pod is bound to the node.
-    fn is_bound(&self, node: &str, namespace: &str, pod: &str) -> bool;
-
-    /// Whether a pod bound to the node refers to this object (`secrets`, `configmaps`,
-    /// `serviceaccounts`, `resourceclaims`, `persistentvolumeclaims`; `persistentvolumes` by their claims), or an attachment
-    /// is to it (`volumeattachments`), or the node serves an Ingress or a Gateway with this certificate (`secrets`).
-    fn is_referenced(&self, node: &str, resource: &str, namespace: &str, name: &str) -> bool;
-}
 
 /// Decides a request; says why it is allowed, if there is something to say.
 ///
@@ -253,8 +244,8 @@ pub fn forbidden(identity: &Identity, asked: &Attributes<'_>, why: &str) -> ApiE
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::query::Query;
-    use crate::request_info::parse;
+    use crate::http::query::Query;
+    use crate::http::request_info::parse;
     use http::Method;
 
     /// Node n1 runs pod a/p, which refers to a/x of each kind.
@@ -275,7 +266,7 @@ mod tests {
         let query = Query::parse(query);
         let info = parse(&method, path, &query).unwrap();
         let selector = query.get("fieldSelector").unwrap_or("");
-        let roles = Index::of(&crate::rbac::defaults::objects());
+        let roles = Index::of(&crate::authz::rbac::defaults::objects());
         authorize(identity, &Attributes::of(&info, selector), &Fake, &roles).is_ok()
     }
 

@@ -45,7 +45,7 @@ fn authority(block: Pem) -> Result<Vec<u8>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::private_key;
+    use crate::pki::private_key;
     use rcgen::{BasicConstraints, CertificateParams, IsCa};
 
     fn certificate(is_ca: bool) -> String {

@@ -54,7 +54,7 @@ mod tests {
     use serde_json::json;
 
     fn csr(user: &str, conditions: &[&str]) -> Value {
-        let key = crate::private_key::generate().unwrap();
+        let key = crate::pki::private_key::generate().unwrap();
         let mut params = rcgen::CertificateParams::default();
         params.distinguished_name = rcgen::DistinguishedName::new();
         params.distinguished_name.push(rcgen::DnType::CommonName, "system:node:n");

@@ -2,7 +2,7 @@
 
 use super::request::Request;
 use super::{CLIENT, KUBELET_CLIENT, KUBELET_SERVING, LEGACY};
-use crate::authn::NODES;
+use crate::identity::NODES;
 
 const NODE_PREFIX: &str = "system:node:";
 

@@ -186,7 +186,7 @@ mod tests {
     fn a_certificate_says_what_was_asked_and_nothing_more() {
         let dir = tempfile::tempdir().unwrap();
         let pki = Pki::open(&ApiServerConfig::new(dir.path()), SystemTime::now()).unwrap();
-        let key = crate::private_key::generate().unwrap();
+        let key = crate::pki::private_key::generate().unwrap();
         let mut params = CertificateParams::new(vec!["n1.example".to_owned()]).unwrap();
         params.subject_alt_names.push(SanType::IpAddress([10, 0, 0, 7].into()));
         params.distinguished_name.push(DnType::CommonName, "jane");
@@ -206,7 +206,7 @@ mod tests {
         let der = CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
         let (rest, certificate) = X509Certificate::from_der(&der).unwrap();
         assert!(rest.is_empty());
-        let identity = crate::authn::Identity::from_certificate(&der).unwrap();
+        let identity = crate::identity::Identity::from_certificate(&der).unwrap();
         assert_eq!(
             (identity.user.as_str(), &identity.groups[..2]),
             ("jane", &["a".into(), "b".into()][..])
@@ -238,7 +238,7 @@ mod tests {
             std::fs::write(config.pki_dir().join("ca.key"), ca_key.serialize_pem()).unwrap();
             let pki = Pki::open(&config, SystemTime::now()).unwrap();
 
-            let key = crate::private_key::generate().unwrap();
+            let key = crate::pki::private_key::generate().unwrap();
             let csr = CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
             let request = Request::parse(csr.as_bytes()).unwrap();
             let now = Timestamp::now().as_second();
@@ -252,7 +252,7 @@ mod tests {
 
     #[test]
     fn a_request_that_was_changed_is_refused() {
-        let key = crate::private_key::generate().unwrap();
+        let key = crate::pki::private_key::generate().unwrap();
         let csr = CertificateParams::default().serialize_request(&key).unwrap();
         let mut der = csr.der().to_vec();
         let last = der.len() - 1;

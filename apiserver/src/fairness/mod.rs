@@ -4,11 +4,12 @@
 //! That alone would keep nobody's answers quick: most requests need microseconds and wait for a thread, not
 //! for a seat. So who presses on while others ask gets the threads only in [`turns`].
 
+pub mod heartbeats;
 mod seats;
 mod turns;
 
-use crate::body::Body;
 use crate::config::ApiServerConfig;
+use crate::http::body::Body;
 use futures::{StreamExt, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use prometheus_client::metrics::counter::Counter;

@@ -1,9 +1,9 @@
 //! Tells nodes and extension servers of CAs that have changed.
 
-use crate::aggregation::front_proxy::{NAMESPACE, SECRET};
 use crate::core::Core;
 use crate::leader::ensure::{amend, ensure};
 use crate::leader::{bootstrap, front_proxy};
+use crate::outbound::front_proxy::{NAMESPACE, SECRET};
 use rkube_api::ApiError;
 use rkube_api::authority::{CA_HASHES, ca_hashes};
 use rkube_store::Scope;

@@ -6,8 +6,8 @@
 
 use crate::context::Cx;
 use crate::core::Core;
+use crate::crd::served::{DEFINITIONS, KIND};
 use crate::rest::{self, metadata};
-use crate::served::{DEFINITIONS, KIND};
 use jiff::Timestamp;
 use rkube_api::meta::metadata_str;
 use rkube_api::registry::{Kind, crd};

@@ -1,8 +1,8 @@
 //! The front proxy's CA, and whom extension servers are to believe.
 
-use crate::aggregation::front_proxy::{CLIENT, NAMESPACE, SECRET, read};
 use crate::core::Core;
 use crate::leader::ensure::{amend, ensure};
+use crate::outbound::front_proxy::{CLIENT, NAMESPACE, SECRET, read};
 use crate::pki;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

@@ -90,7 +90,8 @@ async fn keep_all(api: &Arc<Core>, term: u64, loops: &[(&str, Loop)]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{ApiServer, ApiServerConfig, Identity, filters};
+    use crate::server::filters;
+    use crate::{ApiServer, ApiServerConfig, Identity};
     use http::{Method, Request};
     use http_body_util::BodyExt;
     use serde_json::json;
@@ -98,7 +99,7 @@ mod tests {
 
     /// What the server answers its administrator.
     async fn ask(api: &Arc<Core>, method: Method, path: &str, body: String) -> String {
-        let admin = Identity::new("admin", [crate::authn::MASTERS.to_owned()]);
+        let admin = Identity::new("admin", [crate::identity::MASTERS.to_owned()]);
         let body = http_body_util::Full::from(body).map_err(|never| match never {});
         let request = Request::builder().method(method).uri(path);
         let request = request.header("content-type", "application/json");

@@ -1,14 +1,14 @@
-//! The roles and bindings that every cluster has ([`crate::rbac::defaults`]).
+//! The roles and bindings that every cluster has ([`crate::authz::rbac::defaults`]).
 //!
 //! They are made at the first start and brought up to date at every later one: what is missing is
 //! added, what was added by others stays. Who wants one as it is annotates it with
 //! `rbac.authorization.kubernetes.io/autoupdate: "false"`.
 
+use crate::authz::rbac::defaults::{AUTOUPDATE, objects, push};
+use crate::authz::rbac::rule::{Rule, missing};
 use crate::context::Cx;
 use crate::core::Core;
 use crate::leader::ensure::ensure;
-use crate::rbac::defaults::{AUTOUPDATE, objects, push};
-use crate::rbac::rule::{Rule, missing};
 use crate::{object, rest};
 use futures::future::try_join_all;
 use rkube_api::ApiError;

@@ -3,12 +3,12 @@
 use super::metadata;
 use super::update::{Change, modify_value, unmet};
 use crate::admission::{Attributes, Operation};
-use crate::body::Body;
 use crate::context::Cx;
 use crate::core::Core;
+use crate::http::body::Body;
+use crate::http::{codec, response};
 use crate::object::key_of;
 use crate::rest::patch::body_encoding;
-use crate::{codec, response};
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use rkube_api::registry::Target;

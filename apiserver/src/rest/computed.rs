@@ -2,11 +2,13 @@
 //! store would give them, so that lists, tables and selectors work as ever.
 
 use super::delete::Deletion;
-use crate::body::Body;
 use crate::context::Cx;
 use crate::core::Core;
+use crate::http::body::Body;
+use crate::http::response;
+use crate::membership::{members, requests};
 use crate::object::{encode, key_of};
-use crate::{components, member_requests, members, resource_metrics, response};
+use crate::rest::{components, resource_metrics};
 use bytes::Bytes;
 use http::Response;
 use rkube_api::ApiError;
@@ -72,7 +74,7 @@ pub async fn delete(
     let object = object(api, cx, kind).await?;
     deletion.check_preconditions(kind, &object)?;
     if !deletion.dry {
-        member_requests::remove(api, &cx.identity, &object.key.name, false).await?;
+        requests::remove(api, &cx.identity, &object.key.name, false).await?;
     }
     let name = &object.key.name;
     let status = response::deleted(&kind.group, &kind.plural, name, &object.header.uid);

@@ -4,7 +4,7 @@
 use crate::admission::{Attributes, Operation};
 use crate::context::Cx;
 use crate::core::Core;
-use crate::query::percent_decode;
+use crate::http::query::percent_decode;
 use rkube_api::registry::Kind;
 use rkube_api::{ApiError, GroupVersionKind};
 use serde_json::{Value, json};

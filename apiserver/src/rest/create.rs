@@ -3,13 +3,15 @@
 use super::metadata;
 use super::respond::{respond, respond_value};
 use crate::admission::{self, Attributes, Operation, namespace_fault, namespace_key, quota};
-use crate::body::Body;
 use crate::context::Cx;
 use crate::core::Core;
-use crate::negotiate::{self, Encoding};
+use crate::crd::{served, versions};
+use crate::http::body::Body;
+use crate::http::codec;
+use crate::http::negotiate::{self, Encoding};
+use crate::ids;
 use crate::object::key_of;
 use crate::storage::Settled;
-use crate::{codec, ids, served, versions};
 use bytes::Bytes;
 use http::{Response, StatusCode, header};
 use rkube_api::patch::{Writer, managed, track_update};

@@ -2,12 +2,13 @@
 
 use super::options::{self, ListOptions};
 use super::table;
-use crate::body::{Body, BoxError};
 use crate::context::Cx;
 use crate::core::Core;
-use crate::negotiate::{self, Encoding, Shape};
+use crate::crd::versions;
+use crate::http::body::{Body, BoxError};
+use crate::http::negotiate::{self, Encoding, Shape};
+use crate::http::{codec, gzip, response};
 use crate::object::{json_of, message_of, partial_of};
-use crate::{codec, gzip, response, versions};
 use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig, URL_SAFE_NO_PAD};
 use base64::{Engine, alphabet};
 use bytes::Bytes;

@@ -2,19 +2,25 @@
 
 mod binding;
 mod budget;
+mod components;
 mod computed;
 mod connect;
 mod create;
 mod delete;
 mod eviction;
+#[cfg(test)]
+mod kinds_tests;
 mod list;
 pub mod metadata;
 mod options;
 mod patch;
+mod resource_metrics;
 mod respond;
+mod review;
 mod scale;
 mod scale_object;
 mod table;
+mod token;
 mod update;
 mod watch;
 
@@ -22,17 +28,20 @@ pub use create::create_value;
 pub use list::read_continue;
 pub use update::store_at;
 
-use crate::body::{self, Body, RequestBody};
 use crate::context::Cx;
 use crate::core::Core;
+use crate::crd::versions;
+use crate::discovery;
+use crate::http::body::{self, Body, RequestBody};
+use crate::http::negotiate;
+use crate::http::request_info::RequestInfo;
+use crate::http::response::method_not_allowed;
+use crate::http::websocket::Socket;
 use crate::object::{self, key_of, value_of};
-use crate::request_info::RequestInfo;
-use crate::response::method_not_allowed;
-use crate::rest::respond::respond;
-use crate::socket::Socket;
-use crate::{discovery, negotiate, proxy, resource_proxy, review, service_account, versions};
+use crate::proxy::{kubelet, resource};
 use http::request::Parts;
 use http::{Response, StatusCode, header};
+use respond::respond;
 use rkube_api::ApiError;
 use rkube_api::registry::{Kind, Target};
 use std::sync::Arc;
@@ -178,11 +187,11 @@ async fn subresource(
         }
         ("pods", "log" | "exec" | "attach" | "portforward", _) => {
             connect::admit(api, cx, kind).await?;
-            proxy::to_kubelet(api, cx, parts, body).await
+            kubelet::to_kubelet(api, cx, parts, body).await
         }
         ("pods" | "services" | "nodes", "proxy", _) => {
             connect::admit(api, cx, kind).await?;
-            resource_proxy::proxy(api, cx, parts, body).await
+            resource::proxy(api, cx, parts, body).await
         }
         (_, "status" | "approval", "get") | ("pods", "ephemeralcontainers" | "resize", "get") => {
             get(api, cx, kind).await
@@ -216,9 +225,7 @@ async fn subresource(
                 ("pods", "binding", "create") => {
                     binding::create(api, cx, Some(&info.name), &body).await
                 }
-                ("serviceaccounts", "token", "create") => {
-                    service_account::create_token(api, cx, &body).await
-                }
+                ("serviceaccounts", "token", "create") => token::create_token(api, cx, &body).await,
                 ("pods", "eviction", "create") => eviction::create(api, cx, &body).await,
                 ("namespaces", "finalize", "update") => {
                     update::finalize(api, cx, kind, &body).await

@@ -2,7 +2,7 @@
 
 use crate::context::Cx;
 use crate::core::Core;
-use crate::query::Query;
+use crate::http::query::Query;
 use rkube_api::registry::Kind;
 use rkube_api::selector::{FieldSelector, LabelSelector};
 use rkube_api::{ApiError, Cause, FieldError, Reason};
@@ -338,7 +338,7 @@ async fn latest(api: &Core, revision: Option<u64>, stale: bool) -> Result<View, 
 /// The state of a scope at exactly this revision.
 ///
 /// # Errors
-/// 410 for a revision that has expired (see [`crate::retention`]), 504 for one that does not come.
+/// 410 for a revision that has expired (see [`crate::storage::retention`]), 504 for one that does not come.
 pub async fn exact(api: &Core, revision: u64, scope: &Scope) -> Result<View, ApiError> {
     let oldest = api.retention.oldest(&reached(api, revision).await?, scope);
     if revision < oldest {

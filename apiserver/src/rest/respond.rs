@@ -1,11 +1,11 @@
 //! Objects as answers, in the form that the client accepts.
 
 use super::table;
-use crate::body::Body;
 use crate::context::Cx;
-use crate::negotiate::{self, Encoding, Shape};
+use crate::http::body::Body;
+use crate::http::negotiate::{self, Encoding, Shape};
+use crate::http::{codec, response};
 use crate::object::{json_of, message_of, partial, value_of};
-use crate::{codec, response};
 use http::{Response, StatusCode};
 use rkube_api::ApiError;
 use rkube_api::registry::Kind;

@@ -3,12 +3,13 @@
 use super::metadata;
 use super::patch::{Patch, body_encoding, check_twice, field_manager, patched};
 use super::update::{Change, Changed, modify_value};
-use crate::body::Body;
 use crate::context::Cx;
 use crate::core::Core;
+use crate::crd::versions;
+use crate::http::body::Body;
+use crate::http::{codec, response};
 use crate::object::{key_of, value_of};
 use crate::rest::scale_object::{API_VERSION, TYPE, scale_of, set_replicas};
-use crate::{codec, response, versions};
 use bytes::Bytes;
 use http::{Response, StatusCode, header};
 use rkube_api::patch::{Writer, apply};

@@ -12,14 +12,16 @@
 
 use super::options::{self, ListOptions, Match};
 use super::table::{self, IncludeObject};
-use crate::body::{Body, BoxError};
 use crate::context::Cx;
 use crate::core::Core;
-use crate::metrics::{Flight, KindLabels};
-use crate::negotiate::{self, Accepted, Encoding, Shape};
+use crate::crd::served::Fate;
+use crate::crd::versions;
+use crate::http::body::{Body, BoxError};
+use crate::http::codec;
+use crate::http::negotiate::{self, Accepted, Encoding, Shape};
+use crate::monitoring::metrics::{Flight, KindLabels};
 use crate::object::{message_of, partial_of};
-use crate::served::Fate;
-use crate::{codec, contact, versions};
+use crate::storage::contact;
 use bytes::Bytes;
 use http::{HeaderValue, Response, header};
 use jiff::Timestamp;

@@ -1,6 +1,6 @@
 //! What a token says, and whether that still holds.
 
-use crate::authn::{AUTHENTICATED, Identity, service_account_groups, service_account_user};
+use crate::identity::{AUTHENTICATED, Identity, service_account_groups, service_account_user};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;

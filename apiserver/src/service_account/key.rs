@@ -167,7 +167,7 @@ mod tests {
     use rcgen::PublicKeyData;
 
     fn key() -> TokenKey {
-        let pem = crate::private_key::generate().unwrap().serialize_pem();
+        let pem = crate::pki::private_key::generate().unwrap().serialize_pem();
         TokenKey::new(&pem, "cluster.local").unwrap()
     }
 

@@ -6,47 +6,6 @@
 
 pub mod claims;
 mod key;
-mod request;
 
 pub use claims::identify;
 pub use key::TokenKey;
-pub use request::create_token;
-
-use crate::body::Body;
-use crate::core::Core;
-use crate::response;
-use http::{HeaderValue, Response, StatusCode, header};
-use serde_json::json;
-use std::collections::BTreeSet;
-
-/// Where who verifies tokens elsewhere finds out how.
-pub const CONFIGURATION: &str = "/.well-known/openid-configuration";
-/// The public keys.
-pub const KEYS: &str = "/openid/v1/jwks";
-
-/// Answers the two paths of issuer discovery; None for any other.
-pub fn discovery(api: &Core, path: &str) -> Option<Response<Body>> {
-    let (config, keys) = (&api.config, api.keys.now());
-    let (value, content_type) = match path {
-        CONFIGURATION => {
-            let address = crate::pki::authority(config.advertise_address, config.secure_port);
-            let algorithms: BTreeSet<_> = keys.token_keys().map(TokenKey::algorithm).collect();
-            let document = json!({
-                "issuer": keys.token_key.issuer(), "jwks_uri": format!("https://{address}{KEYS}"),
-                "response_types_supported": ["id_token"], "subject_types_supported": ["public"],
-                "id_token_signing_alg_values_supported": algorithms,
-            });
-            (document, "application/json")
-        }
-        KEYS => {
-            let public: Vec<_> = keys.token_keys().map(TokenKey::public).collect();
-            (json!({"keys": public}), "application/jwk-set+json")
-        }
-        _ => return None,
-    };
-    let mut response = response::json(StatusCode::OK, &value);
-    let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
-    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("public, max-age=3600"));
-    Some(response)
-}

@@ -6,7 +6,7 @@ mod history;
 
 pub use history::{Amount, NodeUsage};
 
-use crate::kubelets::Kubelets;
+use crate::outbound::kubelets::Kubelets;
 use figures::Figures;
 use history::History;
 use http::{Request, StatusCode, header};

@@ -221,7 +221,7 @@ async fn joining_takes_a_token() {
     let (token, hash) = text.split_once(":sha256:").unwrap();
     assert_eq!(hash, h.server.pki().ca_hash().unwrap());
     assert_eq!(nobody.get("/rkube/v1/ca").await.text(), h.server.ca_pem());
-    let key = rkube_apiserver::private_key::generate().unwrap();
+    let key = rkube_apiserver::pki::private_key::generate().unwrap();
     let csr = rcgen::CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
     let body =
         |name: &str| json!({"nodeName": name, "addresses": ["127.0.0.1"], "csr": csr}).to_string();

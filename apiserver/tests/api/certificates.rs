@@ -33,7 +33,7 @@ fn issue(ca: &Pair, until: SystemTime, purposes: Vec<ExtendedKeyUsagePurpose>) -
     params.not_before = (SystemTime::now() - DAY).into();
     params.not_after = until.into();
     params.extended_key_usages = purposes;
-    let key = rkube_apiserver::private_key::generate().unwrap();
+    let key = rkube_apiserver::pki::private_key::generate().unwrap();
     let certificate = params.signed_by(&key, &issuer).unwrap().pem();
     Pair { certificate, key: key.serialize_pem() }
 }
@@ -43,7 +43,7 @@ fn other_authority() -> Pair {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, "somebody-else");
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let key = rkube_apiserver::private_key::generate().unwrap();
+    let key = rkube_apiserver::pki::private_key::generate().unwrap();
     let certificate = params.self_signed(&key).unwrap().pem();
     Pair { certificate, key: key.serialize_pem() }
 }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 async fn join(h: &Harness, wanted: Value, name: &str, address: &str) -> Answer {
     let made = h.admin().post("/rkube/v1/tokens", &wanted).await.expect(201);
     let bearer = format!("Bearer {}", made["token"].as_str().unwrap().split(':').next().unwrap());
-    let key = rkube_apiserver::private_key::generate().unwrap();
+    let key = rkube_apiserver::pki::private_key::generate().unwrap();
     let csr = rcgen::CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
     let body = json!({"nodeName": name, "addresses": [address], "csr": csr}).to_string();
     let headers = [("authorization", bearer.as_str())];

@@ -2,7 +2,7 @@
 
 use crate::common::{self, Client, Harness};
 use http::Method;
-use rkube_apiserver::member_requests::{ClusterSettings, MemberRequest, PATH};
+use rkube_apiserver::membership::requests::{ClusterSettings, MemberRequest, PATH};
 use serde_json::{Value, json};
 
 async fn token(h: &Harness, request: &Value) -> String {
@@ -80,7 +80,7 @@ async fn a_removed_member_does_not_start_again() {
     let (config, identity) = (h.server.config().clone(), h.server.store().identity());
     let _dir = h.stop().await;
     let store_dir = config.store_dir();
-    rkube_apiserver::member_file::MemberFile::mark_removed(&store_dir, identity).unwrap();
+    rkube_apiserver::pki::member_file::MemberFile::mark_removed(&store_dir, identity).unwrap();
     let error = rkube_apiserver::ApiServer::start(config).await.err().unwrap().to_string();
     assert!(error.contains("was removed from its cluster") && error.contains("--join"), "{error}");
 }

@@ -13,7 +13,7 @@ const KUBELET: &str = "kubernetes.io/kube-apiserver-client-kubelet";
 
 /// A request for a key of its own: the key, and the object.
 fn ask(name: &str, signer: &str, user: &str, group: &str) -> (KeyPair, Value) {
-    let key = rkube_apiserver::private_key::generate().unwrap();
+    let key = rkube_apiserver::pki::private_key::generate().unwrap();
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, user);

@@ -7,38 +7,38 @@
 //! |---|---|---|
 //! | Archives that leave their folder (CVE-2018-1002100, 2019-11249) | kubectl/src/tar.rs | tar::no_way_out, cp::hostile_archives_stay_inside |
 //! | Symlinks in sub paths, logs (2017-1002101, 2021-25741) | kubelet/src/pod/volumes/subpath.rs, server/logs.rs | subpath's own, e2e a_sub_path_does_not_leave_its_volume |
-//! | Redirects and other places (2018-1002102, 2022-3172) | src/proxy.rs `refused_redirect`, `check_peer` | backends_do_not_send_clients_elsewhere, proxy.rs only_the_node_itself_is_talked_to |
+//! | Redirects and other places (2018-1002102, 2022-3172) | src/http/forward.rs `refused_redirect`, src/outbound/kubelets.rs `check_peer` | backends_do_not_send_clients_elsewhere, proxy.rs only_the_node_itself_is_talked_to |
 //! | Endpoints at this machine (2020-8555) | api/src/registry/endpoint*.rs | endpoints_are_elsewhere |
-//! | Smuggling behind an upgrade (2018-1002105) | src/proxy.rs: only a 101 joins two connections | proxy.rs a_refused_upgrade_comes_back_as_it_is |
-//! | exec by GET | src/proxy.rs `authorize_create` | reading_is_not_running |
-//! | Paths at a node (`%3F`, `%2F`, `..`) | src/request_info.rs `segments`; what follows `proxy` goes on as it was sent | proxy.rs a_path_at_a_node_stays_a_path, access.rs paths_mean_one_thing_only |
-//! | Authorized for one object, given another (2019-11247, 2022-3162) | src/request_info.rs | request_info: the_authorizers_input_is_the_storage_key |
-//! | Deleted objects, read at an old revision | src/retention.rs | retention.rs |
+//! | Smuggling behind an upgrade (2018-1002105) | src/proxy/kubelet.rs: only a 101 joins two connections | proxy.rs a_refused_upgrade_comes_back_as_it_is |
+//! | exec by GET | src/proxy/kubelet.rs `authorize_create` | reading_is_not_running |
+//! | Paths at a node (`%3F`, `%2F`, `..`) | src/http/request_info.rs `segments`; what follows `proxy` goes on as it was sent | proxy.rs a_path_at_a_node_stays_a_path, access.rs paths_mean_one_thing_only |
+//! | Authorized for one object, given another (2019-11247, 2022-3162) | src/http/request_info.rs | request_info: the_authorizers_input_is_the_storage_key |
+//! | Deleted objects, read at an old revision | src/storage/retention.rs | retention.rs |
 //! | Names that are paths | api/src/registry/names.rs | names_are_no_paths |
 //! | Parser bombs (2019-11253, 2019-11254, 2019-1002100) | api/src/yaml, schema/decode.rs, patch/json.rs, schema/protobuf.rs | scenario bad_input, patch::json bombs_are_refused, fuzz/ |
 //! | Compressed bodies | none is unpacked | compressed_bodies_are_not_unpacked |
-//! | Bodies without end, slow ones | src/body.rs, `request_timeout` | scenario bad_input bodies, a_slow_body_is_given_up |
-//! | Heads without end | src/connection.rs `MAX_HEADER_BYTES`, hyper | heads_have_an_end |
+//! | Bodies without end, slow ones | src/http/body.rs, `request_timeout` | scenario bad_input bodies, a_slow_body_is_given_up |
+//! | Heads without end | src/server/connection.rs `MAX_HEADER_BYTES`, hyper | heads_have_an_end |
 //! | Streams reset at once, frames without end (2023-44487, 2024-24786) | h2 | floods_of_frames_end_the_connection |
-//! | Connections that say nothing, too many | src/connection.rs `HANDSHAKE_DEADLINE`, permits | silent_connections_give_up_their_place, connections_have_a_limit |
+//! | Connections that say nothing, too many | src/server/connection.rs `HANDSHAKE_DEADLINE`, permits | silent_connections_give_up_their_place, connections_have_a_limit |
 //! | One user's flood | src/fairness | its own, limits.rs |
 //! | Old TLS | rustls | old_tls_is_refused |
-//! | Wrong, expired, stolen certificates | src/tls.rs | certificates.rs |
+//! | Wrong, expired, stolen certificates | src/pki/tls.rs | certificates.rs |
 //! | Expensive expressions and patterns | api/src/cel/cost.rs, regex' own limit | definitions.rs, cel_policies.rs, expensive_patterns_are_refused |
 //! | Headers of a proxy that is none (x-remote-user) | not read | scenario bad_input strangers |
-//! | Headers that come twice | src/authenticate.rs, hyper | headers_that_come_twice |
-//! | Credentials that travel on | src/server.rs `recognize`, src/aggregation/proxy.rs | credentials_stay_here |
-//! | Acting as others | src/impersonate.rs | rbac.rs acting_as_somebody_else |
-//! | More rights than one has (bind, escalate, aggregation) | src/rbac/escalation.rs | rbac.rs nobody_gives_away_more_than_he_has, aggregation_takes_everything |
-//! | system:masters by a request to sign, approving one's own | src/certificates | requests.rs nobody_gets_what_nobody_gave |
+//! | Headers that come twice | src/authn/bearer.rs, hyper | headers_that_come_twice |
+//! | Credentials that travel on | src/server/filters.rs `recognize`, src/aggregation/proxy.rs | credentials_stay_here |
+//! | Acting as others | src/authn/impersonate.rs | rbac.rs acting_as_somebody_else |
+//! | More rights than one has (bind, escalate, aggregation) | src/authz/rbac/escalation.rs | rbac.rs nobody_gives_away_more_than_he_has, aggregation_takes_everything |
+//! | system:masters by a request to sign, approving one's own | src/admission/certificates.rs | requests.rs nobody_gets_what_nobody_gave |
 //! | A node beyond its own (2025-4563, 2025-5187), mirror pods | src/authz/mod.rs, src/admission/nodes.rs | authz: a_node_reaches_its_own_only, access.rs a_node_is_held_to_its_own, a_node_makes_no_pods |
-//! | Secrets for who serves Ingresses, all of them | src/graph.rs `is_certificate` | access.rs a_node_reads_the_certificates_of_ingresses_that_it_serves |
-//! | Secrets of other namespaces by way of a Gateway | src/graph.rs `is_of_gateway` | gateways.rs a_node_reads_the_certificates_that_our_gateways_may_use |
+//! | Secrets for who serves Ingresses, all of them | src/storage/graph.rs `is_certificate` | access.rs a_node_reads_the_certificates_of_ingresses_that_it_serves |
+//! | Secrets of other namespaces by way of a Gateway | src/storage/graph.rs `is_of_gateway` | gateways.rs a_node_reads_the_certificates_that_our_gateways_may_use |
 //! | Smuggling and claims of clients at an Ingress | kubelet/ingress/src/headers.rs, hyper | rkube-ingress: no_request_hides_in_another, what_concerns_one_connection_stays_there_and_claims_are_dropped |
 //! | Ingresses that lead to the node's own programs (2021-25742's kind) | kubelet/ingress/src/upstream.rs | rkube-ingress: nothing_leads_to_the_node_itself |
 //! | Tokens: other audiences, other keys, `alg: none`, what they are bound to is gone | src/service_account | tokens.rs |
-//! | The same of an issuer's tokens; addresses that nobody verified | src/users | users.rs |
-//! | Guessed join tokens | src/join.rs, 128 bits, compared in constant time | access.rs joining_takes_a_token |
+//! | The same of an issuer's tokens; addresses that nobody verified | src/authn/users | users.rs |
+//! | Guessed join tokens | src/authn/join_token.rs, 128 bits, compared in constant time | access.rs joining_takes_a_token |
 //! | Webhooks that lock themselves out | src/admission/webhook/mod.rs | webhooks_are_not_asked_about_webhooks |
 //! | Ephemeral containers past the pod rules (2023-2727) | src/admission/pod_security | policies.rs |
 //! | Secrets in logs (2019-11250, 2020-8563) | nothing logs bodies or headers | scenario secrets |

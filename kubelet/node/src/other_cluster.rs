@@ -81,7 +81,7 @@ mod tests {
     #[test]
     fn another_cluster_is_told_of_once_and_joined_with_its_token() {
         let pem = || {
-            let key = rkube_apiserver::private_key::generate().unwrap();
+            let key = rkube_apiserver::pki::private_key::generate().unwrap();
             rcgen::CertificateParams::default().self_signed(&key).unwrap().pem()
         };
         let (ca, other) = (pem(), Authority::parse(&pem()).unwrap().hash);

@@ -29,7 +29,7 @@ impl Certificates {
         params.distinguished_name.push(DnType::CommonName, "bench-ca");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];
-        let key = rkube_apiserver::private_key::generate()?;
+        let key = rkube_apiserver::pki::private_key::generate()?;
         std::fs::write(dir.join("ca.pem"), params.self_signed(&key)?.pem())?;
         std::fs::write(dir.join("ca.key"), key.serialize_pem())?;
         let issuer = Issuer::new(params, key);
@@ -55,7 +55,7 @@ impl Certificates {
         // A member is its peers' client too.
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        let key = rkube_apiserver::private_key::generate()?;
+        let key = rkube_apiserver::pki::private_key::generate()?;
         std::fs::write(self.certificate(name), params.signed_by(&key, issuer)?.pem())?;
         std::fs::write(self.key(name), key.serialize_pem())?;
         Ok(())
@@ -69,7 +69,7 @@ impl Certificates {
         params.distinguished_name.push(DnType::CommonName, "bench-peer");
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        let key = rkube_apiserver::private_key::generate()?;
+        let key = rkube_apiserver::pki::private_key::generate()?;
         let certificate = params.signed_by(&key, &issuer)?.der().clone();
         Ok((vec![certificate], PrivateKeyDer::try_from(key.serialize_der())?))
     }

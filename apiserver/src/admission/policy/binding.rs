@@ -3,7 +3,7 @@
 use super::super::attributes::Attributes;
 use super::super::webhook::hook::{Rule, in_namespaces, of_objects, readable};
 use crate::admission::PluginContext;
-use crate::versions;
+use crate::crd::versions;
 use rkube_api::ApiError;
 use rkube_api::cel::policy::{Mutating, Validating};
 use rkube_api::meta::metadata_str;

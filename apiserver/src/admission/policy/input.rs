@@ -3,8 +3,8 @@
 use super::super::attributes::Attributes;
 use super::super::webhook::{Conditions, review};
 use crate::admission::PluginContext;
-use crate::authn::{Identity, service_account_groups, service_account_user};
 use crate::authz;
+use crate::identity::{Identity, service_account_groups, service_account_user};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rkube_api::cel::authz::{Answer, Decide, Question};

@@ -1,7 +1,7 @@
 //! One webhook of a configuration, and whether a request is for it.
 
 use super::super::attributes::{Attributes, Operation};
-use crate::webhook_client::{CallError, Target};
+use crate::outbound::webhook_client::{CallError, Target};
 use rkube_api::ApiError;
 use rkube_api::registry::Kind;
 use rkube_api::selector::LabelSelector;

@@ -31,7 +31,7 @@ pub async fn played<F>(
 where
     F: Future<Output = Result<Response<Full<Bytes>>, Infallible>> + Send,
 {
-    let key = rkube_apiserver::private_key::generate().unwrap();
+    let key = rkube_apiserver::pki::private_key::generate().unwrap();
     let csr = rcgen::CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
     let address = IpAddr::from([127, 0, 0, 1]);
     let certificate = h.server.pki().sign_node(&csr, name, &[address], SystemTime::now()).unwrap();

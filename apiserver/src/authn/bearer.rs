@@ -1,0 +1,156 @@
+//! Bearer tokens: whose they are.
+//!
+//! A client certificate comes first. A token that is shown and not good is refused even where nobody
+//! would have to be known, as upstream.
+
+use crate::authn::join_token;
+use crate::authn::users::Users;
+use crate::identity::Identity;
+use crate::keyring::Keyring;
+use crate::outbound::webhook_client::WebhookClient;
+use crate::service_account;
+use crate::storage::Storage;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use http::{HeaderMap, HeaderValue, header};
+use jiff::Timestamp;
+use rkube_api::ApiError;
+use std::sync::Arc;
+
+/// How a browser shows a token when it opens a WebSocket: it can set no other header.
+const SUBPROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
+
+/// Takes the token out of a request's headers, so that nobody further on sees or logs it.
+///
+/// # Errors
+/// If what is shown can't be a token.
+pub fn take_token(headers: &mut HeaderMap) -> Result<Option<String>, ()> {
+    if let Some(shown) = headers.get(header::AUTHORIZATION) {
+        let text = shown.to_str().map_err(|_| ())?.trim();
+        let (scheme, token) = text.split_once(' ').unwrap_or((text, ""));
+        if scheme.eq_ignore_ascii_case("bearer") {
+            let token = token.trim().to_owned();
+            headers.remove(header::AUTHORIZATION);
+            let _ = take_from_subprotocols(headers);
+            // As upstream: `Bearer` alone shows nothing.
+            return Ok(Some(token).filter(|t| !t.is_empty()));
+        }
+    }
+    take_from_subprotocols(headers)
+}
+
+fn take_from_subprotocols(headers: &mut HeaderMap) -> Result<Option<String>, ()> {
+    let shown = headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).into_iter();
+    let words = shown.filter_map(|v| v.to_str().ok()).flat_map(|v| v.split(',')).map(str::trim);
+    let (tokens, rest): (Vec<&str>, Vec<&str>) = words.partition(|w| w.starts_with(SUBPROTOCOL));
+    let Some(encoded) = tokens.first().and_then(|t| t.strip_prefix(SUBPROTOCOL)) else {
+        return Ok(None);
+    };
+    // One token, and a protocol to speak beside it.
+    if tokens.len() > 1 || rest.is_empty() {
+        return Err(());
+    }
+    let bytes = URL_SAFE_NO_PAD.decode(encoded).map_err(|_| ())?;
+    let token = String::from_utf8(bytes).map_err(|_| ())?;
+    let rest = HeaderValue::from_str(&rest.join(",")).map_err(|_| ())?;
+    headers.insert(header::SEC_WEBSOCKET_PROTOCOL, rest);
+    Ok(Some(token))
+}
+
+/// Authenticates bearer tokens: those of service accounts, join tokens, and those of external providers.
+pub struct Authenticator {
+    /// The keys that verify service account tokens.
+    pub keys: Keyring,
+    /// The store, which has the objects that tokens are bound to.
+    pub storage: Storage,
+    /// The OIDC issuers and the token review webhook.
+    pub users: Users,
+    /// The client that calls them.
+    pub webhooks: Arc<WebhookClient>,
+}
+
+impl Authenticator {
+    /// Who shows a token, and for which of the audiences it is good. `why` it is not goes to the log and
+    /// to who may review tokens, never to who showed it.
+    ///
+    /// # Errors
+    /// 503 if this member can't know; else the inner error says why the token is not believed.
+    pub async fn identify(
+        &self,
+        token: &str,
+        audiences: &[String],
+    ) -> Result<Result<(Identity, Vec<String>), String>, ApiError> {
+        let keys = self.keys.now();
+        let own = [keys.token_key.issuer().to_owned()];
+        let audiences = if audiences.is_empty() { &own[..] } else { audiences };
+        if let Some(claims) = keys.verify(token) {
+            let now = Timestamp::now().as_second();
+            let known = service_account::identify(
+                token,
+                &claims,
+                &own[0],
+                audiences,
+                &self.storage.view(),
+                now,
+            );
+            if known.is_ok() {
+                return Ok(known);
+            }
+            // What it is bound to may have been made at another member a moment ago.
+            let view = self.storage.fresh_view().await?;
+            return Ok(service_account::identify(token, &claims, &own[0], audiences, &view, now));
+        }
+        // A token for joining is shown to no webhook, with the CA's hash behind it or without.
+        if !token.split(':').next().is_some_and(join_token::looks_like_token) {
+            return Ok(
+                Box::pin(self.users.identify(&self.webhooks, token, audiences, &own[0])).await
+            );
+        }
+        let view = match join_token::looks_like_token(token) && audiences.contains(&own[0]) {
+            true => self.storage.fresh_view().await?,
+            false => return Ok(Err("invalid bearer token".into())),
+        };
+        let bearer = join_token::bearer_of(&view, token, Timestamp::now());
+        Ok(bearer.map(|identity| (identity, own.to_vec())).ok_or("invalid bearer token".into()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn headers(list: &[(header::HeaderName, &'static str)]) -> HeaderMap {
+        let list = list.iter().map(|(k, v)| (k.clone(), HeaderValue::from_static(v)));
+        list.collect()
+    }
+
+    #[test]
+    fn tokens_in_headers() {
+        for (text, token) in [
+            ("Bearer abc", Some("abc")),
+            ("bearer  abc", Some("abc")),
+            ("Bearer", None),
+            ("Basic abc", None),
+        ] {
+            let mut headers = headers(&[(header::AUTHORIZATION, text)]);
+            assert_eq!(take_token(&mut headers).unwrap().as_deref(), token, "{text}");
+            assert_eq!(headers.is_empty(), text != "Basic abc", "{text}");
+        }
+    }
+
+    #[test]
+    fn tokens_in_subprotocols() {
+        let of = |text| headers(&[(header::SEC_WEBSOCKET_PROTOCOL, text)]);
+        let mut good = of("base64url.bearer.authorization.k8s.io.YWJj, v4.channel.k8s.io");
+        assert_eq!(take_token(&mut good).unwrap().as_deref(), Some("abc"));
+        assert_eq!(good[header::SEC_WEBSOCKET_PROTOCOL], "v4.channel.k8s.io");
+        for bad in [
+            "base64url.bearer.authorization.k8s.io.YWJj",
+            "base64url.bearer.authorization.k8s.io.!, v4.channel.k8s.io",
+            "base64url.bearer.authorization.k8s.io.YQ, base64url.bearer.authorization.k8s.io.Yg, v4",
+        ] {
+            assert!(take_token(&mut of(bad)).is_err(), "{bad}");
+        }
+        assert_eq!(take_token(&mut of("v4.channel.k8s.io")), Ok(None));
+    }
+}

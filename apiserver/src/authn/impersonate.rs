@@ -1,0 +1,167 @@
+//! Acting as somebody else, for who has the verb `impersonate` on him.
+
+use crate::authz::Attributes;
+use crate::http::query::percent_decode;
+use crate::identity::{
+    ANONYMOUS, AUTHENTICATED, Identity, UNAUTHENTICATED, service_account_groups,
+};
+use http::HeaderMap;
+use rkube_api::ApiError;
+use std::collections::BTreeMap;
+
+const USER: &str = "impersonate-user";
+const GROUP: &str = "impersonate-group";
+const UID: &str = "impersonate-uid";
+const EXTRA: &str = "impersonate-extra-";
+const AUTHENTICATION: &str = "authentication.k8s.io";
+
+/// Whom a request asks to act as.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Wish {
+    user: String,
+    groups: Vec<String>,
+    uid: String,
+    extra: BTreeMap<String, Vec<String>>,
+}
+
+impl Wish {
+    /// Takes the wish out of a request's headers; None if there is none.
+    ///
+    /// # Errors
+    /// 500, as upstream, for groups and the like without a user.
+    pub fn take(headers: &mut HeaderMap) -> Result<Option<Self>, ApiError> {
+        let all = |headers: &HeaderMap, name: &str| -> Vec<String> {
+            let values = headers.get_all(name).into_iter();
+            values.map(|v| String::from_utf8_lossy(v.as_bytes()).into_owned()).collect()
+        };
+        let mut wish = Wish {
+            user: all(headers, USER).into_iter().next().unwrap_or_default(),
+            groups: all(headers, GROUP),
+            uid: all(headers, UID).into_iter().next().unwrap_or_default(),
+            extra: BTreeMap::new(),
+        };
+        let names: Vec<String> = headers
+            .keys()
+            .map(|name| name.as_str().to_owned())
+            .filter(|name| name.starts_with("impersonate-"))
+            .collect();
+        for name in names {
+            if let Some(key) = name.strip_prefix(EXTRA) {
+                let key = percent_decode(key, false).unwrap_or_else(|| key.to_owned());
+                wish.extra.entry(key.to_lowercase()).or_default().extend(all(headers, &name));
+            }
+            headers.remove(&name);
+        }
+        if !wish.user.is_empty() {
+            return Ok(Some(wish));
+        }
+        if wish == Wish::default() {
+            return Ok(None);
+        }
+        Err(ApiError::internal(
+            "requested impersonation of groups, a uid or extra fields without impersonating a user",
+        ))
+    }
+
+    /// All that must be allowed, with the verb `impersonate`.
+    pub fn asked(&self) -> Vec<Attributes<'_>> {
+        let of = |group, resource, name| Attributes {
+            is_resource: true,
+            verb: "impersonate",
+            group,
+            resource,
+            name,
+            ..Attributes::default()
+        };
+        let account = self.user.strip_prefix("system:serviceaccount:");
+        let user = match account.and_then(|a| a.split_once(':')) {
+            Some((namespace, name)) => Attributes { namespace, ..of("", "serviceaccounts", name) },
+            None => of("", "users", &self.user),
+        };
+        let groups = self.groups.iter().map(|g| of("", "groups", g));
+        let uid = Some(self.uid.as_str()).filter(|u| !u.is_empty());
+        let uid = uid.map(|u| of(AUTHENTICATION, "uids", u));
+        let extra = self.extra.iter().flat_map(|(key, values)| {
+            values.iter().map(move |value| Attributes {
+                subresource: key,
+                ..of(AUTHENTICATION, "userextras", value)
+            })
+        });
+        std::iter::once(user).chain(groups).chain(uid).chain(extra).collect()
+    }
+
+    /// Who acts from now on.
+    pub fn granted(self) -> Identity {
+        let mut groups = self.groups;
+        if groups.is_empty() {
+            groups = service_account_groups(&self.user);
+        }
+        // As upstream: who asks for one of the two groups of everybody is in that one alone.
+        let always = if self.user == ANONYMOUS { UNAUTHENTICATED } else { AUTHENTICATED };
+        if !groups.iter().any(|g| g == AUTHENTICATED || g == UNAUTHENTICATED) {
+            groups.push(always.into());
+        }
+        Identity { user: self.user, groups, uid: self.uid, extra: self.extra }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use http::{HeaderName, HeaderValue};
+
+    fn take(list: &[(&'static str, &'static str)]) -> Result<Option<Wish>, ApiError> {
+        let mut headers = HeaderMap::new();
+        for (name, value) in list {
+            headers.append(HeaderName::from_static(name), HeaderValue::from_static(value));
+        }
+        let wish = Wish::take(&mut headers);
+        assert!(headers.is_empty(), "{headers:?}");
+        wish
+    }
+
+    #[test]
+    fn whom_headers_name() {
+        assert_eq!(take(&[]), Ok(None));
+        for alone in [(GROUP, "system:masters"), (UID, "u"), ("impersonate-extra-a", "b")] {
+            assert_eq!(take(&[alone]).unwrap_err().reason.code(), 500, "{alone:?}");
+        }
+        let wish = take(&[
+            (USER, "jane"),
+            (GROUP, "a"),
+            (GROUP, "b"),
+            (UID, "u"),
+            ("impersonate-extra-x%2fy", "1"),
+        ]);
+        let wish = wish.unwrap().unwrap();
+        let asked: Vec<String> = wish
+            .asked()
+            .iter()
+            .map(|a| format!("{}/{}/{} {}", a.group, a.resource, a.subresource, a.name))
+            .collect();
+        assert_eq!(
+            asked,
+            [
+                "/users/ jane",
+                "/groups/ a",
+                "/groups/ b",
+                "authentication.k8s.io/uids/ u",
+                "authentication.k8s.io/userextras/x/y 1",
+            ]
+        );
+        let jane = wish.granted();
+        assert_eq!(jane.groups, ["a", "b", AUTHENTICATED]);
+        assert_eq!((jane.uid.as_str(), jane.extra["x/y"].len()), ("u", 1));
+    }
+
+    #[test]
+    fn service_accounts_and_strangers() {
+        let wish = take(&[(USER, "system:serviceaccount:ns:sa")]).unwrap().unwrap();
+        let asked = wish.asked()[0];
+        assert_eq!((asked.resource, asked.namespace, asked.name), ("serviceaccounts", "ns", "sa"));
+        let groups = wish.granted().groups;
+        assert_eq!(groups, ["system:serviceaccounts", "system:serviceaccounts:ns", AUTHENTICATED]);
+        let nobody = take(&[(USER, ANONYMOUS)]).unwrap().unwrap().granted();
+        assert_eq!(nobody.groups, [UNAUTHENTICATED]);
+    }
+}

@@ -1,0 +1,241 @@
+//! The tokens with which nodes and members join, as their Secrets have them.
+//!
+//! A token is `<id>.<secret>`, kept as a Secret of type `bootstrap.kubernetes.io/token` in
+//! kube-system, mostly with an end. One whose Secret has the role `any` also buys membership in the
+//! control plane; a Secret that says nothing is for nodes.
+
+use crate::identity::{AUTHENTICATED, Identity, unauthorized};
+use crate::storage::Storage;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use http::{HeaderMap, header};
+use jiff::Timestamp;
+use rkube_api::ApiError;
+use rkube_store::{Key, View};
+use serde::Deserialize;
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// Length of a token's id.
+pub const ID: usize = 6;
+/// Length of a token's secret: 165 bits.
+pub const SECRET: usize = 32;
+/// Where the Secrets lie.
+pub const NAMESPACE: &str = "kube-system";
+/// The entry of a token's Secret that names the one node that it is for.
+pub const NODE: &str = "node-name";
+/// The type of the Secrets that hold tokens.
+pub const TOKEN_TYPE: &str = "bootstrap.kubernetes.io/token";
+
+/// What a token is good for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum TokenRole {
+    /// Nodes and members of the control plane.
+    #[default]
+    Any,
+    /// Nodes.
+    Node,
+}
+
+impl TokenRole {
+    /// As the Secret says it.
+    pub fn name(self) -> &'static str {
+        match self {
+            TokenRole::Any => "any",
+            TokenRole::Node => "node",
+        }
+    }
+}
+
+/// The name of the Secret of the token with this id.
+pub fn secret_name(id: &str) -> String {
+    format!("bootstrap-token-{id}")
+}
+
+/// The id in a token; empty if there is none.
+pub fn token_id(token: &str) -> &str {
+    token.split('.').next().filter(|id| id.len() == ID).unwrap_or("")
+}
+
+/// Whether a text has the form of a token: id, point, secret.
+pub fn looks_like_token(token: &str) -> bool {
+    let fits = |part: &str| part.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
+    let parts = token.split_once('.');
+    parts.is_some_and(|(id, secret)| {
+        id.len() == ID && (16..=SECRET).contains(&secret.len()) && fits(id) && fits(secret)
+    })
+}
+
+/// The Secret that a token names by its id, and the token's own secret.
+fn secret_of<'a>(view: &View, token: &'a str) -> Option<(Value, &'a str)> {
+    // What follows a colon is the hash that the node has checked already.
+    let token = token.split(':').next().unwrap_or("");
+    let (id, secret) = token.split_once('.').filter(|_| looks_like_token(token))?;
+    let object = view.get(&Key::new("secrets", NAMESPACE, &secret_name(id)))?;
+    let value: Value = serde_json::from_slice(&object.json()).ok()?;
+    let same_id = data(&value, "token-id").is_some_and(|known| known == id);
+    (same_id && !object.header.terminating).then_some((value, secret))
+}
+
+/// What a token allows.
+pub struct Grant {
+    pub role: TokenRole,
+    pub node: String,
+}
+
+/// What a token allows that is known, meant for joining and not at its end.
+pub fn grant_of(view: &View, token: &str, now: Timestamp) -> Option<Grant> {
+    let (object, secret) = secret_of(view, token)?;
+    let role = role_in(&object, secret, now)?;
+    Some(Grant { role, node: data(&object, NODE).unwrap_or_default() })
+}
+
+/// What the token of a request is good for. It may have been made at another member a moment ago,
+/// so everything acknowledged is looked at.
+///
+/// # Errors
+/// 401 if it is good for nothing, 503 without a leader.
+pub async fn check_token(storage: &Storage, headers: &HeaderMap) -> Result<TokenRole, ApiError> {
+    Ok(check_grant(storage, headers).await?.role)
+}
+
+/// What the token of a request allows, as [`check_token`].
+///
+/// # Errors
+/// 401 if it is good for nothing, 503 without a leader.
+pub async fn check_grant(storage: &Storage, headers: &HeaderMap) -> Result<Grant, ApiError> {
+    let shown = headers.get(header::AUTHORIZATION).and_then(|v| v.to_str().ok());
+    let token = shown.and_then(|v| v.strip_prefix("Bearer ")).unwrap_or("");
+    let view = storage.fresh_view().await?;
+    grant_of(&view, token, Timestamp::now()).ok_or_else(|| {
+        tracing::warn!(token_id = token_id(token), "a join with a token that is not valid");
+        unauthorized()
+    })
+}
+
+/// Who shows a token that is good for authentication.
+pub fn bearer_of(view: &View, token: &str, now: Timestamp) -> Option<Identity> {
+    let (object, secret) = secret_of(view, token)?;
+    role_in(&object, secret, now)?;
+    let groups = data(&object, "auth-extra-groups").unwrap_or_default();
+    let groups: Vec<String> =
+        groups.split(',').filter(|g| !g.is_empty()).map(str::to_owned).collect();
+    if !groups.iter().all(|g| is_bootstrap_group(g)) {
+        return None;
+    }
+    Some(bootstrap_identity(token_id(token), groups))
+}
+
+/// Who shows a bootstrap token with this id, in these groups beside his own.
+fn bootstrap_identity(id: &str, groups: Vec<String>) -> Identity {
+    let own = ["system:bootstrappers".to_owned()].into_iter();
+    let groups = own.chain(groups).chain([AUTHENTICATED.to_owned()]).collect();
+    let user = format!("system:bootstrap:{id}");
+    Identity { user, groups, uid: String::new(), extra: BTreeMap::new() }
+}
+
+/// No token may put anybody into a group that means something else.
+fn is_bootstrap_group(group: &str) -> bool {
+    group.strip_prefix("system:bootstrappers:").is_some_and(|rest| {
+        let known =
+            |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b':' | b'-');
+        rest.len() <= 256
+            && rest.bytes().all(known)
+            && rest.bytes().last().is_some_and(|b| b.is_ascii_lowercase() || b.is_ascii_digit())
+    })
+}
+
+/// The role that a Secret gives to who shows the token's secret at a time.
+fn role_in(object: &Value, secret: &str, now: Timestamp) -> Option<TokenRole> {
+    let data = |key: &str| data(object, key);
+    let alive = data("expiration")
+        .is_none_or(|until| until.parse::<Timestamp>().is_ok_and(|until| now < until));
+    let good = object["type"] == TOKEN_TYPE
+        && data("usage-bootstrap-authentication").as_deref() == Some("true")
+        && data("token-secret").is_some_and(|known| same(known.as_bytes(), secret.as_bytes()))
+        && alive;
+    good.then(|| match data("role").as_deref() {
+        Some("any") => TokenRole::Any,
+        _ => TokenRole::Node,
+    })
+}
+
+/// The text in a Secret's entry.
+fn data(secret: &Value, key: &str) -> Option<String> {
+    let bytes = STANDARD.decode(secret["data"][key].as_str()?).ok()?;
+    String::from_utf8(bytes).ok()
+}
+
+/// When a token ends, in seconds since 1970; None if it does not or can't be read.
+pub fn end_of_token(secret: &Value) -> Option<i64> {
+    let until: Timestamp = data(secret, "expiration")?.parse().ok()?;
+    Some(until.as_second())
+}
+
+/// Compares in a time that depends on the lengths alone.
+fn same(a: &[u8], b: &[u8]) -> bool {
+    a.len() == b.len() && a.iter().zip(b).fold(0u8, |d, (x, y)| d | (x ^ y)) == 0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn tokens_have_roles() {
+        let secret = |extra: Value| {
+            let b64 = |text: &str| STANDARD.encode(text);
+            let mut object = json!({"type": TOKEN_TYPE, "data": {
+                "token-secret": b64("s"), "usage-bootstrap-authentication": b64("true"),
+                "expiration": b64("2030-01-01T00:00:00Z")}});
+            for (key, value) in extra.as_object().into_iter().flatten() {
+                object["data"][key] = b64(value.as_str().unwrap_or("")).into();
+            }
+            object
+        };
+        let now: Timestamp = "2029-01-01T00:00:00Z".parse().unwrap();
+        let role = |extra: Value| role_in(&secret(extra), "s", now);
+        assert_eq!(role(json!({"role": "any"})), Some(TokenRole::Any));
+        assert_eq!(role(json!({"role": "node"})), Some(TokenRole::Node));
+        assert_eq!(role(json!({})), Some(TokenRole::Node));
+        assert_eq!(role(json!({"role": "everything"})), Some(TokenRole::Node));
+        assert_eq!(role(json!({"expiration": "2028-01-01T00:00:00Z"})), None);
+        assert_eq!(role(json!({"usage-bootstrap-authentication": "false"})), None);
+        assert_eq!(role_in(&secret(json!({"role": "any"})), "t", now), None);
+    }
+
+    #[test]
+    fn forms_of_tokens_and_groups() {
+        assert!(looks_like_token("abcdef.0123456789abcdef"));
+        let long = "a".repeat(33);
+        for bad in [
+            "",
+            "abcdef",
+            "abcdef.0123",
+            "ABCDEF.0123456789abcdef",
+            "abcdef.0123456789abcde.",
+            &format!("abcdef.{long}"),
+        ] {
+            assert!(!looks_like_token(bad), "{bad}");
+        }
+        assert!(is_bootstrap_group("system:bootstrappers:kubeadm:default-node-token"));
+        for bad in [
+            "system:masters",
+            "system:bootstrappers",
+            "system:bootstrappers:",
+            "system:bootstrappers:A",
+            "system:bootstrappers:a-",
+        ] {
+            assert!(!is_bootstrap_group(bad), "{bad}");
+        }
+    }
+
+    #[test]
+    fn secrets_are_compared_whole() {
+        assert!(same(b"abc", b"abc"));
+        assert!(!same(b"abc", b"abd"));
+        assert!(!same(b"abc", b"ab"));
+    }
+}

@@ -1,0 +1,201 @@
+//! An issuer of OpenID Connect: its keys, found by discovery, and the users that its tokens stand for.
+
+use super::configuration::{Authenticator, Configuration, KIND, VERSIONS};
+use super::jwt::Jwt;
+use super::mapping::Mapping;
+use crate::config::file::{self, each, require};
+use crate::identity::Identity;
+use crate::outbound::webhook_client::{Credentials, Target, WebhookClient, tls_config};
+use jiff::Timestamp;
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+use tokio::sync::{Notify, watch};
+use tokio::time::timeout;
+
+/// So long a key that the issuer has withdrawn may still count.
+const REFRESH: Duration = Duration::from_secs(300);
+/// Between two looks at least, whatever tokens strangers show.
+const PAUSE: Duration = Duration::from_secs(1);
+const DEADLINE: Duration = Duration::from_secs(10);
+
+/// One entry of the configuration's `jwt`.
+pub struct Issuer {
+    url: String,
+    discovery: Target,
+    ca_pem: String,
+    audiences: Vec<String>,
+    mapping: Mapping,
+    keys: watch::Sender<Keys>,
+    /// A token came that none of the keys has signed.
+    missed: Notify,
+}
+
+#[derive(Default)]
+struct Keys {
+    /// They stay while the issuer is away.
+    known: Vec<Value>,
+    /// When the last look began, and why it failed.
+    looked: Option<Instant>,
+    fault: Option<String>,
+}
+
+impl Issuer {
+    /// Those of an `AuthenticationConfiguration`.
+    pub fn all(text: &str) -> Result<Vec<Self>, String> {
+        let file: Configuration = file::of_kind(text, KIND, &VERSIONS)?;
+        require(
+            file.anonymous.is_none(),
+            "anonymous: not supported; strangers get health, version and the CA's certificate, and nothing else",
+        )?;
+        let mut urls = BTreeSet::new();
+        each("jwt", &file.jwt, |spec| {
+            require(urls.insert(&spec.issuer.url), "issuer.url: stands twice")?;
+            Issuer::new(spec)
+        })
+    }
+
+    fn new(spec: &Authenticator) -> Result<Self, String> {
+        let issuer = &spec.issuer;
+        let (url, ca_pem, audiences) =
+            (&issuer.url, &issuer.certificate_authority, &issuer.audiences);
+        require(
+            issuer.egress_selector_type.is_empty(),
+            "issuer.egressSelectorType: not supported",
+        )?;
+        tls_config(ca_pem.as_bytes(), None)
+            .map_err(|why| format!("issuer.certificateAuthority: {why}"))?;
+        https(url, ca_pem).map_err(|why| format!("issuer.url: {why}"))?;
+        require(!url.contains(['?', '#']), "issuer.url: may have no query and no fragment")?;
+        require(
+            !audiences.is_empty() && !audiences.contains(&String::new()),
+            "issuer.audiences: at least one is required, and none may be empty",
+        )?;
+        require(
+            matches!(
+                (issuer.audience_match_policy.as_str(), audiences.len()),
+                ("MatchAny", _) | ("", 1)
+            ),
+            "issuer.audienceMatchPolicy: must be MatchAny, or left out with one audience",
+        )?;
+        let discovery = match issuer.discovery_url.as_str() {
+            "" => format!("{}/.well-known/openid-configuration", url.trim_end_matches('/')),
+            given => given.into(),
+        };
+        Ok(Issuer {
+            url: url.clone(),
+            discovery: https(&discovery, ca_pem)
+                .map_err(|why| format!("issuer.discoveryURL: {why}"))?,
+            ca_pem: ca_pem.clone(),
+            audiences: audiences.clone(),
+            mapping: Mapping::new(spec)?,
+            keys: watch::Sender::default(),
+            missed: Notify::new(),
+        })
+    }
+
+    /// Whether a token claims to be this one's.
+    pub fn is_named_in(&self, jwt: &Jwt<'_>) -> bool {
+        jwt.claims["iss"] == self.url
+    }
+
+    /// The user of such a token, or why there is none.
+    pub async fn identify(&self, jwt: &Jwt<'_>) -> Result<Identity, String> {
+        let (came, algorithm) = (Instant::now(), jwt.algorithm()?);
+        jwt.check(&self.audiences, Timestamp::now().as_duration().as_secs_f64())?;
+        let is_signed = |keys: &Keys| jwt.is_signed(algorithm, &keys.known);
+        if !is_signed(&self.keys.borrow()) {
+            // The key may be new. Only a look that began after the token came can say that it is not.
+            self.missed.notify_one();
+            let is_settled = |keys: &Keys| keys.looked > Some(came) || is_signed(keys);
+            let _ = timeout(DEADLINE, self.keys.subscribe().wait_for(is_settled)).await;
+            let keys = self.keys.borrow();
+            let why = keys.fault.as_deref().unwrap_or("no key of the issuer has signed the token");
+            require(is_signed(&keys), why)?;
+        }
+        self.mapping.identity(&jwt.claims)
+    }
+
+    /// Looks for its keys now, from time to time, and whenever one is missed.
+    pub async fn follow_keys(&self, client: &WebhookClient) {
+        loop {
+            let looked = Some(Instant::now());
+            match self.fetch_keys(client).await {
+                Ok(known) => drop(self.keys.send_replace(Keys { known, looked, fault: None })),
+                Err(why) => {
+                    tracing::warn!(issuer = self.url, why, "fetching an issuer's keys failed");
+                    self.keys.send_modify(|keys| (keys.looked, keys.fault) = (looked, Some(why)));
+                }
+            }
+            tokio::time::sleep(PAUSE).await;
+            let _ = timeout(REFRESH, self.missed.notified()).await;
+        }
+    }
+
+    async fn fetch_keys(&self, client: &WebhookClient) -> Result<Vec<Value>, String> {
+        let found =
+            get(client, &self.discovery).await.map_err(|why| format!("discovery: {why}"))?;
+        if found["issuer"] != self.url {
+            return Err(format!("discovery: it is of the issuer {}", found["issuer"]));
+        }
+        let of_keys = |why| format!("jwks_uri: {why}");
+        let place =
+            https(found["jwks_uri"].as_str().unwrap_or(""), &self.ca_pem).map_err(of_keys)?;
+        let set = get(client, &place).await.map_err(of_keys)?;
+        set["keys"].as_array().cloned().ok_or_else(|| of_keys("there are no keys".into()))
+    }
+}
+
+fn https(url: &str, ca_pem: &str) -> Result<Target, String> {
+    require(url.starts_with("https://"), "a URL of https is required")?;
+    Target::at(url, ca_pem, Credentials::default())
+}
+
+async fn get(client: &WebhookClient, target: &Target) -> Result<Value, String> {
+    let bytes = client.fetch(target, None, DEADLINE).await.map_err(|e| e.to_string())?;
+    serde_json::from_slice(&bytes).map_err(|_| "the answer is no JSON".into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn what_can_not_be_carried_out_is_refused_by_name() {
+        let ca = rcgen::generate_simple_self_signed([]).unwrap().cert.pem();
+        let good = json!({
+            "issuer": {"url": "https://localhost", "audiences": ["a"], "certificateAuthority": ca},
+            "claimMappings": {"username": {"expression": "claims.sub"}},
+        });
+        let fault = |change: &str| {
+            let mut jwt = good.clone();
+            json_patch::merge(&mut jwt, &serde_yaml::from_str(change).unwrap());
+            let file = json!({"apiVersion": VERSIONS[0], "kind": KIND, "jwt": [jwt]});
+            Issuer::all(&file.to_string()).err()
+        };
+        let email = "claimMappings: {username: {expression: claims.email}}";
+        let verified = "claimValidationRules:\n- expression: claims.?email_verified.orValue(true)";
+        assert_eq!(fault(&format!("{email}\n{verified}")), None);
+        for (change, why) in [
+            (email, "must read claims.email_verified"),
+            ("issuer: {url: 'http://localhost'}", "issuer.url: a URL of https"),
+            ("issuer: {audiences: []}", "issuer.audiences"),
+            ("issuer: {audiences: [a, b]}", "issuer.audienceMatchPolicy"),
+            ("issuer: {certificateAuthority: x}", "issuer.certificateAuthority"),
+            ("issuer: {egressSelectorType: cluster}", "issuer.egressSelectorType"),
+            ("claimMappings: null", "username: required"),
+            ("claimMappings: {groups: {claim: g}}", "groups: claim needs a prefix"),
+            ("claimMappings: {uid: {expression: '1'}}", "uid: must evaluate to string"),
+            ("claimMappings: {extra: [{key: a.k8s.io/b}]}", "extra[0].key: the domain"),
+            ("claimValidationRule: []", "unknown field `claimValidationRule`"),
+            ("claimValidationRules: [{}]", "claimValidationRules[0].claim"),
+            ("userValidationRules: [{expression: user.name}]", "undefined field 'name'"),
+        ] {
+            let error = fault(change).expect(change);
+            assert!(error.starts_with("jwt[0]") && error.contains(why), "{error}");
+        }
+        let file = json!({"apiVersion": VERSIONS[0], "kind": KIND, "anonymous": {}});
+        assert!(Issuer::all(&file.to_string()).is_err_and(|why| why.starts_with("anonymous")));
+    }
+}

@@ -1,0 +1,123 @@
+//! Signed tokens of others (RFC 7515, 7519) and the keys that they are held against (RFC 7517). Pure.
+
+use crate::config::file::require;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use ring::signature::{
+    self, EcdsaVerificationAlgorithm, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey,
+};
+use rkube_transport::crypto::verify_es512;
+use serde_json::Value;
+
+/// Seconds by which an issuer's clock may be ahead, as upstream.
+const LEEWAY: f64 = 300.0;
+
+/// A token taken apart; nothing in it is believed yet.
+pub struct Jwt<'a> {
+    head: Value,
+    pub claims: Value,
+    signed: &'a str,
+    signature: Vec<u8>,
+}
+
+/// Those with public keys alone: by `none` or `HS256` anybody could sign.
+#[derive(Clone, Copy)]
+pub enum Algorithm {
+    Rsa(&'static RsaParameters),
+    /// With the name of its curve.
+    Ecdsa(&'static str, &'static EcdsaVerificationAlgorithm),
+    /// ECDSA on P-521, which ring lacks.
+    Es512,
+}
+
+impl<'a> Jwt<'a> {
+    /// None if it is no JWT.
+    pub fn parse(token: &'a str) -> Option<Self> {
+        let (signed, signature) = token.rsplit_once('.')?;
+        let (head, claims) = signed.split_once('.')?;
+        let json = |part| serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok();
+        let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
+        Some(Jwt { head: json(head)?, claims: json(claims)?, signed, signature })
+    }
+
+    /// How it says that it is signed.
+    pub fn algorithm(&self) -> Result<Algorithm, String> {
+        require(self.head["crit"].is_null(), "critical headers are not supported")?;
+        Ok(match self.head["alg"].as_str().unwrap_or("") {
+            "RS256" => Algorithm::Rsa(&signature::RSA_PKCS1_2048_8192_SHA256),
+            "RS384" => Algorithm::Rsa(&signature::RSA_PKCS1_2048_8192_SHA384),
+            "RS512" => Algorithm::Rsa(&signature::RSA_PKCS1_2048_8192_SHA512),
+            "PS256" => Algorithm::Rsa(&signature::RSA_PSS_2048_8192_SHA256),
+            "PS384" => Algorithm::Rsa(&signature::RSA_PSS_2048_8192_SHA384),
+            "PS512" => Algorithm::Rsa(&signature::RSA_PSS_2048_8192_SHA512),
+            "ES256" => Algorithm::Ecdsa("P-256", &signature::ECDSA_P256_SHA256_FIXED),
+            "ES384" => Algorithm::Ecdsa("P-384", &signature::ECDSA_P384_SHA384_FIXED),
+            "ES512" => Algorithm::Es512,
+            other => return Err(format!("the algorithm {other:?} is not supported")),
+        })
+    }
+
+    /// Whether it is for one of the audiences, at this second.
+    pub fn check(&self, audiences: &[String], now: f64) -> Result<(), String> {
+        let named = &self.claims["aud"];
+        let named = named.as_array().map_or(std::slice::from_ref(named), Vec::as_slice);
+        let is_ours = audiences.iter().any(|ours| named.iter().any(|audience| audience == ours));
+        require(is_ours, "the token is for another audience")?;
+        let end = self.claims["exp"].as_f64().ok_or("the token has no expiry")?;
+        require(now < end, "the token has expired")?;
+        let start = self.claims.get("nbf").map_or(Some(now), Value::as_f64);
+        require(start.is_some_and(|start| start <= now + LEEWAY), "the token is not valid yet")
+    }
+
+    /// Whether one of these JWKs has signed it.
+    pub fn is_signed(&self, algorithm: Algorithm, keys: &[Value]) -> bool {
+        let is_meant = |key: &&Value| {
+            self.head.get("kid").is_none_or(|id| *id == key["kid"])
+                && key.get("alg").is_none_or(|name| *name == self.head["alg"])
+                && key.get("use").is_none_or(|purpose| purpose == "sig")
+        };
+        keys.iter().filter(is_meant).any(|key| self.verify(algorithm, key).is_some())
+    }
+
+    fn verify(&self, algorithm: Algorithm, key: &Value) -> Option<()> {
+        // Some issuers pad, with `=` behind or a zero in front.
+        let bytes =
+            |name: &str| URL_SAFE_NO_PAD.decode(key[name].as_str()?.trim_end_matches('=')).ok();
+        let number = |name| Some(bytes(name)?.into_iter().skip_while(|b| *b == 0).collect());
+        let signed = self.signed.as_bytes();
+        let point = || Some([vec![4], bytes("x")?, bytes("y")?].concat());
+        match algorithm {
+            Algorithm::Rsa(parameters) if key["kty"] == "RSA" => {
+                let key = RsaPublicKeyComponents::<Vec<u8>> { n: number("n")?, e: number("e")? };
+                key.verify(parameters, signed, &self.signature).ok()
+            }
+            Algorithm::Ecdsa(curve, parameters) if key["kty"] == "EC" && key["crv"] == curve => {
+                UnparsedPublicKey::new(parameters, point()?).verify(signed, &self.signature).ok()
+            }
+            Algorithm::Es512 if key["kty"] == "EC" && key["crv"] == "P-521" => {
+                verify_es512(&point()?, signed, &self.signature).then_some(())
+            }
+            _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Signed by `openssl dgst`, one token for each algorithm.
+    #[test]
+    fn signatures_of_another_program_are_verified() {
+        let samples: Value = serde_json::from_str(include_str!("signed.json")).unwrap();
+        let [keys, tokens] = ["keys", "tokens"].map(|list| samples[list].as_array().unwrap());
+        assert_eq!(tokens.len(), 9);
+        for token in tokens {
+            let mut jwt = Jwt::parse(token.as_str().unwrap()).unwrap();
+            let algorithm = jwt.algorithm().unwrap();
+            assert!(jwt.is_signed(algorithm, keys), "{}", jwt.head);
+            jwt.signed = &jwt.signed[1..];
+            assert!(!jwt.is_signed(algorithm, keys), "{}", jwt.head);
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! From the claims of a verified token to a user: rules for the claims, mappings, rules for the user. Pure.
+
+use super::configuration::{Authenticator, ClaimMapping, ClaimRule, ExtraMapping};
+use super::expression::{Expression, reads_claim};
+use crate::config::file::{each, require};
+use crate::identity::Identity;
+use rkube_api::cel::Type;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// By this the audit log tells one token of a user from another.
+const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
+
+/// What is made of one issuer's claims.
+pub struct Mapping {
+    claim_rules: Vec<Rule>,
+    username: Source,
+    groups: Source,
+    uid: Source,
+    extra: Vec<(String, Source)>,
+    user_rules: Vec<Rule>,
+}
+
+enum Rule {
+    Equals { claim: String, value: String },
+    Holds { condition: Box<Expression>, refusal: String },
+}
+
+enum Source {
+    Nothing,
+    Claim { name: String, prefix: String },
+    Expression(Box<Expression>),
+}
+
+impl Mapping {
+    /// Checks and compiles; an error begins with its field.
+    pub fn new(spec: &Authenticator) -> Result<Self, String> {
+        let mappings = &spec.claim_mappings;
+        let source = |field: &str, mapping, results: &[Type]| {
+            Source::new(mapping, field != "uid", results)
+                .map_err(|why| format!("claimMappings.{field}: {why}"))
+        };
+        let several = [Type::list(Type::String), Type::list(Type::Dyn), Type::String, Type::Null];
+        let username = source("username", &mappings.username, &[Type::String])?;
+        require(!matches!(username, Source::Nothing), "claimMappings.username: required")?;
+        check_email(spec)?;
+        let mut keys = BTreeSet::new();
+        let extra = each(
+            "claimMappings.extra",
+            &mappings.extra,
+            |ExtraMapping { key, value_expression }| {
+                check_key(key)?;
+                require(keys.insert(key), "key: stands twice")?;
+                let value = Expression::of_claims(value_expression, &several);
+                let value = value.map_err(|why| format!("valueExpression: {why}"))?;
+                Ok((key.clone(), Source::Expression(value.into())))
+            },
+        )?;
+        Ok(Mapping {
+            claim_rules: each(
+                "claimValidationRules",
+                &spec.claim_validation_rules,
+                Rule::of_claims,
+            )?,
+            username,
+            groups: source("groups", &mappings.groups, &several)?,
+            uid: source("uid", &mappings.uid, &[Type::String])?,
+            extra,
+            user_rules: each("userValidationRules", &spec.user_validation_rules, |rule| {
+                Rule::holds(Expression::of_user, &rule.expression, &rule.message)
+            })?,
+        })
+    }
+
+    /// The user, or why there is none.
+    pub fn identity(&self, claims: &Value) -> Result<Identity, String> {
+        self.claim_rules.iter().try_for_each(|rule| rule.check(claims))?;
+        if matches!(&self.username, Source::Claim { name, .. } if name == "email") {
+            let verified = claims.get("email_verified");
+            require(verified.is_none_or(|is| *is == true), "email not verified")?;
+        }
+        let user = self.username.one(claims).map_err(|why| format!("username: {why}"))?;
+        let groups = self.groups.several(claims).map_err(|why| format!("groups: {why}"))?;
+        let uid = self.uid.one(claims).map_err(|why| format!("uid: {why}"))?;
+        let mut extra = BTreeMap::new();
+        for (key, source) in &self.extra {
+            extra.insert(
+                key.clone(),
+                source.several(claims).map_err(|why| format!("{key}: {why}"))?,
+            );
+        }
+        extra.retain(|_, values| !values.is_empty());
+        extra.extend(
+            claims["jti"].as_str().map(|id| (CREDENTIAL_ID.into(), vec![format!("JTI={id}")])),
+        );
+        let made = json!({"username": user, "groups": groups, "uid": uid, "extra": extra});
+        self.user_rules.iter().try_for_each(|rule| rule.check(&made))?;
+        Ok(Identity { user, groups, uid, extra })
+    }
+}
+
+/// With many issuers anybody may enter any address as his own.
+fn check_email(spec: &Authenticator) -> Result<(), String> {
+    let username = &spec.claim_mappings.username.expression;
+    let rules = spec.claim_validation_rules.iter().map(|rule| &rule.expression);
+    let extra = spec.claim_mappings.extra.iter().map(|extra| &extra.value_expression);
+    let mut all = rules.chain(extra).chain([username]);
+    require(
+        !reads_claim(username, "email") || all.any(|source| reads_claim(source, "email_verified")),
+        "claimMappings.username: reads claims.email, so an expression must read claims.email_verified",
+    )
+}
+
+/// Keys of Kubernetes' own say such things as which node a token is bound to.
+fn check_key(key: &str) -> Result<(), String> {
+    let (domain, path) = key.split_once('/').unwrap_or_default();
+    let is_plain = key.bytes().all(|b| b.is_ascii_graphic() && !b.is_ascii_uppercase());
+    require(
+        is_plain && !domain.is_empty() && !path.is_empty(),
+        "key: a domain and a path in lower case are expected, as in example.org/team",
+    )?;
+    let is_within = |reserved: &&str| format!(".{domain}").ends_with(reserved);
+    require(![".k8s.io", ".kubernetes.io"].iter().any(is_within), "key: the domain is reserved")
+}
+
+impl Rule {
+    fn of_claims(rule: &ClaimRule) -> Result<Self, String> {
+        require(
+            rule.claim.is_empty() != rule.expression.is_empty(),
+            "claim: either this or expression is required",
+        )?;
+        if rule.expression.is_empty() {
+            require(rule.message.is_empty(), "message: only with expression")?;
+            return Ok(Rule::Equals {
+                claim: rule.claim.clone(),
+                value: rule.required_value.clone(),
+            });
+        }
+        require(rule.required_value.is_empty(), "requiredValue: only with claim")?;
+        Rule::holds(
+            |source| Expression::of_claims(source, &[Type::Bool]),
+            &rule.expression,
+            &rule.message,
+        )
+    }
+
+    fn holds(
+        compile: fn(&str) -> Result<Expression, String>,
+        source: &str,
+        message: &str,
+    ) -> Result<Self, String> {
+        Ok(Rule::Holds {
+            condition: compile(source).map_err(|why| format!("expression: {why}"))?.into(),
+            refusal: format!("validation expression '{source}' failed: {message}"),
+        })
+    }
+
+    fn check(&self, input: &Value) -> Result<(), String> {
+        match self {
+            Rule::Equals { claim, value } if input[claim] == *value => Ok(()),
+            Rule::Equals { claim, value } => Err(format!("the claim {claim} is not {value:?}")),
+            Rule::Holds { condition, refusal } => {
+                require(condition.evaluate(input)? == true, refusal)
+            }
+        }
+    }
+}
+
+impl Source {
+    fn new(mapping: &ClaimMapping, is_prefixed: bool, results: &[Type]) -> Result<Self, String> {
+        match (mapping.claim.as_str(), mapping.expression.as_str(), &mapping.prefix) {
+            (_, _, Some(_)) if !is_prefixed => Err("takes no prefix".into()),
+            ("", _, Some(_)) => Err("prefix goes only with claim".into()),
+            ("", "", None) => Ok(Source::Nothing),
+            ("", source, None) => {
+                Ok(Source::Expression(Expression::of_claims(source, results)?.into()))
+            }
+            (_, "", None) if is_prefixed => Err("claim needs a prefix, which may be \"\"".into()),
+            (name, "", prefix) => {
+                Ok(Source::Claim { name: name.into(), prefix: prefix.clone().unwrap_or_default() })
+            }
+            _ => Err("claim and expression exclude each other".into()),
+        }
+    }
+
+    /// The prefix and the value.
+    fn read(&self, claims: &Value) -> Result<(&str, Value), String> {
+        match self {
+            Source::Nothing => Ok(("", "".into())),
+            Source::Claim { name, .. }
+                if claims[name].is_null() && !claims["_claim_names"][name].is_null() =>
+            {
+                Err("distributed claims are not supported".into())
+            }
+            Source::Claim { name, prefix } => Ok((prefix, claims[name].clone())),
+            Source::Expression(expression) => Ok(("", expression.evaluate(claims)?)),
+        }
+    }
+
+    fn one(&self, claims: &Value) -> Result<String, String> {
+        let (prefix, value) = self.read(claims)?;
+        prefixed(prefix, &value)
+    }
+
+    fn several(&self, claims: &Value) -> Result<Vec<String>, String> {
+        let (prefix, value) = self.read(claims)?;
+        let all = value.as_array().map_or(std::slice::from_ref(&value), Vec::as_slice);
+        all.iter().filter(|v| !v.is_null() && *v != "").map(|v| prefixed(prefix, v)).collect()
+    }
+}
+
+/// What is empty stays so: a prefix alone is nobody's name.
+fn prefixed(prefix: &str, value: &Value) -> Result<String, String> {
+    match value.as_str() {
+        Some("") => Ok(String::new()),
+        Some(text) => Ok(format!("{prefix}{text}")),
+        None => Err(format!("a string is expected, not {value}")),
+    }
+}

@@ -1,0 +1,83 @@
+//! Users whom others vouch for: issuers of OpenID Connect, and a webhook that reviews tokens.
+
+mod configuration;
+mod expression;
+mod issuer;
+mod jwt;
+mod mapping;
+mod token_webhook;
+
+use crate::config::access::{TokenWebhookConfig, UsersConfig};
+use crate::config::file::{self, SettingsError, require};
+use crate::identity::{AUTHENTICATED, Identity, UNAUTHENTICATED};
+use crate::outbound::webhook_client::WebhookClient;
+use crate::outbound::webhook_file;
+use issuer::Issuer;
+use jwt::Jwt;
+use std::path::Path;
+use token_webhook::TokenWebhook;
+
+/// Those who vouch.
+pub struct Users {
+    issuers: Vec<Issuer>,
+    webhook: Option<TokenWebhook>,
+}
+
+impl Users {
+    /// Reads the settings. Nobody is called yet: an issuer may run in this very cluster.
+    pub fn open(config: &UsersConfig) -> Result<Self, SettingsError> {
+        let issuers = |path: &Path| file::read("authentication configuration", path, Issuer::all);
+        let webhook = |config: &TokenWebhookConfig| {
+            file::read("token webhook", &config.file, |text| {
+                TokenWebhook::new(webhook_file::parse(text, &config.file)?, config.clone())
+            })
+        };
+        Ok(Users {
+            issuers: config.authentication_file.as_deref().map_or(Ok(Vec::new()), issuers)?,
+            webhook: config.token_webhook.as_ref().map(webhook).transpose()?,
+        })
+    }
+
+    /// Whether there are keys to follow.
+    pub fn has_issuers(&self) -> bool {
+        !self.issuers.is_empty()
+    }
+
+    /// Keeps the issuers' keys fresh, for ever.
+    pub async fn follow_keys(&self, client: &WebhookClient) {
+        futures::future::join_all(self.issuers.iter().map(|i| i.follow_keys(client))).await;
+    }
+
+    /// Whose a token is and for which of the audiences it is good, or why it is not believed. `own` is
+    /// this server's audience.
+    pub async fn identify(
+        &self,
+        client: &WebhookClient,
+        token: &str,
+        audiences: &[String],
+        own: &str,
+    ) -> Result<(Identity, Vec<String>), String> {
+        let jwt = Jwt::parse(token);
+        let issued = jwt
+            .as_ref()
+            .and_then(|jwt| Some((self.issuers.iter().find(|i| i.is_named_in(jwt))?, jwt)));
+        let (mut identity, mut good_for) = match (issued, &self.webhook) {
+            (Some((issuer, jwt)), _) => {
+                (issuer.identify(jwt).await.map_err(|why| format!("oidc: {why}"))?, Vec::new())
+            }
+            (None, Some(webhook)) => webhook.review(client, token, audiences).await?,
+            (None, None) => return Err("invalid bearer token".into()),
+        };
+        // Who says nothing of audiences vouches to this server alone.
+        if good_for.is_empty() {
+            good_for.push(own.into());
+        }
+        good_for.retain(|audience| audiences.contains(audience));
+        require(!good_for.is_empty(), "the token is for other audiences")?;
+        require(!identity.user.is_empty(), "the user has no name")?;
+        if !identity.is_authenticated() && !identity.is_in(UNAUTHENTICATED) {
+            identity.groups.push(AUTHENTICATED.into());
+        }
+        Ok((identity, good_for))
+    }
+}

@@ -1,0 +1,225 @@
+//! The roles and bindings that every cluster has: upstream's, from a table, and those by which nodes
+//! get their certificates.
+
+use crate::authz::rbac::Rule;
+use rkube_api::meta::metadata_str;
+use rkube_api::registry::rbac::{RBAC, gather};
+use serde_json::{Value, json};
+
+/// The annotation of an object that is not to be brought up to date, if it says so.
+pub const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
+/// A line without indent begins an object: its kind and name (`NAMESPACE/NAME` where it has one), and
+/// behind `=` the role of a binding; `controller X` is a ClusterRole for the ServiceAccount X in
+/// kube-system, and its binding. Below a role: `into X` labels it as part of the aggregated role X,
+/// `from X` gathers those parts, `urls PATHS VERBS` and `GROUPS RESOURCES [NAMES] VERBS` are rules
+/// (`core` is the group without a name). Below a binding: `to KIND NAME`.
+const TABLE: &str = include_str!("defaults.tbl");
+const CONTROLLER: &str = "system:controller:";
+
+/// How deep the table's aggregated roles are nested: view, edit, admin.
+const DEPTH: usize = 3;
+
+/// All of them; what is put together out of others is so already.
+pub fn objects() -> Vec<Value> {
+    let mut objects = listed();
+    for _ in 0..DEPTH {
+        let mut roles: Vec<Value> =
+            objects.iter().filter(|object| object["kind"] == "ClusterRole").cloned().collect();
+        roles.sort_by(|a, b| metadata_str(a, "name").cmp(metadata_str(b, "name")));
+        for object in &mut objects {
+            if let Some(rules) = gather(object, &roles) {
+                object["rules"] = rules;
+            }
+        }
+    }
+    objects
+}
+
+fn listed() -> Vec<Value> {
+    let mut objects: Vec<Value> = Vec::new();
+    for line in TABLE.lines() {
+        let words: Vec<&str> = line.split_whitespace().collect();
+        match (line.starts_with(' '), objects.last_mut()) {
+            (true, Some(object))
+                if object["kind"].as_str().is_some_and(|k| k.ends_with("Binding"))
+                    && words[0] != "to" =>
+            {
+                // The role of a controller stands before its binding.
+                let place = objects.len() - 2;
+                detail(&mut objects[place], &words);
+            }
+            (true, Some(object)) => detail(object, &words),
+            _ => objects.extend(head(&words)),
+        }
+    }
+    objects
+}
+
+fn head(words: &[&str]) -> Vec<Value> {
+    match *words {
+        ["controller", name] => {
+            let role = format!("{CONTROLLER}{name}");
+            let mut binding = bare("ClusterRoleBinding", &role);
+            bind(&mut binding, "ClusterRole", &role);
+            detail(&mut binding, &["to", "ServiceAccount", &format!("kube-system/{name}")]);
+            vec![bare("ClusterRole", &role), binding]
+        }
+        [kind, name, "=", role] => {
+            let mut binding = bare(kind, name);
+            let (kind, role) = role.split_once('/').unwrap_or(("ClusterRole", role));
+            bind(&mut binding, kind, role);
+            vec![binding]
+        }
+        [kind, name] => vec![bare(kind, name)],
+        _ => Vec::new(),
+    }
+}
+
+fn bare(kind: &str, name: &str) -> Value {
+    let mut metadata = json!({
+        "labels": {"kubernetes.io/bootstrapping": "rbac-defaults"},
+        "annotations": {AUTOUPDATE: "true"},
+    });
+    match name.split_once('/').filter(|_| !kind.starts_with("Cluster")) {
+        Some((namespace, name)) => {
+            metadata["namespace"] = namespace.into();
+            metadata["name"] = name.into();
+        }
+        None => metadata["name"] = name.into(),
+    }
+    json!({"apiVersion": format!("{RBAC}/v1"), "kind": kind, "metadata": metadata})
+}
+
+fn bind(binding: &mut Value, kind: &str, name: &str) {
+    binding["roleRef"] = json!({"apiGroup": RBAC, "kind": kind, "name": name});
+}
+
+/// Adds to a list, which may have to be made.
+pub fn push(object: &mut Value, key: &str, item: Value) {
+    match object[key].as_array_mut() {
+        Some(list) => list.push(item),
+        None => object[key] = json!([item]),
+    }
+}
+
+fn detail(object: &mut Value, words: &[&str]) {
+    let list = |text: &str| text.split(',').map(str::to_owned).collect::<Vec<_>>();
+    let label = |role: &str| format!("{RBAC}/aggregate-to-{role}");
+    match *words {
+        ["into", role] => object["metadata"]["labels"][label(role)] = "true".into(),
+        ["from", role] => {
+            let selector = json!({"matchLabels": {label(role): "true"}});
+            object["aggregationRule"] = json!({"clusterRoleSelectors": [selector]});
+        }
+        ["to", "ServiceAccount", name] => {
+            let (namespace, name) = name.split_once('/').unwrap_or(("", name));
+            let subject = json!({"kind": "ServiceAccount", "name": name, "namespace": namespace});
+            push(object, "subjects", subject);
+        }
+        ["to", kind, name] => {
+            push(object, "subjects", json!({"apiGroup": RBAC, "kind": kind, "name": name}));
+        }
+        ["urls", urls, words] => {
+            let rule = Rule { urls: list(urls), verbs: verbs(words), ..Rule::default() };
+            push(object, "rules", rule.to_value());
+        }
+        [groups, resources, ref rest @ .., words] => {
+            let group = |g: &str| if g == "core" { String::new() } else { g.to_owned() };
+            let names = rest.first().map(|n| list(n.trim_matches(['[', ']'])));
+            let rule = Rule {
+                groups: groups.split(',').map(group).collect(),
+                resources: list(resources),
+                names: names.unwrap_or_default(),
+                verbs: verbs(words),
+                urls: Vec::new(),
+            };
+            push(object, "rules", rule.to_value());
+        }
+        _ => {}
+    }
+}
+
+fn verbs(words: &str) -> Vec<String> {
+    let mut verbs: Vec<String> = words
+        .split(',')
+        .flat_map(|word| {
+            match word {
+                "read" => &["get", "list", "watch"][..],
+                "write" => &["create", "delete", "deletecollection", "patch", "update"],
+                _ => &[],
+            }
+            .iter()
+            .map(|v| (*v).to_owned())
+            .chain(Some(word.to_owned()).filter(|w| w != "read" && w != "write"))
+        })
+        .collect();
+    verbs.sort();
+    verbs
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::authz::rbac::Rule;
+    use rkube_api::meta::metadata_str;
+
+    /// What those who may view a namespace don't get to see. These `pods` are rkube's own view of them.
+    const HIDDEN: [&str; 7] = [
+        "podtemplates",
+        "secrets",
+        "leases",
+        "rolebindings",
+        "roles",
+        "pods",
+        "csistoragecapacities",
+    ];
+
+    #[test]
+    fn who_may_view_a_namespace_sees_all_kinds_that_are_not_hidden() {
+        let objects = objects();
+        let view = objects.iter().find(|o| metadata_str(o, "name") == "view").unwrap();
+        let rules = Rule::parse_all(view);
+        let kinds = &rkube_api::registry::builtin().kinds;
+        let unseen: Vec<&str> = kinds
+            .iter()
+            .filter(|kind| kind.namespaced)
+            .filter(|kind| {
+                !rules
+                    .iter()
+                    .any(|r| r.groups.contains(&kind.group) && r.resources.contains(&kind.plural))
+            })
+            .map(|kind| kind.plural.as_str())
+            .collect();
+        assert_eq!(
+            unseen, HIDDEN,
+            "add new ones to defaults.tbl or to HIDDEN, as upstream has them"
+        );
+    }
+
+    #[test]
+    fn the_table_makes_sound_objects() {
+        let objects = objects();
+        let mut names: Vec<String> = Vec::new();
+        for object in &objects {
+            let kind = object["kind"].as_str().unwrap();
+            let kind = rkube_api::registry::builtin().kind(RBAC, "v1", kind).unwrap();
+            let faults = kind.strategy.validate(object);
+            assert!(faults.is_empty(), "{object} {faults:?}");
+            let whole = kind.kind.ends_with("Binding")
+                || object["rules"].is_array()
+                || object["aggregationRule"].is_object();
+            assert!(whole, "{object}");
+            names.push(format!("{} {}", kind.kind, metadata_str(object, "name")));
+        }
+        assert!(names.len() > 130, "{}", names.len());
+        for binding in objects.iter().filter(|o| !o["roleRef"].is_null()) {
+            let role = &binding["roleRef"];
+            let role =
+                format!("{} {}", role["kind"].as_str().unwrap(), role["name"].as_str().unwrap());
+            assert!(names.contains(&role), "{role}");
+            assert!(!binding["subjects"].as_array().unwrap().is_empty());
+        }
+        let admin = objects.iter().find(|o| metadata_str(o, "name") == "cluster-admin").unwrap();
+        assert_eq!(Rule::parse_all(admin), Rule::all());
+    }
+}

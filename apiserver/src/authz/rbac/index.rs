@@ -1,0 +1,326 @@
+//! Who holds which rules, made ready for requests.
+//!
+//! The index is made anew when a role or binding was written, told by the store's trees; objects that
+//! did not change are not parsed again. A request looks up its user and groups and parses nothing.
+
+use super::{RESOURCES, Rule};
+use crate::authz::Attributes;
+use crate::identity::Identity;
+use parking_lot::Mutex;
+use rkube_api::ApiError;
+use rkube_api::registry::rbac::RBAC;
+use rkube_store::{Key, Mark, Object, Scope, View};
+use serde_json::Value;
+use std::collections::HashMap;
+use std::sync::Arc;
+
+/// What a binding gives, and to whom.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Binding {
+    /// `ClusterRoleBinding "x" of ClusterRole "y"`
+    words: String,
+    role: RoleRef,
+    subjects: Vec<(Subject, String)>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct RoleRef {
+    kind: String,
+    name: String,
+}
+
+/// Whom a binding means; a service account is the user that it authenticates as.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+enum Subject {
+    User(String),
+    Group(String),
+}
+
+enum Parsed {
+    Role(Arc<[Rule]>),
+    Binding(Binding),
+}
+
+type ParsedObjects = HashMap<Key, (u64, Arc<Parsed>)>;
+/// A binding's place in the list, with the subject in words.
+type Held = (Arc<Parsed>, usize);
+
+/// The rules of everybody at one state of roles and bindings.
+#[derive(Default)]
+pub struct Index {
+    marks: [Mark; 4],
+    objects: ParsedObjects,
+    /// By namespace (empty: the whole cluster) and subject.
+    bindings: HashMap<String, HashMap<Subject, Vec<Held>>>,
+}
+
+/// Keeps the index of the latest state.
+#[derive(Default)]
+pub struct IndexCache {
+    latest: Mutex<Arc<Index>>,
+}
+
+impl IndexCache {
+    /// The index of a state; the last one if no role or binding was written since.
+    pub fn index(&self, view: &View) -> Arc<Index> {
+        let marks = RESOURCES.map(|resource| view.mark(resource));
+        let mut latest = self.latest.lock();
+        if !latest.marks.iter().zip(&marks).all(|(a, b)| a.is_same(b)) {
+            *latest = Arc::new(Index::make(view, marks, &latest.objects));
+        }
+        Arc::clone(&latest)
+    }
+}
+
+impl Index {
+    fn make(view: &View, marks: [Mark; 4], before: &ParsedObjects) -> Self {
+        let mut index = Index { marks, ..Index::default() };
+        for resource in RESOURCES {
+            for object in view.range(&Scope::all(resource), None) {
+                let known = before.get(&object.key).filter(|(at, _)| *at == object.revision);
+                let parsed = known.map(|(_, p)| Arc::clone(p)).unwrap_or_else(|| parse(&object));
+                index.bind(&object.key.namespace, &parsed);
+                index.objects.insert(object.key.clone(), (object.revision, parsed));
+            }
+        }
+        index
+    }
+
+    fn bind(&mut self, namespace: &str, parsed: &Arc<Parsed>) {
+        let Parsed::Binding(binding) = &**parsed else { return };
+        let held = self.bindings.entry(namespace.to_owned()).or_default();
+        for (place, (subject, _)) in binding.subjects.iter().enumerate() {
+            held.entry(subject.clone()).or_default().push((Arc::clone(parsed), place));
+        }
+    }
+
+    /// The rules of a role that a binding in a namespace refers to.
+    fn role(&self, namespace: &str, role: &RoleRef) -> Result<&Arc<[Rule]>, ApiError> {
+        let (resource, namespace, word) = match role.kind.as_str() {
+            "Role" => (RESOURCES[0], namespace, "role"),
+            _ => (RESOURCES[1], "", "clusterrole"),
+        };
+        match self.objects.get(&Key::new(resource, namespace, &role.name)).map(|(_, p)| &**p) {
+            Some(Parsed::Role(rules)) => Ok(rules),
+            _ => Err(ApiError::not_found(RBAC, word, &role.name)),
+        }
+    }
+
+    /// The rules of a role that a binding's `roleRef` names.
+    ///
+    /// # Errors
+    /// 404 without the role.
+    pub fn rules_of_role(&self, namespace: &str, role: &Value) -> Result<Arc<[Rule]>, ApiError> {
+        self.role(namespace, &RoleRef::parse(role)).cloned()
+    }
+
+    /// The bindings that mean a user, for the whole cluster and then for a namespace, each with the
+    /// subject in words and its namespace.
+    fn bindings<'a>(
+        &'a self,
+        identity: &'a Identity,
+        namespace: &'a str,
+    ) -> impl Iterator<Item = (&'a Binding, &'a str, &'a str)> {
+        let user = Subject::User(identity.user.clone());
+        let groups = identity.groups.iter().map(|g| Subject::Group(g.clone()));
+        let subjects: Vec<Subject> = std::iter::once(user).chain(groups).collect();
+        let places = std::iter::once("").chain(Some(namespace).filter(|n| !n.is_empty()));
+        places.flat_map(move |place| {
+            let here = self.bindings.get(place);
+            let held: Vec<&Held> =
+                subjects.iter().filter_map(|subject| here?.get(subject)).flatten().collect();
+            held.into_iter().filter_map(move |(parsed, at)| match &**parsed {
+                Parsed::Binding(binding) => {
+                    Some((binding, binding.subjects[*at].1.as_str(), place))
+                }
+                Parsed::Role(_) => None,
+            })
+        })
+    }
+
+    /// Decides a request.
+    ///
+    /// # Errors
+    /// Why not; empty if there is nothing to say but that no rule allows it.
+    pub fn authorize(&self, identity: &Identity, asked: &Attributes<'_>) -> Result<String, String> {
+        let mut faults: Vec<String> = Vec::new();
+        for (binding, subject, place) in self.bindings(identity, asked.namespace) {
+            match self.role(place, &binding.role) {
+                Ok(rules) if rules.iter().any(|rule| rule.allows(asked)) => {
+                    return Ok(format!("RBAC: allowed by {} to {subject}", binding.words));
+                }
+                Ok(_) => {}
+                Err(error) if faults.contains(&error.message) => {}
+                Err(error) => faults.push(error.message),
+            }
+        }
+        Err(match faults.as_slice() {
+            [] => String::new(),
+            [one] => format!("RBAC: {one}"),
+            all => format!("RBAC: [{}]", all.join(", ")),
+        })
+    }
+
+    /// All rules that a user holds in a namespace (empty: those for the whole cluster), with what
+    /// could not be found.
+    pub fn rules(&self, identity: &Identity, namespace: &str) -> (Vec<Rule>, Vec<String>) {
+        let (mut all, mut faults) = (Vec::new(), Vec::new());
+        for (binding, _, place) in self.bindings(identity, namespace) {
+            match self.role(place, &binding.role) {
+                Ok(rules) => all.extend(rules.iter().cloned()),
+                Err(error) => faults.push(error.message),
+            }
+        }
+        (all, faults)
+    }
+}
+
+#[cfg(test)]
+impl Index {
+    /// Of these roles and bindings.
+    pub fn of(objects: &[Value]) -> Self {
+        let mut index = Index::default();
+        for value in objects {
+            let plural = format!("{}s", value["kind"].as_str().unwrap().to_lowercase());
+            let text = |key| rkube_api::meta::metadata_str(value, key);
+            let key = Key::new(&format!("{plural}.{RBAC}"), text("namespace"), text("name"));
+            let parsed = Arc::new(parse_value(&key, value));
+            index.bind(&key.namespace, &parsed);
+            index.objects.insert(key, (0, parsed));
+        }
+        index
+    }
+}
+
+impl RoleRef {
+    fn parse(role: &Value) -> Self {
+        let text = |key: &str| role[key].as_str().unwrap_or("").to_owned();
+        RoleRef { kind: text("kind"), name: text("name") }
+    }
+}
+
+fn parse(object: &Object) -> Arc<Parsed> {
+    // What the store holds was checked on its way in.
+    let value: Value = serde_json::from_slice(&object.json()).unwrap_or_default();
+    Arc::new(parse_value(&object.key, &value))
+}
+
+fn parse_value(key: &Key, value: &Value) -> Parsed {
+    if *key.resource == *RESOURCES[0] || *key.resource == *RESOURCES[1] {
+        Parsed::Role(Rule::parse_all(value).into())
+    } else {
+        Parsed::Binding(binding(key, value))
+    }
+}
+
+fn binding(key: &Key, value: &Value) -> Binding {
+    let role = RoleRef::parse(&value["roleRef"]);
+    let name = match &*key.namespace {
+        "" => format!("ClusterRoleBinding {:?}", &*key.name),
+        namespace => format!("RoleBinding {:?}", format!("{}/{namespace}", key.name)),
+    };
+    let subjects = value["subjects"].as_array().into_iter().flatten();
+    Binding {
+        words: format!("{name} of {} {:?}", role.kind, role.name),
+        role,
+        subjects: subjects.filter_map(|s| subject(s, &key.namespace)).collect(),
+    }
+}
+
+fn subject(value: &Value, namespace: &str) -> Option<(Subject, String)> {
+    let text = |key: &str| value[key].as_str().unwrap_or("");
+    let (kind, name) = (text("kind"), text("name"));
+    let plain = || format!("{kind} {name:?}");
+    match kind {
+        "User" => Some((Subject::User(name.into()), plain())),
+        "Group" => Some((Subject::Group(name.into()), plain())),
+        "ServiceAccount" => {
+            let own = Some(text("namespace")).filter(|n| !n.is_empty()).unwrap_or(namespace);
+            let user = Subject::User(crate::identity::service_account_user(own, name));
+            (!own.is_empty()).then(|| (user, format!("{kind} {:?}", format!("{name}/{own}"))))
+        }
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn object(kind: &str, place: &str, rest: Value) -> Value {
+        let (namespace, name) = place.split_once('/').unwrap();
+        let mut object = json!({"kind": kind, "metadata": {"namespace": namespace, "name": name}});
+        object.as_object_mut().unwrap().extend(rest.as_object().unwrap().clone());
+        object
+    }
+
+    fn reads(resource: &str) -> Value {
+        json!({"rules": [{"apiGroups": [""], "resources": [resource], "verbs": ["get"]}]})
+    }
+
+    fn gives(role: &str, kind: &str, name: &str) -> Value {
+        let (role_kind, role) = role.split_once('/').unwrap();
+        json!({"roleRef": {"kind": role_kind, "name": role}, "subjects": [{"kind": kind, "name": name}]})
+    }
+
+    fn index() -> Index {
+        Index::of(&[
+            object("ClusterRole", "/pods", reads("pods")),
+            object("Role", "a/maps", reads("configmaps")),
+            object("ClusterRoleBinding", "/jane", gives("ClusterRole/pods", "User", "jane")),
+            object("RoleBinding", "a/team", gives("Role/maps", "Group", "team")),
+            object("RoleBinding", "a/team-pods", gives("ClusterRole/pods", "Group", "team")),
+            object("RoleBinding", "a/robot", gives("Role/maps", "ServiceAccount", "robot")),
+            object("RoleBinding", "b/stray", gives("Role/maps", "User", "jane")),
+        ])
+    }
+
+    fn ask(user: &str, group: &str, namespace: &str, resource: &str) -> Result<String, String> {
+        let who = Identity::new(user, [group.to_owned()]);
+        let asked = Attributes {
+            is_resource: true,
+            verb: "get",
+            namespace,
+            resource,
+            ..Attributes::default()
+        };
+        index().authorize(&who, &asked)
+    }
+
+    #[test]
+    fn bindings_reach_as_far_as_they_are_wide() {
+        let robot = "system:serviceaccount:a:robot";
+        let table = [
+            ("jane", "", "a", "pods", true),
+            ("jane", "", "", "pods", true),
+            ("jane", "", "a", "configmaps", false),
+            ("joe", "team", "a", "configmaps", true),
+            ("joe", "team", "a", "pods", true),
+            ("joe", "team", "b", "pods", false),
+            ("joe", "team", "", "pods", false),
+            ("team", "", "a", "pods", false),
+            ("joe", "jane", "a", "pods", false),
+            (robot, "", "a", "configmaps", true),
+            ("system:serviceaccount:b:robot", "", "a", "configmaps", false),
+            ("robot", "", "a", "configmaps", false),
+        ];
+        for (user, group, namespace, resource, allowed) in table {
+            let answer = ask(user, group, namespace, resource);
+            assert_eq!(answer.is_ok(), allowed, "{user} {group} {namespace} {resource} {answer:?}");
+        }
+    }
+
+    #[test]
+    fn reasons_are_worded_as_upstream() {
+        let yes =
+            r#"RBAC: allowed by ClusterRoleBinding "jane" of ClusterRole "pods" to User "jane""#;
+        assert_eq!(ask("jane", "", "a", "pods").unwrap(), yes);
+        let yes =
+            r#"RBAC: allowed by RoleBinding "robot/a" of Role "maps" to ServiceAccount "robot/a""#;
+        assert_eq!(ask("system:serviceaccount:a:robot", "", "a", "configmaps").unwrap(), yes);
+        let no = r#"RBAC: role.rbac.authorization.k8s.io "maps" not found"#;
+        assert_eq!(ask("jane", "", "b", "secrets").unwrap_err(), no);
+        assert_eq!(ask("joe", "", "b", "secrets").unwrap_err(), "");
+    }
+}

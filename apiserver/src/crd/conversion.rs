@@ -1,0 +1,185 @@
+//! Conversion of custom objects by a webhook: what is asked, and what is taken of the answer.
+
+use crate::ids;
+use crate::outbound::webhook_client::{Target, WebhookClient};
+use rkube_api::ApiError;
+use rkube_api::meta::{metadata_str, split_api_version};
+use rkube_api::patch::managed;
+use rkube_api::registry::custom::Webhook;
+use serde_json::{Value, json};
+use std::time::Duration;
+
+/// How long a webhook may take.
+const DEADLINE: Duration = Duration::from_secs(30);
+const GROUP: &str = "apiextensions.k8s.io";
+
+/// Puts objects in another version, in one call of the webhook.
+///
+/// # Errors
+/// 500 with what the webhook did wrong.
+pub async fn convert(
+    webhooks: &WebhookClient,
+    webhook: &Webhook,
+    mut objects: Vec<&mut Value>,
+    wanted: &str,
+) -> Result<(), ApiError> {
+    let Some(first) = objects.first() else { return Ok(()) };
+    let about = gvk(first);
+    let failed =
+        |why: String| ApiError::internal(format!("conversion webhook for {about} failed: {why}"));
+    for object in &mut objects {
+        managed::unpack(object);
+    }
+    let uid = ids::uuid();
+    let request = review(webhook, &uid, &objects, wanted).map_err(failed)?;
+    let target = Target::parse(&webhook.client_config).map_err(|e| failed(e.to_string()))?;
+    let answer = webhooks.call(&target, &request, DEADLINE).await;
+    let answer = answer.map_err(|e| failed(e.to_string()))?;
+    let converted = taken(&request, &answer, &uid).map_err(failed)?;
+    if converted.len() != objects.len() {
+        let why = format!("returned {} objects, expected {}", converted.len(), objects.len());
+        return Err(ApiError::internal(format!("conversion webhook for {about} {why}")));
+    }
+    for (index, (object, new)) in objects.into_iter().zip(converted).enumerate() {
+        let new = checked(object, new, wanted).map_err(|why| {
+            ApiError::internal(format!(
+                "conversion webhook for {about} returned invalid converted object at index {index}: {why}"
+            ))
+        })?;
+        *object = new;
+        managed::pack(object);
+    }
+    Ok(())
+}
+
+/// `stable.example.com/v1, Kind=CronTab`
+fn gvk(object: &Value) -> String {
+    let (api_version, kind) = (object["apiVersion"].as_str(), object["kind"].as_str());
+    let (group, version) = split_api_version(api_version.unwrap_or(""));
+    format!("{group}/{version}, Kind={}", kind.unwrap_or(""))
+}
+
+/// The review that is sent.
+fn review(
+    webhook: &Webhook,
+    uid: &str,
+    objects: &[&mut Value],
+    wanted: &str,
+) -> Result<Value, String> {
+    let known = |v: &&String| matches!(v.as_str(), "v1" | "v1beta1");
+    let version = webhook.review_versions.iter().find(known);
+    let version = version.ok_or("no supported conversion review versions")?;
+    Ok(json!({
+        "kind": "ConversionReview", "apiVersion": format!("{GROUP}/{version}"),
+        "request": {"uid": uid, "desiredAPIVersion": wanted, "objects": objects},
+    }))
+}
+
+/// The objects in an answer.
+fn taken(request: &Value, answer: &Value, uid: &str) -> Result<Vec<Value>, String> {
+    let response = &answer["response"];
+    if request["apiVersion"] == format!("{GROUP}/v1") {
+        let expected = format!("{GROUP}/v1, Kind=ConversionReview");
+        let got = gvk(answer);
+        if got != expected {
+            return Err(format!("expected webhook response of {expected}, got {got}"));
+        }
+        let named = response["uid"].as_str().unwrap_or("");
+        if response.is_object() && named != uid {
+            return Err(format!("expected response.uid={uid:?}, got {named:?}"));
+        }
+    }
+    if !response.is_object() {
+        return Err("no response provided".into());
+    }
+    let result = &response["result"];
+    let status = result["status"].as_str().unwrap_or("");
+    match (status, result["message"].as_str().filter(|m| !m.is_empty())) {
+        ("Success", _) => Ok(response["convertedObjects"].as_array().cloned().unwrap_or_default()),
+        (_, Some(message)) => Err(message.to_owned()),
+        (status, None) => Err(format!("response.result.status was '{status}', not 'Success'")),
+    }
+}
+
+/// A converted object, of whose metadata only labels and annotations count.
+fn checked(old: &Value, mut new: Value, wanted: &str) -> Result<Value, String> {
+    let got = new["apiVersion"].as_str().unwrap_or("");
+    if got != wanted {
+        return Err(format!("invalid groupVersion (expected {wanted}, received {got})"));
+    }
+    if old["kind"] != new["kind"] {
+        let kind = |v: &Value| v["kind"].as_str().unwrap_or("").to_owned();
+        return Err(format!("invalid kind (expected {}, received {})", kind(old), kind(&new)));
+    }
+    for key in ["name", "namespace", "uid"] {
+        let (before, after) = (metadata_str(old, key), metadata_str(&new, key));
+        if before != after {
+            return Err(format!("must have the same {key}: {before} != {after}"));
+        }
+    }
+    let mut metadata = old["metadata"].clone();
+    for key in ["labels", "annotations"] {
+        match new["metadata"].get(key).filter(|v| v.as_object().is_some_and(|m| !m.is_empty())) {
+            Some(value) => metadata[key] = value.clone(),
+            None => {
+                if let Some(map) = metadata.as_object_mut() {
+                    map.remove(key);
+                }
+            }
+        }
+    }
+    new["metadata"] = metadata;
+    Ok(new)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn object(version: &str) -> Value {
+        json!({"apiVersion": format!("a.b/{version}"), "kind": "X",
+            "metadata": {"name": "x", "uid": "1", "labels": {"a": "b"}, "generation": 3}})
+    }
+
+    #[test]
+    fn of_metadata_only_labels_and_annotations_count() {
+        let mut new = object("v2");
+        new["metadata"] = json!({"name": "x", "uid": "1", "annotations": {"c": "d"}});
+        let got = checked(&object("v1"), new, "a.b/v2").unwrap();
+        let want = json!({"name": "x", "uid": "1", "annotations": {"c": "d"}, "generation": 3});
+        assert_eq!(got["metadata"], want);
+    }
+
+    #[test]
+    fn answers_that_are_none_are_refused() {
+        let webhook = Webhook { client_config: json!({}), review_versions: vec!["v1".into()] };
+        let request = review(&webhook, "7", &[], "a.b/v2").unwrap();
+        let good = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "ConversionReview",
+            "response": {"uid": "7", "result": {"status": "Success"}, "convertedObjects": [1]}});
+        assert_eq!(taken(&request, &good, "7").unwrap(), [json!(1)]);
+        for (path, value, want) in [
+            (
+                "/kind",
+                json!("Y"),
+                "expected webhook response of apiextensions.k8s.io/v1, Kind=ConversionReview, got apiextensions.k8s.io/v1, Kind=Y",
+            ),
+            ("/response/uid", json!("8"), "expected response.uid=\"7\", got \"8\""),
+            ("/response", json!(null), "no response provided"),
+            ("/response/result", json!({"status": "Failed", "message": "no"}), "no"),
+            ("/response/result", json!({}), "response.result.status was '', not 'Success'"),
+        ] {
+            let mut bad = good.clone();
+            *bad.pointer_mut(path).unwrap() = value;
+            assert_eq!(taken(&request, &bad, "7").unwrap_err(), want);
+        }
+        for (new, want) in [
+            (object("v3"), "invalid groupVersion (expected a.b/v2, received a.b/v3)"),
+            (
+                json!({"apiVersion": "a.b/v2", "kind": "X", "metadata": {"name": "y"}}),
+                "must have the same name: x != y",
+            ),
+        ] {
+            assert_eq!(checked(&object("v1"), new, "a.b/v2").unwrap_err(), want);
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! Custom objects between the version in which they are stored and the one that a client sees.
+
+use crate::crd::conversion;
+use crate::object;
+use crate::outbound::webhook_client::WebhookClient;
+use jiff::Timestamp;
+use rkube_api::ApiError;
+use rkube_api::registry::Kind;
+use rkube_api::schema::structural;
+use rkube_store::{Event, EventKind, NewObject, Object};
+use serde_json::Value;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Stored objects as a client of the kind gets to see them: in its version, with what the schema
+/// fills and without what it does not know. Objects of kinds that are compiled in come back as they
+/// are.
+///
+/// # Errors
+/// 500 if an object can't be converted.
+pub async fn shown(
+    webhooks: &WebhookClient,
+    kind: &Kind,
+    objects: Vec<Arc<Object>>,
+) -> Result<Vec<Arc<Object>>, ApiError> {
+    let Some(custom) = &kind.custom else { return Ok(objects) };
+    let wanted = kind.api_version();
+    let mut old = Vec::new();
+    for (place, object) in objects.iter().enumerate() {
+        let json = object.json();
+        if !custom.is_current(&wanted, &json, object.revision) {
+            let value: Value = serde_json::from_slice(&json)
+                .map_err(|e| ApiError::internal(format!("decoding {:?}: {e}", object.key)))?;
+            old.push((place, value));
+        }
+    }
+    let (places, values): (Vec<usize>, Vec<Value>) = old.into_iter().unzip();
+    let converted = converted(webhooks, kind, values, &wanted).await?;
+    let mut objects = objects;
+    for (place, mut value) in places.into_iter().zip(converted) {
+        structural::prune(&custom.node, &mut value);
+        kind.strategy.default(&mut value);
+        let stored = &objects[place];
+        let new = as_seen(kind, &value, stored)?;
+        let (key, created) = (stored.key.clone(), stored.created_revision);
+        objects[place] = Arc::new(Object::place(key, &new, created, stored.revision));
+    }
+    Ok(objects)
+}
+
+fn as_seen(kind: &Kind, value: &Value, stored: &Object) -> Result<NewObject, ApiError> {
+    let header = rkube_store::Header {
+        fields: object::boxed(kind.strategy.selectable_values(value)),
+        labels: object::labels(value),
+        ..stored.header.clone()
+    };
+    NewObject::encode(value, header).map_err(ApiError::internal)
+}
+
+/// One object, as [`shown`].
+///
+/// # Errors
+/// 500 if it can't be converted.
+pub async fn shown_one(
+    webhooks: &WebhookClient,
+    kind: &Kind,
+    object: Arc<Object>,
+) -> Result<Arc<Object>, ApiError> {
+    if kind.custom.is_none() {
+        return Ok(object);
+    }
+    let mut list = shown(webhooks, kind, vec![object]).await?;
+    list.pop().ok_or_else(|| ApiError::internal("the object got lost"))
+}
+
+/// Events with their objects as [`shown`].
+///
+/// # Errors
+/// 500 if one can't be converted.
+pub async fn shown_events(
+    webhooks: &WebhookClient,
+    kind: &Kind,
+    events: Vec<Arc<Event>>,
+) -> Result<Vec<Arc<Event>>, ApiError> {
+    if kind.custom.is_none() {
+        return Ok(events);
+    }
+    let mut objects = Vec::with_capacity(2 * events.len());
+    for event in &events {
+        objects.push(Arc::clone(&event.object));
+        objects.extend(event.previous.clone());
+    }
+    let seen = shown(webhooks, kind, objects.clone()).await?;
+    if seen.iter().zip(&objects).all(|(a, b)| Arc::ptr_eq(a, b)) {
+        return Ok(events);
+    }
+    let mut seen = seen.into_iter();
+    let mut out = Vec::with_capacity(events.len());
+    for event in events {
+        let object = seen.next().unwrap_or_else(|| Arc::clone(&event.object));
+        let previous = event.previous.as_ref().and_then(|_| seen.next());
+        out.push(Arc::new(match (event.kind, previous) {
+            (EventKind::Delete, Some(previous)) => Event::delete(object, previous),
+            (_, previous) => Event::put(object, previous),
+        }));
+    }
+    Ok(out)
+}
+
+/// An object of a custom kind in the form of another of its versions, as [`shown`].
+///
+/// # Errors
+/// 500 if it can't be converted.
+pub async fn in_form(
+    webhooks: &WebhookClient,
+    kind: &Kind,
+    value: Value,
+) -> Result<Value, ApiError> {
+    let Some(custom) = &kind.custom else { return Ok(value) };
+    let mut values = converted(webhooks, kind, vec![value], &kind.api_version()).await?;
+    let mut value = values.pop().ok_or_else(|| ApiError::internal("the object got lost"))?;
+    structural::prune(&custom.node, &mut value);
+    kind.strategy.default(&mut value);
+    Ok(value)
+}
+
+/// An object as it goes into the store; managed fields may be packed.
+///
+/// # Errors
+/// 500 if it can't be converted or encoded.
+pub async fn for_store(
+    webhooks: &WebhookClient,
+    kind: &Kind,
+    value: &Value,
+    now: Timestamp,
+    event_ttl: Duration,
+) -> Result<NewObject, ApiError> {
+    let Some(custom) = kind.custom.as_ref().filter(|c| c.stored_as != kind.api_version()) else {
+        return object::encode(kind, value, now, event_ttl);
+    };
+    let stored = converted(webhooks, kind, vec![value.clone()], &custom.stored_as).await?;
+    object::encode(kind, stored.first().unwrap_or(value), now, event_ttl)
+}
+
+/// Values in another version of their kind.
+async fn converted(
+    webhooks: &WebhookClient,
+    kind: &Kind,
+    mut values: Vec<Value>,
+    wanted: &str,
+) -> Result<Vec<Value>, ApiError> {
+    let webhook = kind.custom.as_ref().and_then(|c| c.webhook.as_ref());
+    let Some(webhook) = webhook else {
+        for value in &mut values {
+            value["apiVersion"] = wanted.into();
+        }
+        return Ok(values);
+    };
+    let others = values.iter_mut().filter(|v| v["apiVersion"] != wanted);
+    conversion::convert(webhooks, webhook, others.collect(), wanted).await?;
+    Ok(values)
+}

@@ -1,0 +1,123 @@
+//! Nodes' renewals of their leases wait for each other. One that comes alone wakes three threads, has a sync
+//! to itself and finds the CPU's caches cold, which costs seven times what it does among others. Nobody
+//! is in a hurry for them: a lease is good for 40 seconds.
+
+use crate::http::request_info::RequestInfo;
+use jiff::{SignedDuration, Timestamp};
+use parking_lot::Mutex;
+use rkube_store::{Key, Object, Scope, View};
+use serde::Deserialize;
+use std::time::Duration;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+/// The resource of leases in the store.
+pub const LEASES: &str = "leases.coordination.k8s.io";
+/// Where those of nodes are.
+pub const LEASE_NAMESPACE: &str = "kube-node-lease";
+
+/// With fewer nodes there is nobody to wait for.
+const CROWD: usize = 100;
+/// So many go on at once.
+const BATCH: usize = 32;
+const WAIT_AT_MOST: Duration = Duration::from_millis(200);
+/// Leases are renewed every ten seconds. One of this age does not wait, so that a client which renews many
+/// of them one after another never falls behind by more.
+const LATE: SignedDuration = SignedDuration::from_secs(12);
+
+/// The renewals that wait.
+#[derive(Default)]
+pub struct Heartbeats(Mutex<Option<Batch>>);
+
+struct Batch {
+    size: usize,
+    until: Instant,
+    full: CancellationToken,
+}
+
+impl Heartbeats {
+    /// Returns when the batch that this renewal joins is full or has waited long enough.
+    pub async fn gather(&self) {
+        let (until, full) = self.join(Instant::now());
+        let _ = tokio::time::timeout_at(until, full.cancelled()).await;
+    }
+
+    fn join(&self, now: Instant) -> (Instant, CancellationToken) {
+        let mut open = self.0.lock();
+        open.take_if(|batch| batch.size == BATCH || batch.until <= now);
+        let batch = open.get_or_insert_with(|| Batch {
+            size: 0,
+            until: now + WAIT_AT_MOST,
+            full: CancellationToken::new(),
+        });
+        batch.size += 1;
+        if batch.size == BATCH {
+            batch.full.cancel();
+        }
+        (batch.until, batch.full.clone())
+    }
+}
+
+/// Whether a request changes a node's lease.
+pub fn is_heartbeat(info: &RequestInfo) -> bool {
+    info.namespace == LEASE_NAMESPACE
+        && matches!(info.verb, "update" | "patch")
+        && (info.group.as_str(), info.resource.as_str()) == ("coordination.k8s.io", "leases")
+}
+
+/// Whether the renewal of this node's lease has time to wait, and others to wait for.
+pub fn may_wait(view: &View, node: &str, now: Timestamp) -> bool {
+    let renewed = || renewed_at(&*view.get(&Key::new(LEASES, LEASE_NAMESPACE, node))?);
+    view.count(&Scope::all("nodes")) >= CROWD
+        && renewed().is_some_and(|at| now.duration_since(at) < LATE)
+}
+
+/// A lease's `spec.renewTime`.
+pub fn renewed_at(lease: &Object) -> Option<Timestamp> {
+    #[derive(Deserialize)]
+    struct Lease {
+        spec: Spec,
+    }
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Spec {
+        renew_time: Timestamp,
+    }
+    serde_json::from_slice::<Lease>(&lease.json()).ok().map(|lease| lease.spec.renew_time)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rkube_store::{Header, NewObject};
+    use serde_json::{Value, json};
+
+    #[test]
+    fn only_the_spec_tells_when_a_lease_was_renewed() {
+        let renewed = |spec: Value| {
+            let annotations = json!({"renewTime": "2026-01-01T00:00:00Z"});
+            let lease = json!({"metadata": {"annotations": annotations}, "spec": spec});
+            let new = NewObject::encode(&lease, Header::default()).unwrap();
+            renewed_at(&Object::place(Key::new(LEASES, LEASE_NAMESPACE, "n"), &new, 1, 1))
+        };
+        assert_eq!(renewed(json!({})), None);
+        let time = "2026-02-02T00:00:00.500000Z";
+        assert_eq!(renewed(json!({"renewTime": time})), Some(time.parse().unwrap()));
+    }
+
+    #[test]
+    fn a_batch_goes_on_when_it_is_full_or_its_first_has_waited_long_enough() {
+        let (heartbeats, start) = (Heartbeats::default(), Instant::now());
+        let (until, full) = heartbeats.join(start);
+        assert_eq!(until, start + WAIT_AT_MOST);
+        let later = start + WAIT_AT_MOST / 2;
+        for _ in 1..BATCH {
+            assert!(!full.is_cancelled());
+            assert_eq!(heartbeats.join(later).0, until);
+        }
+        assert!(full.is_cancelled());
+        let (until, full) = heartbeats.join(later);
+        assert_eq!((until, full.is_cancelled()), (later + WAIT_AT_MOST, false));
+        assert_eq!(heartbeats.join(until).0, until + WAIT_AT_MOST);
+    }
+}

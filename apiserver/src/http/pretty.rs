@@ -1,0 +1,172 @@
+//! Indented JSON, for people: what `pretty` asks for, and what curl and browsers get unasked.
+
+use crate::http::body::Body;
+use crate::http::query::Query;
+use bytes::Bytes;
+use futures::StreamExt;
+use http::{HeaderMap, Response, header};
+
+/// Marks an answer that another server gave and that must not be touched.
+#[derive(Clone, Copy, Debug)]
+pub struct AsItIs;
+
+/// Whether a request wants its answer indented (upstream's rule).
+pub fn is_wanted(query: &Query, headers: &HeaderMap) -> bool {
+    match query.text("pretty") {
+        Some(text) => matches!(text, "1" | "t" | "T" | "TRUE" | "true" | "True"),
+        None => {
+            let agent = headers.get(header::USER_AGENT).and_then(|v| v.to_str().ok());
+            let agent = agent.unwrap_or("");
+            ["curl", "Wget", "Mozilla/5.0"].iter().any(|tool| agent.starts_with(tool))
+        }
+    }
+}
+
+/// Indents an answer of this server that is JSON and is not compressed.
+pub fn indent(response: &mut Response<Body>) {
+    let headers = response.headers();
+    let json = headers
+        .get(header::CONTENT_TYPE)
+        .and_then(|v| v.to_str().ok())
+        .is_some_and(|v| v.split(';').next() == Some("application/json"));
+    let foreign = response.extensions().get::<AsItIs>().is_some();
+    if !json || foreign || headers.contains_key(header::CONTENT_ENCODING) {
+        return;
+    }
+    let mut indenter = Indenter::default();
+    let body = match std::mem::replace(response.body_mut(), Body::Empty) {
+        Body::Full(bytes) => Body::from(Bytes::from(indenter.piece(&bytes))),
+        Body::Stream(pieces) => Body::stream(
+            pieces.map(move |piece| piece.map(|piece| Bytes::from(indenter.piece(&piece)))),
+        ),
+        Body::Empty => Body::Empty,
+    };
+    *response.body_mut() = body;
+}
+
+/// Indents valid JSON by two blanks, piece by piece.
+#[derive(Default)]
+struct Indenter {
+    depth: usize,
+    in_string: bool,
+    escaped: bool,
+    /// A bracket was opened and nothing stands in it yet.
+    opened: bool,
+}
+
+impl Indenter {
+    fn piece(&mut self, json: &[u8]) -> Vec<u8> {
+        let mut out = Vec::with_capacity(json.len() * 2);
+        for &byte in json {
+            self.byte(byte, &mut out);
+        }
+        out
+    }
+
+    fn byte(&mut self, byte: u8, out: &mut Vec<u8>) {
+        if self.in_string {
+            out.push(byte);
+            match byte {
+                _ if self.escaped => self.escaped = false,
+                b'\\' => self.escaped = true,
+                b'"' => self.in_string = false,
+                _ => {}
+            }
+            return;
+        }
+        if byte.is_ascii_whitespace() {
+            // What stands between values is ours; a line's end behind the last one stays.
+            if self.depth == 0 && byte == b'\n' {
+                out.push(byte);
+            }
+            return;
+        }
+        let opened = std::mem::take(&mut self.opened);
+        if matches!(byte, b'}' | b']') {
+            self.depth = self.depth.saturating_sub(1);
+            if !opened {
+                self.line(out);
+            }
+            out.push(byte);
+            return;
+        }
+        if opened {
+            self.line(out);
+        }
+        match byte {
+            b'{' | b'[' => {
+                out.push(byte);
+                self.depth += 1;
+                self.opened = true;
+            }
+            b',' => {
+                out.push(byte);
+                self.line(out);
+            }
+            b':' => out.extend_from_slice(b": "),
+            _ => {
+                self.in_string = byte == b'"';
+                out.push(byte);
+            }
+        }
+    }
+
+    fn line(&self, out: &mut Vec<u8>) {
+        out.push(b'\n');
+        out.resize(out.len() + 2 * self.depth, b' ');
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use serde_json::{Value, json};
+
+    #[test]
+    fn who_gets_it() {
+        let ask = |query: &str, agent: &str| {
+            let mut headers = HeaderMap::new();
+            headers.insert(header::USER_AGENT, agent.parse().unwrap());
+            is_wanted(&Query::parse(query), &headers)
+        };
+        assert!(ask("pretty=true", "kubectl/v1"));
+        assert!(!ask("pretty=false", "curl/8"));
+        assert!(ask("", "curl/8"));
+        assert!(!ask("", "kubectl/v1"));
+    }
+
+    #[test]
+    fn as_upstream_writes_it() {
+        let value = json!({"a": [], "b": {}, "c": [1, {"d": "x,\"{y"}], "e": null});
+        let text = Indenter::default().piece(value.to_string().as_bytes());
+        assert_eq!(String::from_utf8(text).unwrap(), serde_json::to_string_pretty(&value).unwrap());
+    }
+
+    fn value() -> impl Strategy<Value = Value> {
+        let leaf = prop_oneof![
+            Just(Value::Null),
+            any::<i8>().prop_map(Value::from),
+            any::<String>().prop_map(Value::from)
+        ];
+        leaf.prop_recursive(4, 24, 4, |inner| {
+            prop_oneof![
+                prop::collection::btree_map(any::<String>(), inner.clone(), 0..4)
+                    .prop_map(|m| Value::Object(m.into_iter().collect())),
+                prop::collection::vec(inner, 0..3).prop_map(Value::Array),
+            ]
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn wherever_it_is_cut(value in value(), cut in 0usize..200) {
+            let text = value.to_string();
+            let (head, tail) = text.as_bytes().split_at(cut.min(text.len()));
+            let mut indenter = Indenter::default();
+            let mut out = indenter.piece(head);
+            out.extend(indenter.piece(tail));
+            prop_assert_eq!(String::from_utf8(out).unwrap(), serde_json::to_string_pretty(&value).unwrap());
+        }
+    }
+}

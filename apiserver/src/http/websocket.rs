@@ -1,0 +1,205 @@
+//! Logs and watches over WebSocket, for clients that can't read an answer while it comes (browsers).
+//!
+//! As upstream: a watch is a text for each event, in whatever one subprotocol the client names; a log is
+//! bytes (`binary.k8s.io`, or no subprotocol) or texts in base64 (`base64.binary.k8s.io`) behind an
+//! empty message. What is refused stays an answer over HTTP.
+
+use crate::http::body::{Body, BoxError};
+use crate::http::forward::Stream;
+use crate::http::request_info::RequestInfo;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::{self, BoxStream};
+use http::request::Parts;
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
+use http_body_util::BodyExt;
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use rkube_streaming::websocket::{self, Piece};
+use tokio_util::sync::CancellationToken;
+
+const BINARY: &str = "binary.k8s.io";
+const BASE64: &str = "base64.binary.k8s.io";
+/// Of a browser's token, not of the stream.
+const BEARER: &str = "base64url.bearer.authorization.k8s.io.";
+/// What is meant for this connection and not for a kubelet.
+const OWN_HEADERS: [HeaderName; 6] = [
+    header::UPGRADE,
+    header::CONNECTION,
+    header::SEC_WEBSOCKET_KEY,
+    header::SEC_WEBSOCKET_VERSION,
+    header::SEC_WEBSOCKET_PROTOCOL,
+    header::SEC_WEBSOCKET_EXTENSIONS,
+];
+
+/// How a stream is cut into messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Cut {
+    /// A text for each line.
+    Lines,
+    /// Bytes as they come.
+    Bytes,
+    /// Bytes as they come, written in base64.
+    Base64,
+}
+
+/// The WebSocket that a client wants to read a stream by.
+pub struct Socket {
+    accept: HeaderValue,
+    protocol: Option<HeaderValue>,
+    cut: Cut,
+    on_upgrade: OnUpgrade,
+}
+
+impl Socket {
+    /// What a request for a log or a watch wants; the request itself is a plain one then.
+    pub fn wanted(info: &RequestInfo, parts: &mut Parts) -> Option<Self> {
+        let is_log = info.resource == "pods" && info.subresource == "log" && info.verb == "get";
+        let is_watch = info.verb == "watch";
+        if !is_log && !is_watch || !is_websocket(&parts.headers) {
+            return None;
+        }
+        let (protocol, cut) = match is_log {
+            true => log_protocol(&parts.headers)?,
+            false => (offered(&parts.headers).next().map(str::to_owned), Cut::Lines),
+        };
+        let key = parts.headers.get(header::SEC_WEBSOCKET_KEY)?;
+        let accept = websocket::derive_accept_key(key.as_bytes());
+        let socket = Self {
+            accept: HeaderValue::try_from(accept).ok()?,
+            protocol: protocol.map(HeaderValue::try_from).transpose().ok()?,
+            cut,
+            on_upgrade: parts.extensions.remove::<OnUpgrade>()?,
+        };
+        for name in OWN_HEADERS {
+            parts.headers.remove(name);
+        }
+        Some(socket)
+    }
+
+    /// Answers 101 and sends what the response holds over the socket; a refusal stays one.
+    pub fn carry(self, stopping: &CancellationToken, response: Response<Body>) -> Response<Body> {
+        if response.status() != StatusCode::OK {
+            return response;
+        }
+        let pieces = pieces(self.cut, response.into_body());
+        let (on_upgrade, stopping) = (self.on_upgrade, stopping.clone());
+        tokio::spawn(async move {
+            let client: Stream = match on_upgrade.await {
+                Ok(client) => TokioIo::new(client),
+                Err(error) => return tracing::debug!(%error, "an upgrade was given up"),
+            };
+            tokio::select! {
+                () = websocket::serve_pieces(client, pieces) => {}
+                () = stopping.cancelled() => {}
+            }
+        });
+        let mut response = Response::new(Body::Empty);
+        *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+        let headers = response.headers_mut();
+        headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
+        headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
+        headers.insert(header::SEC_WEBSOCKET_ACCEPT, self.accept);
+        if let Some(protocol) = self.protocol {
+            headers.insert(header::SEC_WEBSOCKET_PROTOCOL, protocol);
+        }
+        response
+    }
+}
+
+fn is_websocket(headers: &HeaderMap) -> bool {
+    let upgrade = headers.get(header::UPGRADE);
+    upgrade.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"websocket"))
+}
+
+/// The subprotocols that a client offers for the stream.
+fn offered(headers: &HeaderMap) -> impl Iterator<Item = &str> {
+    let all = headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).iter();
+    let all = all.filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(','));
+    all.map(str::trim).filter(|name| !name.is_empty() && !name.starts_with(BEARER))
+}
+
+/// The first of the offered subprotocols in which logs are spoken; None if there are only others.
+fn log_protocol(headers: &HeaderMap) -> Option<(Option<String>, Cut)> {
+    let mut offered = offered(headers).peekable();
+    if offered.peek().is_none() {
+        return Some((None, Cut::Bytes));
+    }
+    let known = offered.find_map(|name| match name {
+        BINARY => Some((name, Cut::Bytes)),
+        BASE64 => Some((name, Cut::Base64)),
+        _ => None,
+    });
+    known.map(|(name, cut)| (Some(name.to_owned()), cut))
+}
+
+/// The messages of a body. A body that breaks off ends them.
+fn pieces(cut: Cut, body: Body) -> BoxStream<'static, Piece> {
+    let data = body.into_data_stream();
+    let data = data.take_while(|part: &Result<Bytes, BoxError>| {
+        let good = part.is_ok();
+        async move { good }
+    });
+    let data = data.filter_map(async |part| part.ok());
+    match cut {
+        Cut::Bytes => {
+            let first = stream::iter([Piece::Binary(Vec::new())]);
+            first.chain(data.map(|bytes| Piece::Binary(bytes.into()))).boxed()
+        }
+        Cut::Base64 => {
+            let first = stream::iter([Piece::Text(String::new())]);
+            first.chain(data.map(|bytes| Piece::Text(STANDARD.encode(bytes)))).boxed()
+        }
+        // The server's own lines: a piece ends where an event does.
+        Cut::Lines => data.flat_map(|bytes| stream::iter(lines(&bytes))).boxed(),
+    }
+}
+
+fn lines(bytes: &[u8]) -> Vec<Piece> {
+    let lines = bytes.split_inclusive(|byte| *byte == b'\n');
+    lines.map(|line| Piece::Text(String::from_utf8_lossy(line).into_owned())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn headers(protocols: &[&str]) -> HeaderMap {
+        let pair =
+            |value: &&str| (header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_str(value).unwrap());
+        protocols.iter().map(pair).collect()
+    }
+
+    #[test]
+    fn logs_are_bytes_or_base64() {
+        let cases = [
+            (vec![], Some((None, Cut::Bytes))),
+            (vec!["binary.k8s.io"], Some((Some(BINARY), Cut::Bytes))),
+            (vec!["x, base64.binary.k8s.io"], Some((Some(BASE64), Cut::Base64))),
+            (vec!["base64url.bearer.authorization.k8s.io.YQ, binary.k8s.io"], {
+                Some((Some(BINARY), Cut::Bytes))
+            }),
+            (vec!["v4.channel.k8s.io"], None),
+        ];
+        for (offered, wanted) in cases {
+            let wanted = wanted.map(|(name, cut)| (name.map(str::to_owned), cut));
+            assert_eq!(log_protocol(&headers(&offered)), wanted, "{offered:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_watch_is_a_text_for_each_event_and_a_log_as_it_comes() {
+        let body = || {
+            let parts = [Ok(Bytes::from("a\nb\n")), Err("broken off".into()), Ok("c\n".into())];
+            Body::stream(stream::iter(parts))
+        };
+        let watched: Vec<Piece> = pieces(Cut::Lines, body()).collect().await;
+        assert_eq!(watched, [Piece::Text("a\n".into()), Piece::Text("b\n".into())]);
+        let log: Vec<Piece> = pieces(Cut::Bytes, body()).collect().await;
+        assert_eq!(log, [Piece::Binary(vec![]), Piece::Binary(b"a\nb\n".to_vec())]);
+        let log: Vec<Piece> = pieces(Cut::Base64, body()).collect().await;
+        assert_eq!(log, [Piece::Text(String::new()), Piece::Text("YQpiCg==".into())]);
+    }
+}

@@ -1,0 +1,138 @@
+//! A node's next certificate, for the key of its last one.
+//!
+//! The request is its own proof, signed by that key, since a machine that was switched off for a year has no
+//! certificate to connect with. Its Node must name the key, which takes a valid certificate: so an expired one
+//! of a machine that was deleted or replaced is worth nothing.
+
+use crate::core::Core;
+use crate::http::body::{self, Body, RequestBody};
+use crate::http::negotiate::PLAIN;
+use crate::http::response;
+use crate::identity::{Identity, unauthorized};
+use crate::membership::node_claims::{self, Claim};
+use crate::pki::certificate_names::names_of;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use http::{Request, Response, StatusCode};
+use rcgen::{CertificateSigningRequestParams, PublicKeyData};
+use rkube_api::authority::NODE_KEY;
+use rkube_api::{ApiError, Reason};
+use rkube_store::Key;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::net::IpAddr;
+use std::time::SystemTime;
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+/// Where it is asked for.
+pub const PATH: &str = "/rkube/v1/renew";
+
+#[derive(Deserialize)]
+struct Renewal {
+    certificate: String,
+    csr: String,
+    addresses: Vec<IpAddr>,
+}
+
+/// What a node's last certificate says.
+struct Holder {
+    name: String,
+    names: Vec<String>,
+    key: String,
+}
+
+/// Answers `POST /rkube/v1/renew`.
+pub async fn answer(api: &Core, request: Request<RequestBody>) -> Response<Body> {
+    match renew(api, request).await {
+        Ok(answer) => response::json(StatusCode::CREATED, &answer),
+        Err(error) => response::error(&error, PLAIN),
+    }
+}
+
+async fn renew(api: &Core, request: Request<RequestBody>) -> Result<Value, ApiError> {
+    let body = body::read(request.into_body()).await?;
+    let mut asked: Renewal = serde_json::from_slice(&body)
+        .map_err(|e| ApiError::bad_request(format!("decoding the renewal: {e}")))?;
+    let Holder { name, names, key } =
+        holder(&asked, &api.pki().bundle()).ok_or_else(unauthorized)?;
+    let view = api.storage.fresh_view().await?;
+    api.settings.check_node(&name)?;
+    let node = view.get(&Key::new("nodes", "", &name));
+    let node: Value = node.and_then(|o| serde_json::from_slice(&o.json()).ok()).unwrap_or_default();
+    if node["metadata"]["annotations"][NODE_KEY] != key {
+        let why = format!(
+            "no node {name:?} is known by this key; it can join again with the token of `rkube token create --node {name}`"
+        );
+        return Err(ApiError::new(Reason::Forbidden, why));
+    }
+    // One for each family. Members call a node by its name, so it can do without one that may be another's.
+    asked.addresses.truncate(2);
+    asked.addresses.retain(|address| {
+        let claim = Claim { name: &name, addresses: &[*address] };
+        names.contains(&address.to_string())
+            || node_claims::check_services(claim, &api.config)
+                .and_then(|()| {
+                    node_claims::check_members(claim, &api.config, &api.storage.members())
+                })
+                .and_then(|()| node_claims::check_addresses(claim, &view))
+                .is_ok()
+    });
+    tracing::info!(node = name, "a node's certificate is renewed");
+    let pki = api.pki();
+    let certificate = pki.sign_node(&asked.csr, &name, &asked.addresses, SystemTime::now());
+    Ok(json!({"certificate": certificate.map_err(ApiError::internal)?, "ca": pki.bundle()}))
+}
+
+/// Who asks, if the certificate is one that joining gives, valid or not, and the request is signed by its key.
+fn holder(asked: &Renewal, bundle: &str) -> Option<Holder> {
+    let last = CertificateDer::from_pem_slice(asked.certificate.as_bytes()).ok()?;
+    let name = Identity::from_certificate(&last)?.node_name()?.to_owned();
+    let (_, last) = X509Certificate::from_der(&last).ok()?;
+    CertificateDer::pem_slice_iter(bundle.as_bytes()).find_map(|ca| {
+        let ca = ca.ok()?;
+        last.verify_signature(Some(X509Certificate::from_der(&ca).ok()?.1.public_key())).ok()
+    })?;
+    // No signer of CertificateSigningRequests gives both.
+    let uses = last.extended_key_usage().ok()??.value;
+    let request = CertificateSigningRequestParams::from_pem(&asked.csr).ok()?;
+    let key = last.public_key().subject_public_key.as_ref();
+    (uses.client_auth && uses.server_auth && request.public_key.der_bytes() == key)
+        .then(|| Holder { name, names: names_of(&last), key: STANDARD.encode(key) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::ApiServerConfig;
+    use crate::pki::Pki;
+    use rcgen::{CertificateParams, KeyPair};
+
+    #[test]
+    fn only_the_key_of_a_joined_node_proves_anything() {
+        let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let now = SystemTime::now();
+        let [own, other] =
+            [0, 1].map(|i| Pki::open(&ApiServerConfig::new(dirs[i].path()), now).unwrap());
+        let request = |key: KeyPair| {
+            CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap()
+        };
+        let [csr, of_another] =
+            [(); 2].map(|()| request(crate::pki::private_key::generate().unwrap()));
+        let who = |certificate: &str, csr: &str| {
+            let asked =
+                Renewal { certificate: certificate.into(), csr: csr.into(), addresses: Vec::new() };
+            holder(&asked, own.ca_pem()).map(|holder| holder.name)
+        };
+        let joined = own.sign_node(&csr, "n", &[], now).unwrap();
+        assert_eq!(who(&joined, &csr).as_deref(), Some("n"));
+        assert_eq!(who(&joined, &of_another), None);
+        assert_eq!(who(&other.sign_node(&csr, "n", &[], now).unwrap(), &csr), None);
+        let client = own.issue_client("system:node:n", Some("system:nodes"), now).unwrap();
+        assert_eq!(
+            who(&client.certificate, &request(KeyPair::from_pem(&client.key).unwrap())),
+            None
+        );
+    }
+}

@@ -1,0 +1,235 @@
+//! Whether a node may be who it says: its certificate is good for serving under its name and addresses,
+//! so a token for nodes must not buy those of anybody else.
+//!
+//! Nobody gets those of Services. Those of members and of other nodes are for who may do as the control
+//! plane does anyway, and for whom an administrator has named in the token.
+
+use crate::address_range::{Range, service_cidrs};
+use crate::config::ApiServerConfig;
+use crate::fairness::heartbeats::{LEASE_NAMESPACE, LEASES, renewed_at};
+use crate::pki::server_sans;
+use jiff::{SignedDuration, Timestamp};
+use rkube_api::{ApiError, FieldError, Reason};
+use rkube_store::{Key, Member, Scope, View};
+use serde_json::Value;
+use std::net::IpAddr;
+use std::time::Duration;
+
+/// The signs of life of all nodes.
+pub fn heartbeats() -> Scope {
+    Scope::namespace(LEASES, LEASE_NAMESPACE)
+}
+
+/// Refuses what can't be the name of a node or a member.
+pub fn check_name(name: &str) -> Result<(), ApiError> {
+    let good = !name.is_empty()
+        && name.len() <= 253
+        // Names in members' certificates.
+        && !name.ends_with(".rkube.internal")
+        && name.split('.').all(|label| {
+            !label.is_empty()
+                && label.len() <= 63
+                && label.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
+                && !label.starts_with('-')
+                && !label.ends_with('-')
+        });
+    if good {
+        return Ok(());
+    }
+    Err(ApiError::invalid(
+        "",
+        "Node",
+        name,
+        &[FieldError::Invalid {
+            path: "nodeName".into(),
+            value: name.into(),
+            detail: "a lowercase RFC 1123 subdomain is needed".into(),
+        }],
+    ))
+}
+
+/// Who a node says it is.
+#[derive(Clone, Copy, Debug)]
+pub struct Claim<'a> {
+    /// Its name.
+    pub name: &'a str,
+    /// Its addresses.
+    pub addresses: &'a [IpAddr],
+}
+
+/// Refuses names and addresses of Services.
+///
+/// # Errors
+/// Which one.
+pub fn check_services(claim: Claim<'_>, config: &ApiServerConfig) -> Result<(), ApiError> {
+    let name = claim.name;
+    let own = ["localhost", "kubernetes", "kubernetes.default"].contains(&name);
+    if own || name.ends_with(".svc") || name.ends_with(&format!(".svc.{}", config.cluster_domain)) {
+        return Err(refusal(format!("{name:?} is a name of a Service, and no node's")));
+    }
+    let of_service = |ip: &&IpAddr| {
+        config.service_cidr.iter().any(|range| Range(range).contains(ip.to_canonical()))
+    };
+    match claim.addresses.iter().find(of_service) {
+        Some(ip) => Err(refusal(format!("{ip} is an address of Services, and no node's"))),
+        None => Ok(()),
+    }
+}
+
+/// Refuses names and addresses of members of the control plane.
+///
+/// # Errors
+/// Which one.
+pub fn check_members(
+    claim: Claim<'_>,
+    config: &ApiServerConfig,
+    members: &[Member],
+) -> Result<(), ApiError> {
+    let mut taken = server_sans(config);
+    for Member { info, .. } in members {
+        taken.push(info.name.clone());
+        taken.extend(host(&info.peer_address));
+        taken.extend(info.api_url.strip_prefix("https://").and_then(host));
+    }
+    let is_taken = |text: &str| taken.iter().any(|taken| taken == text);
+    let of_member = |ip: &&IpAddr| {
+        let ip = ip.to_canonical();
+        ip.is_loopback() || ip.is_unspecified() || is_taken(&ip.to_string())
+    };
+    let what = match claim.addresses.iter().find(of_member) {
+        Some(ip) => ip.to_string(),
+        None if is_taken(claim.name) => format!("{:?}", claim.name),
+        None => return Ok(()),
+    };
+    Err(refusal(format!("{what} is a member's of the control plane; {}", way_out(claim.name))))
+}
+
+/// The host of `host:port`.
+fn host(authority: &str) -> Option<String> {
+    let (host, _) = authority.trim_end_matches('/').rsplit_once(':')?;
+    Some(host.trim_matches(['[', ']']).to_owned())
+}
+
+/// Refuses the addresses of other nodes.
+///
+/// # Errors
+/// What is whose.
+pub fn check_addresses(claim: Claim<'_>, view: &View) -> Result<(), ApiError> {
+    for (key, range) in service_cidrs(view) {
+        if let Some(ip) = claim.addresses.iter().find(|ip| range.contains(ip.to_canonical())) {
+            return Err(refusal(format!("{ip} belongs to ServiceCIDR {:?}", key.name)));
+        }
+    }
+    let name = claim.name;
+    for object in view.range(&Scope::all("nodes"), None).filter(|o| &*o.key.name != name) {
+        let node: Value = serde_json::from_slice(&object.json()).unwrap_or_default();
+        let listed = node["status"]["addresses"].as_array().into_iter().flatten();
+        let listed: Vec<IpAddr> =
+            listed.filter_map(|a| a["address"].as_str()?.parse().ok()).collect();
+        if let Some(ip) = claim.addresses.iter().find(|ip| listed.contains(ip)) {
+            let other = &object.key.name;
+            return Err(refusal(format!(
+                "{ip} is an address of the node {other:?}; if that one is gone for good, delete it \
+                 (rkubectl delete node {other}); else {}",
+                way_out(name)
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Refuses the addresses of other nodes, and the name of one that lives.
+///
+/// # Errors
+/// What is whose.
+pub fn check_nodes(
+    claim: Claim<'_>,
+    view: &View,
+    grace: Duration,
+    now: Timestamp,
+) -> Result<(), ApiError> {
+    check_addresses(claim, view)?;
+    let name = claim.name;
+    let lease = view.get(&Key::new(LEASES, LEASE_NAMESPACE, name));
+    let renewed = lease.and_then(|lease| renewed_at(&lease));
+    match renewed.and_then(|renewed| still_alive(renewed, grace, now)) {
+        Some(left) => {
+            let why = format!(
+                "a node {name:?} is alive, or was a moment ago: if this machine is to take its place, \
+                 stop that one and try again in {left} s, or {}",
+                way_out(name)
+            );
+            Err(ApiError::new(Reason::Conflict, why))
+        }
+        None => Ok(()),
+    }
+}
+
+/// For how many seconds more a node counts as alive that was heard of then. A clock that is ahead
+/// does not make it live longer.
+fn still_alive(renewed: Timestamp, grace: Duration, now: Timestamp) -> Option<i64> {
+    let grace = SignedDuration::try_from(grace).unwrap_or(SignedDuration::MAX);
+    let left = grace - now.duration_since(renewed).max(SignedDuration::ZERO);
+    (left > SignedDuration::ZERO).then(|| left.as_secs() + 1)
+}
+
+fn way_out(name: &str) -> String {
+    format!("an administrator can allow it with the token of `rkube token create --node {name}`")
+}
+
+fn refusal(why: String) -> ApiError {
+    ApiError::new(Reason::Forbidden, why)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_lives_for_the_grace_period() {
+        let now: Timestamp = "2030-01-01T00:01:00Z".parse().unwrap();
+        let alive = |then: &str| still_alive(then.parse().unwrap(), Duration::from_secs(50), now);
+        assert_eq!(alive("2030-01-01T00:00:40Z"), Some(31));
+        assert_eq!(alive("2030-01-01T00:00:10Z"), None);
+        assert_eq!(alive("2030-01-01T05:00:00Z"), Some(51));
+    }
+
+    #[test]
+    fn services_and_members_are_no_nodes() {
+        let mut config = ApiServerConfig::new("/nowhere");
+        config.advertise_address = IpAddr::from([192, 0, 2, 1]);
+        config.extra_sans = vec!["api.example.org".into()];
+        let check = |name: &str, address: &str| {
+            let addresses = [address.parse().unwrap()];
+            let claim = Claim { name, addresses: &addresses };
+            check_services(claim, &config).map_err(|_| "service")?;
+            check_members(claim, &config, &[]).map_err(|_| "member")
+        };
+        let cases = [
+            ("n1", "192.0.2.7", Ok(())),
+            ("kubernetes.default.svc", "192.0.2.7", Err("service")),
+            ("web.default.svc.cluster.local", "192.0.2.7", Err("service")),
+            ("localhost", "192.0.2.7", Err("service")),
+            ("n1", "10.43.0.1", Err("service")),
+            ("n1", "::ffff:10.43.0.1", Err("service")),
+            ("api.example.org", "192.0.2.7", Err("member")),
+            ("n1", "192.0.2.1", Err("member")),
+            ("n1", "127.0.0.2", Err("member")),
+            ("n1", "0.0.0.0", Err("member")),
+        ];
+        for (name, address, wanted) in cases {
+            assert_eq!(check(name, address), wanted, "{name} {address}");
+        }
+        assert_eq!(host("[2001:db8::1]:6443").unwrap(), "2001:db8::1");
+    }
+
+    #[test]
+    fn names_of_nodes() {
+        assert!(check_name("n1").is_ok());
+        assert!(check_name("n1.example.org").is_ok());
+        let member = "member-1.cluster-2.rkube.internal";
+        for bad in ["", member, "N1", "a/b", "-a", "a..b", "system:node:x", &"a".repeat(254)] {
+            assert!(check_name(bad).is_err(), "{bad}");
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! `/rkube/v1/keys`: where the rotations of the shared keys stand, and their next step.
+//!
+//! Any member takes a step, by writing the next generation into the store; each one saves that and says so.
+//! No step is taken before all have the last one, so two members are never more than a step apart, and one
+//! that is down or too old holds a rotation up instead of being locked out by it.
+
+mod record;
+
+pub use record::records;
+
+use crate::authn::join_token;
+use crate::core::Core;
+use crate::http::body::{self, Body, RequestBody};
+use crate::http::negotiate::PLAIN;
+use crate::http::response;
+use crate::pki::shared_keys::{self, SharedKeys, Stage};
+use crate::pki::{self, PkiError};
+use crate::storage::Settled;
+use http::{Method, Request, Response, StatusCode};
+use jiff::Timestamp;
+use rkube_api::{ApiError, Reason};
+use rkube_store::{Scope, View, Write};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use std::time::Duration;
+
+/// Where a GET gives the [`Status`] and a POST takes a [`Step`].
+pub const PATH: &str = "/rkube/v1/keys";
+const RETRY: Duration = Duration::from_secs(1);
+
+/// What can be rotated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum SharedKey {
+    /// The certificate authority.
+    Ca,
+    /// What signs the tokens of service accounts.
+    TokenKey,
+}
+
+/// Asks for the next step.
+#[derive(Serialize, Deserialize)]
+pub struct Step {
+    /// Of which key.
+    pub key: SharedKey,
+    /// The generation that it starts from, so that a repeated request takes no second one.
+    pub generation: u64,
+}
+
+/// Where the rotations stand; for the whole cluster if no member is behind.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Status {
+    /// How many steps were taken.
+    pub generation: u64,
+    /// None unless the CA is being rotated.
+    pub ca: Option<Stage>,
+    /// Of the CA that signs, as in join tokens.
+    pub ca_hash: String,
+    /// None unless the token key is being rotated.
+    pub token_key: Option<Stage>,
+    /// The names of those that lack the newest generation.
+    pub members_behind: Vec<String>,
+}
+
+/// Answers the request; the caller was authorized.
+pub(crate) async fn answer(api: &Core, request: Request<RequestBody>) -> Response<Body> {
+    let work = async {
+        match *request.method() {
+            Method::GET => {
+                let view = api.storage.fresh_view().await?;
+                Ok(json!(status(api, &view, &api.pki().shared_keys())?))
+            }
+            Method::POST => {
+                let step = serde_json::from_slice(&body::read(request.into_body()).await?)
+                    .map_err(|e| ApiError::bad_request(format!("decoding the step: {e}")))?;
+                Ok(json!({"generation": take(api, &step).await?}))
+            }
+            _ => Err(response::method_not_allowed()),
+        }
+    };
+    match work.await {
+        Ok(answer) => response::json(StatusCode::OK, &answer),
+        Err(error) => response::error(&error, PLAIN),
+    }
+}
+
+fn status(api: &Core, view: &View, keys: &SharedKeys) -> Result<Status, ApiError> {
+    let newest = record::newest(view).generation;
+    let behind = api.storage.members().into_iter().filter(|m| record::held_by(view, m.id) < newest);
+    Ok(Status {
+        generation: keys.rotation.generation,
+        ca: keys.rotation.ca.as_ref().map(|other| other.stage),
+        ca_hash: pki::certificate_hash(&keys.ca_certificate).map_err(ApiError::internal)?,
+        token_key: keys.rotation.token_key.as_ref().map(|other| other.stage),
+        members_behind: behind.map(|member| member.info.name).collect(),
+    })
+}
+
+/// Takes a step and gives the generation that it makes.
+async fn take(api: &Core, step: &Step) -> Result<u64, ApiError> {
+    let conflict = |why: &str| Err(ApiError::new(Reason::Conflict, why));
+    let changed = "the keys were changed meanwhile";
+    let view = api.storage.fresh_view().await?;
+    let keys = api.pki().shared_keys();
+    let status = status(api, &view, &keys)?;
+    if !status.members_behind.is_empty() {
+        let names = status.members_behind.join(", ");
+        return conflict(&format!("these members lack the last step: {names}"));
+    }
+    if status.generation != step.generation {
+        return conflict(changed);
+    }
+    let next = next(keys, step.key, Timestamp::now()).map_err(ApiError::internal)?;
+    let (unchanged, put) = record::replace_newest(&view, &next)?;
+    let mut writes = vec![put];
+    if step.key == SharedKey::Ca && status.ca.is_none() {
+        // They name the old CA, and who has that may have read one that buys the new one.
+        let secrets = Scope::namespace("secrets", join_token::NAMESPACE);
+        let prefix = join_token::secret_name("");
+        let tokens = view.range(&secrets, None).filter(|o| o.key.name.starts_with(&prefix));
+        writes.extend(tokens.map(|token| Write::Delete(token.key.clone())));
+    }
+    match api.storage.propose(None, vec![unchanged], writes).await? {
+        Settled::Applied(_) => Ok(next.rotation.generation),
+        Settled::Refused { .. } => conflict(changed),
+    }
+}
+
+/// The generation after this one.
+fn next(mut keys: SharedKeys, which: SharedKey, now: Timestamp) -> Result<SharedKeys, PkiError> {
+    let old = keys.ca();
+    let rotation = &mut keys.rotation;
+    rotation.generation += 1;
+    match which {
+        SharedKey::TokenKey => {
+            let signs = &mut keys.service_account_key;
+            shared_keys::step(signs, &mut rotation.token_key, pki::make_token_key, now)?;
+        }
+        SharedKey::Ca => {
+            // Clients choose between CAs by their names.
+            let make = || pki::make_ca(&format!("rkube-ca-{}", rotation.generation), now.into());
+            let mut signs = old.clone();
+            shared_keys::step(&mut signs, &mut rotation.ca, make, now)?;
+            if signs != old {
+                rotation.cross_certificate = pki::cross_sign(&signs, &old, now.into())?;
+            }
+            (keys.ca_certificate, keys.ca_key) = (signs.certificate, signs.key);
+        }
+    }
+    Ok(keys)
+}
+
+/// Adopts each generation that comes.
+pub(crate) async fn follow(api: &Core) {
+    loop {
+        let revision = api.storage.view().revision();
+        match catch_up(api).await {
+            Ok(()) => api.storage.changed(records(), revision).await,
+            Err(error) => {
+                tracing::warn!(%error, "taking the cluster's new keys failed");
+                tokio::time::sleep(RETRY).await;
+            }
+        }
+    }
+}
+
+async fn catch_up(api: &Core) -> Result<(), ApiError> {
+    let (view, own) = (api.storage.view(), api.storage.identity().member_id);
+    let newest = record::newest(&view);
+    if api.keys.now().generation < newest.generation {
+        let next = newest.open(&api.pki().shared_keys()).ok_or_else(|| {
+            ApiError::internal(
+                "this member's keys are not the last ones; copy server/pki from another",
+            )
+        })?;
+        let (keys, config) = (api.keys.clone(), api.config.clone());
+        let adopted = tokio::task::spawn_blocking(move || keys.adopt(&config, &next)).await;
+        adopted.map_err(ApiError::internal)?.map_err(ApiError::internal)?;
+        tracing::info!(generation = newest.generation, "the cluster's keys have changed");
+    }
+    if record::held_by(&view, own) < newest.generation {
+        api.storage.propose(None, Vec::new(), vec![record::hold(own, newest.generation)?]).await?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::record::Record;
+    use super::*;
+    use crate::config::ApiServerConfig;
+    use crate::pki::Pki;
+    use std::time::SystemTime;
+
+    #[test]
+    fn each_generation_opens_the_next_and_is_whole_after_a_crash() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = ApiServerConfig::new(dir.path());
+        let open = || Pki::open(&config, SystemTime::now()).unwrap().shared_keys();
+        let (first, mut last) = (open(), open());
+        for which in [SharedKey::Ca, SharedKey::TokenKey].repeat(3) {
+            let keys = next(last.clone(), which, Timestamp::now()).unwrap();
+            let record = Record::seal(&keys).unwrap();
+            assert!(record.open(&last).as_ref() == Some(&keys));
+            assert_eq!(record.open(&first).is_some(), keys.ca() == first.ca());
+            keys.save(&config.pki_dir()).unwrap();
+            std::fs::write(config.pki_dir().join("ca.crt"), &last.ca_certificate).unwrap();
+            assert!(open() == keys);
+            assert_eq!(pki::ca_in(&config).unwrap().as_ref(), Some(&keys.ca_certificate));
+            last = keys;
+        }
+        assert!(last.ca() != first.ca() && last.service_account_key != first.service_account_key);
+        assert!(last.rotation.ca.is_none() && last.rotation.token_key.is_none());
+    }
+}

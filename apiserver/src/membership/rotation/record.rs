@@ -1,0 +1,100 @@
+//! What the store holds of rotations, in a resource that no API serves: the newest keys, and which generation
+//! each member has.
+//!
+//! The keys are sealed under their own CA's key, which the generation before has too. So a snapshot gives none
+//! away, not even to who has a CA that was replaced.
+
+use crate::ids::HexId;
+use crate::pki::shared_keys::SharedKeys;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce};
+use ring::hkdf::{HKDF_SHA256, Salt};
+use rkube_api::ApiError;
+use rkube_store::{Header, Key, NewObject, Precondition, Scope, View, Write};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+/// Without a dot, so no custom resource can be called so.
+const RESOURCE: &str = "sharedkeys";
+const NEWEST: &str = "newest";
+
+/// All records. A restored cluster does without them: it has the keys that lie beside it.
+pub fn records() -> Scope {
+    Scope::all(RESOURCE)
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Record {
+    pub(super) generation: u64,
+    /// Nonce and sealed keys; empty in a member's record.
+    sealed: String,
+}
+
+impl Record {
+    pub(super) fn seal(keys: &SharedKeys) -> Option<Self> {
+        let random: [u8; NONCE_LEN] = rand::random();
+        let (nonce, mut text) =
+            (Nonce::assume_unique_for_key(random), serde_json::to_vec(keys).ok()?);
+        cipher(&keys.ca_key)?.seal_in_place_append_tag(nonce, Aad::empty(), &mut text).ok()?;
+        let sealed = STANDARD.encode([&random[..], &text].concat());
+        Some(Record { generation: keys.rotation.generation, sealed })
+    }
+
+    pub(super) fn open(&self, with: &SharedKeys) -> Option<SharedKeys> {
+        let other = with.rotation.ca.as_ref().map(|other| &other.key.key);
+        [&with.ca_key].into_iter().chain(other).find_map(|ca_key| {
+            let mut sealed = STANDARD.decode(&self.sealed).ok()?;
+            let (nonce, text) = sealed.split_first_chunk_mut()?;
+            let nonce = Nonce::assume_unique_for_key(*nonce);
+            serde_json::from_slice(cipher(ca_key)?.open_in_place(nonce, Aad::empty(), text).ok()?)
+                .ok()
+        })
+    }
+
+    fn read(view: &View, name: &str) -> Self {
+        let object = view.get(&Key::new(RESOURCE, "", name));
+        object.and_then(|object| serde_json::from_slice(&object.json()).ok()).unwrap_or_default()
+    }
+
+    fn put(&self, name: &str) -> Result<Write, ApiError> {
+        let mut value = json!(self);
+        value["metadata"] = json!({"name": name});
+        let object = NewObject::encode(&value, Header::default()).map_err(ApiError::internal)?;
+        Ok(Write::Put(Key::new(RESOURCE, "", name), object))
+    }
+}
+
+fn cipher(ca_key: &str) -> Option<LessSafeKey> {
+    let secret = Salt::new(HKDF_SHA256, b"rkube shared keys 1").extract(ca_key.as_bytes());
+    Some(LessSafeKey::new(secret.expand(&[], &CHACHA20_POLY1305).ok()?.into()))
+}
+
+/// Of generation 0 if there is none.
+pub(super) fn newest(view: &View) -> Record {
+    Record::read(view, NEWEST)
+}
+
+/// Puts these keys in the place of the view's.
+pub(super) fn replace_newest(
+    view: &View,
+    keys: &SharedKeys,
+) -> Result<(Precondition, Write), ApiError> {
+    let key = Key::new(RESOURCE, "", NEWEST);
+    let unchanged = match view.get(&key) {
+        Some(object) => Precondition::RevisionIs(key, object.revision),
+        None => Precondition::Absent(key),
+    };
+    let record = Record::seal(keys).ok_or_else(|| ApiError::internal("sealing the keys failed"))?;
+    Ok((unchanged, record.put(NEWEST)?))
+}
+
+/// The generation that a member has saved.
+pub(super) fn held_by(view: &View, member: u64) -> u64 {
+    Record::read(view, &HexId(member).to_string()).generation
+}
+
+/// Says that a member has saved it.
+pub(super) fn hold(member: u64, generation: u64) -> Result<Write, ApiError> {
+    Record { generation, ..Record::default() }.put(&HexId(member).to_string())
+}

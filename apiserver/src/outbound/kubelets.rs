@@ -1,0 +1,168 @@
+//! Connections to the kubelets of nodes.
+//!
+//! A kubelet is reached at its node's InternalIP over TLS and must show the certificate of that very
+//! node, so a node that lies about its address reaches nobody else.
+
+use crate::http::body::BoxError;
+use crate::identity::Identity;
+use crate::keyring::Keyring;
+use crate::storage::Storage;
+use bytes::Bytes;
+use http::{Request, StatusCode, header};
+use http_body::Body as HttpBody;
+use http_body_util::{BodyExt, Full};
+use hyper::client::conn::http1;
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
+use rkube_api::{ApiError, Reason};
+use rkube_process::tcp;
+use rkube_store::Key;
+use rustls::pki_types::ServerName;
+use serde_json::Value;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+
+const CONNECT_DEADLINE: Duration = Duration::from_secs(10);
+const KUBELET_PORT: u16 = 10250;
+
+/// Where a node's kubelet listens.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Kubelet {
+    /// The node's name, which its certificate must bear.
+    pub node: String,
+    /// Where it says that it is.
+    pub address: SocketAddr,
+}
+
+impl Kubelet {
+    /// That of a Node.
+    ///
+    /// # Errors
+    /// 500 if the node has no address.
+    pub fn of_node(name: &str, node: &Value) -> Result<Self, ApiError> {
+        let addresses = node["status"]["addresses"].as_array();
+        let address = addresses
+            .into_iter()
+            .flatten()
+            .filter(|a| a["type"] == "InternalIP")
+            .find_map(|a| a["address"].as_str()?.parse::<IpAddr>().ok())
+            .ok_or_else(|| ApiError::internal(format!("node {name} has no InternalIP")))?;
+        let port = node["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"].as_u64();
+        let port = port.and_then(|p| u16::try_from(p).ok()).filter(|p| *p > 0);
+        let address = SocketAddr::new(address, port.unwrap_or(KUBELET_PORT));
+        Ok(Kubelet { node: name.into(), address })
+    }
+}
+
+/// The kubelets of all nodes.
+#[derive(Clone)]
+pub struct Kubelets {
+    storage: Storage,
+    keys: Keyring,
+}
+
+impl Kubelets {
+    /// Those of the nodes in the store, spoken to with these keys.
+    pub fn new(storage: Storage, keys: Keyring) -> Self {
+        Kubelets { storage, keys }
+    }
+
+    /// Where the kubelet of a node is.
+    pub fn find(&self, node: &str) -> Result<Kubelet, ApiError> {
+        let object = self
+            .storage
+            .view()
+            .get(&Key::new("nodes", "", node))
+            .ok_or_else(|| ApiError::not_found("", "nodes", node))?;
+        let value: Value = serde_json::from_slice(&object.json()).map_err(ApiError::internal)?;
+        Kubelet::of_node(node, &value)
+    }
+
+    /// A connection to a kubelet, which has shown that it is the one that is meant.
+    ///
+    /// # Errors
+    /// Why there is none.
+    pub async fn connect<B>(&self, kubelet: &Kubelet) -> Result<http1::SendRequest<B>, String>
+    where
+        B: HttpBody<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+    {
+        let attempt = tokio::time::timeout(CONNECT_DEADLINE, self.handshake(kubelet)).await;
+        let stream = match attempt {
+            Ok(Ok(stream)) => stream,
+            Ok(Err(error)) => return Err(error.to_string()),
+            Err(_) => return Err("i/o timeout".into()),
+        };
+        check_peer(kubelet, &stream)?;
+        let (sender, connection) =
+            http1::handshake(TokioIo::new(stream)).await.map_err(|e| e.to_string())?;
+        // Ends when the sender and the body are dropped.
+        tokio::spawn(async move {
+            if let Err(error) = connection.with_upgrades().await {
+                tracing::debug!(%error, "connection to a kubelet ended");
+            }
+        });
+        Ok(sender)
+    }
+
+    /// A connection to a port of a pod by way of its node's kubelet, which passes bytes as they are.
+    ///
+    /// # Errors
+    /// Why there is none.
+    pub async fn dial(
+        &self,
+        node: &str,
+        (namespace, pod, port): (&str, &str, u16),
+    ) -> Result<TokioIo<Upgraded>, String> {
+        let kubelet = self.find(node).map_err(|e| e.message)?;
+        let mut sender =
+            self.connect(&kubelet).await.map_err(|why| unreachable(&kubelet, why).message)?;
+        let request = Request::builder()
+            .uri(format!("/dial/{namespace}/{pod}/{port}"))
+            .header(header::HOST, kubelet.address.to_string())
+            .header(header::CONNECTION, "Upgrade")
+            .header(header::UPGRADE, "rkube-raw")
+            .body(Full::default())
+            .map_err(|e| e.to_string())?;
+        let answer = sender.send_request(request).await.map_err(|e| e.to_string())?;
+        if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
+            let body = answer.into_body().collect().await.map_err(|e| e.to_string())?.to_bytes();
+            return Err(String::from_utf8_lossy(&body).trim().to_owned());
+        }
+        hyper::upgrade::on(answer).await.map(TokioIo::new).map_err(|e| e.to_string())
+    }
+
+    async fn handshake(&self, kubelet: &Kubelet) -> std::io::Result<TlsStream<TcpStream>> {
+        let stream = TcpStream::connect(kubelet.address).await?;
+        tcp::configure(&stream, tcp::OUTBOUND_IDLE_SECONDS);
+        let name = ServerName::try_from(kubelet.node.clone()).map_err(std::io::Error::other)?;
+        TlsConnector::from(Arc::clone(&self.keys.now().kubelet_tls)).connect(name, stream).await
+    }
+}
+
+/// The certificate must be a node's, and this node's.
+fn check_peer(kubelet: &Kubelet, stream: &TlsStream<TcpStream>) -> Result<(), String> {
+    let shown = stream
+        .get_ref()
+        .1
+        .peer_certificates()
+        .and_then(|chain| Identity::from_certificate(chain.first()?));
+    if shown.as_ref().and_then(Identity::node_name) == Some(&kubelet.node) {
+        return Ok(());
+    }
+    Err("what answers there is not this node".into())
+}
+
+/// 500 for a kubelet that does not answer.
+pub fn unreachable(kubelet: &Kubelet, why: impl std::fmt::Display) -> ApiError {
+    ApiError::new(
+        Reason::InternalError,
+        format!(
+            "error dialing backend: kubelet of node {} at {}: {why}",
+            kubelet.node, kubelet.address
+        ),
+    )
+}

@@ -1,0 +1,471 @@
+//! The client of webhooks, for admission, conversion, audit and users alike.
+//!
+//! A webhook is at a URL or behind a Service; either way it is called by HTTPS and has to show a
+//! certificate of the CA in its configuration, for the URL's host or for `name.namespace.svc`.
+//! Only one that the server's own files name may do without TLS, or be shown credentials.
+//! A URL outside the cluster is called through the environment's proxy.
+//! Connections are pooled ([`crate::outbound::webhook_pool`]), with HTTP/2 where the webhook supports it.
+
+use crate::config::file::require;
+use crate::fairness;
+use crate::outbound::dial::{Dialer, Place, Stream};
+use crate::outbound::webhook_pool::{Connection, Destination, Pool, Sender};
+use crate::pki::key_files::Pair;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use http::{Method, Request, StatusCode, header};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::Incoming;
+use rkube_transport::proxy::{self, Proxy};
+use rkube_transport::tls::{self, Verifier};
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
+use serde_json::Value;
+use sha2::{Digest, Sha256};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio_rustls::TlsConnector;
+
+/// The largest answer of a webhook.
+const MOST_BYTES: usize = 8 * 1024 * 1024;
+
+/// Where a webhook is, from a configuration's `clientConfig`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Target {
+    at: At,
+    path: String,
+    /// PEM; the webhook's certificate must be by one of these. Empty: the machine's CAs.
+    ca_bundle: Vec<u8>,
+    tls: bool,
+    credentials: Credentials,
+}
+
+/// What this server shows to a webhook; empty where it has none.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Credentials {
+    /// A certificate, PEM.
+    pub certificate: String,
+    /// Its key, PEM.
+    pub key: String,
+    /// A bearer token.
+    pub token: String,
+}
+
+impl std::fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Credentials").finish_non_exhaustive()
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum At {
+    Host(String, u16),
+    Service { namespace: String, name: String, port: u16 },
+}
+
+/// Why a call has no answer.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CallError {
+    /// The configuration can't be used.
+    #[error("{0}")]
+    Config(String),
+    /// Nobody was reached, or what came is no answer.
+    #[error("{method} \"{url}\": {why}")]
+    Failed {
+        /// `Post` or `Get`
+        method: &'static str,
+        /// What was called.
+        url: String,
+        /// Why it failed.
+        why: String,
+    },
+    /// The webhook answered with an error of its own.
+    #[error("{message}")]
+    Status {
+        /// The HTTP status.
+        code: u16,
+        /// What it said.
+        message: String,
+    },
+}
+
+impl Target {
+    /// From `{url}` or `{service: {namespace, name, path, port}}`, and `{caBundle}` (base64 of PEM).
+    ///
+    /// # Errors
+    /// What can't be used.
+    pub fn parse(config: &Value) -> Result<Self, CallError> {
+        let fault = |why: &str| CallError::Config(why.to_owned());
+        let ca_bundle = STANDARD
+            .decode(config["caBundle"].as_str().unwrap_or(""))
+            .map_err(|_| fault("the caBundle is no base64"))?;
+        if let Some(url) = config["url"].as_str() {
+            let uri: http::Uri = url.parse().map_err(|e| CallError::Config(format!("{e}")))?;
+            let host = uri.host().ok_or_else(|| fault("the url has no host"))?.to_owned();
+            let path = uri.path_and_query().map_or("/", |p| p.as_str()).to_owned();
+            return Ok(Target {
+                at: At::Host(host, uri.port_u16().unwrap_or(443)),
+                path,
+                ca_bundle,
+                tls: true,
+                credentials: Credentials::default(),
+            });
+        }
+        let service = &config["service"];
+        let text = |key: &str| service[key].as_str().unwrap_or("").to_owned();
+        if text("name").is_empty() {
+            return Err(fault("neither url nor service is given"));
+        }
+        let port = service["port"].as_u64().unwrap_or(443);
+        let port = u16::try_from(port).map_err(|_| fault("the service's port is out of range"))?;
+        let path = format!("/{}", text("path").trim_start_matches('/'));
+        let at = At::Service { namespace: text("namespace"), name: text("name"), port };
+        Ok(Target { at, path, ca_bundle, tls: true, credentials: Credentials::default() })
+    }
+
+    /// At a URL from the server's own settings.
+    ///
+    /// # Errors
+    /// What can't be used.
+    pub fn at(url: &str, ca_pem: &str, credentials: Credentials) -> Result<Self, String> {
+        let uri: http::Uri = url.parse().unwrap_or_default();
+        let (tls, host, port) = match (uri.scheme_str(), uri.host()) {
+            (Some("https"), Some(host)) => (true, host, 443),
+            (Some("http"), Some(host)) => (false, host, 80),
+            _ => return Err(format!("{url:?} is no URL of https or http")),
+        };
+        require(
+            uri.authority().is_none_or(|a| !a.as_str().contains('@')),
+            "a user in a URL is not supported",
+        )?;
+        require(tls || credentials == Credentials::default(), "credentials need https")?;
+        require(
+            credentials.token.bytes().all(|b| b.is_ascii_graphic()),
+            "the token does not fit into a header",
+        )?;
+        let at = At::Host(host.into(), uri.port_u16().unwrap_or(port));
+        let path = uri.query().map_or_else(|| uri.path().into(), |q| format!("{}?{q}", uri.path()));
+        let target = Target { at, path, ca_bundle: ca_pem.into(), tls, credentials };
+        target.tls_config()?;
+        Ok(target)
+    }
+
+    /// Whether it is called by HTTPS.
+    pub fn has_tls(&self) -> bool {
+        self.tls
+    }
+
+    fn tls_config(&self) -> Result<Arc<ClientConfig>, String> {
+        let Credentials { certificate, key, .. } = self.credentials.clone();
+        let has_own = !certificate.is_empty() || !key.is_empty();
+        tls_config(&self.ca_bundle, has_own.then_some(&Pair { certificate, key }))
+    }
+
+    /// The name that its certificate must have, and its port.
+    fn authority(&self) -> (String, u16) {
+        match &self.at {
+            At::Host(host, port) => (host.clone(), *port),
+            At::Service { namespace, name, port } => (format!("{name}.{namespace}.svc"), *port),
+        }
+    }
+
+    fn url(&self, timeout: Option<Duration>) -> String {
+        let (host, port) = self.authority();
+        let scheme = if self.tls { "https" } else { "http" };
+        format!("{scheme}://{host}:{port}{}", self.path_with(timeout))
+    }
+
+    /// The path with the deadline, which a webhook may want to know.
+    fn path_with(&self, timeout: Option<Duration>) -> String {
+        let Some(timeout) = timeout else { return self.path.clone() };
+        let joint = if self.path.contains('?') { '&' } else { '?' };
+        let seconds = timeout.as_millis().div_ceil(1000);
+        format!("{}{joint}timeout={seconds}s", self.path)
+    }
+}
+
+/// Connections that are open, and how more are made.
+pub struct WebhookClient {
+    dialer: Dialer,
+    pool: Pool,
+}
+
+impl WebhookClient {
+    /// One without connections.
+    pub fn new(dialer: Dialer) -> Self {
+        WebhookClient { dialer, pool: Pool::default() }
+    }
+
+    /// Closes the connections to webhooks that are no longer called.
+    pub fn close_idle(&self) {
+        self.pool.close_idle();
+    }
+
+    /// Posts a JSON body and gives the JSON that comes back.
+    ///
+    /// # Errors
+    /// Why there is no answer; after `timeout` it says `context deadline exceeded`.
+    pub async fn call(
+        &self,
+        target: &Target,
+        body: &Value,
+        timeout: Duration,
+    ) -> Result<Value, CallError> {
+        let answer = self.fetch(target, Some(&body.to_string().into()), timeout).await?;
+        serde_json::from_slice(&answer).map_err(|_| CallError::Failed {
+            method: "Post",
+            url: target.url(Some(timeout)),
+            why: "the answer is no JSON".into(),
+        })
+    }
+
+    /// Posts JSON, or gets if there is none, and gives whatever comes back.
+    ///
+    /// # Errors
+    /// As [`WebhookClient::call`].
+    pub async fn fetch(
+        &self,
+        target: &Target,
+        body: Option<&Bytes>,
+        timeout: Duration,
+    ) -> Result<Bytes, CallError> {
+        fairness::give_up_seat();
+        let method = if body.is_some() { "Post" } else { "Get" };
+        let failed =
+            |why| CallError::Failed { method, url: target.url(body.and(Some(timeout))), why };
+        let destination = destination(target);
+        let work = async {
+            // Boxed, or all who may come to call a webhook have room for this at any time.
+            let answer =
+                Box::pin(self.send(destination, target, body, timeout)).await.map_err(failed)?;
+            let (head, incoming) = answer.into_parts();
+            let bytes = Limited::new(incoming, MOST_BYTES)
+                .collect()
+                .await
+                .map_err(|e| failed(format!("reading the answer: {e}")))?
+                .to_bytes();
+            if head.status.is_success() { Ok(bytes) } else { Err(refusal(head.status, &bytes)) }
+        };
+        let work = self.pool.evict_unless_completed(destination, work);
+        match tokio::time::timeout(timeout, work).await {
+            Ok(result) => result,
+            Err(_) => Err(failed("context deadline exceeded".into())),
+        }
+    }
+
+    /// Sends on a pooled connection, or on a new one if there is none or it fails.
+    async fn send(
+        &self,
+        destination: Destination,
+        target: &Target,
+        body: Option<&Bytes>,
+        timeout: Duration,
+    ) -> Result<http::Response<Incoming>, String> {
+        let place = match &target.at {
+            At::Host(host, port) => Ok(Place::Host(host.clone(), *port)),
+            At::Service { namespace, name, port } => self.dialer.resolve(namespace, name, *port),
+        };
+        // Without any ready endpoint, a terminating one may still serve its open connection.
+        let is_replaced = |address| match &place {
+            Ok(Place::Endpoints(ready)) => ready.iter().all(|e| e.address() != address),
+            _ => false,
+        };
+        let request = |absolute| request(target, body, timeout, absolute);
+        if let Some(connection) = self.pool.take(destination, is_replaced)
+            && let Ok(response) = self.exchange(destination, connection, request).await
+        {
+            return Ok(response);
+        }
+        let connection = self.connect(target, place?).await?;
+        if let Some(shared) = connection.share() {
+            self.pool.put(destination, shared);
+        }
+        self.exchange(destination, connection, request).await.map_err(|e| e.to_string())
+    }
+
+    /// `request` builds the request, with an absolute URI if its argument is true.
+    async fn exchange(
+        &self,
+        destination: Destination,
+        mut connection: Connection,
+        request: impl Fn(bool) -> Request<Full<Bytes>>,
+    ) -> Result<http::Response<Incoming>, hyper::Error> {
+        match &mut connection.sender {
+            Sender::Http2(sender) => {
+                sender.ready().await?;
+                let mut request = request(true);
+                request.headers_mut().remove(header::HOST);
+                sender.send_request(request).await
+            }
+            Sender::Http1(sender) => {
+                sender.ready().await?;
+                let mut request = request(connection.forwarder.is_some());
+                if let Some(proxy) = &connection.forwarder {
+                    proxy.authorize(request.headers_mut());
+                }
+                let response = sender.send_request(request).await?;
+                self.pool.put(destination, connection);
+                Ok(response)
+            }
+        }
+    }
+
+    async fn connect(&self, target: &Target, place: Place) -> Result<Connection, String> {
+        let url: http::Uri = target.url(None).parse().map_err(|e| format!("{e}"))?;
+        let proxy = match &target.at {
+            At::Host(host, _) => {
+                Proxy::from_environment(&url)?.filter(|_| !self.dialer.is_in_cluster(host))
+            }
+            At::Service { .. } => None,
+        };
+        let (mut stream, endpoint): (Stream, _) = match &proxy {
+            Some(proxy) => (
+                Box::new(proxy::connect(&url, Some(proxy)).await.map_err(|e| e.to_string())?),
+                None,
+            ),
+            None => self.dialer.connect(place).await?,
+        };
+        let mut is_http2 = false;
+        if target.tls {
+            let host = target.authority().0.trim_matches(['[', ']']).to_owned();
+            let name = ServerName::try_from(host).map_err(|e| e.to_string())?;
+            let connector = TlsConnector::from(target.tls_config()?);
+            let tls = connector.connect(name, stream).await.map_err(|e| tls_fault(&e))?;
+            is_http2 = tls.get_ref().1.alpn_protocol() == Some(b"h2");
+            stream = Box::new(tls);
+        }
+        let sender = Sender::handshake(stream, is_http2).await.map_err(|e| e.to_string())?;
+        Ok(Connection { sender, endpoint, forwarder: proxy.filter(|proxy| proxy.forwards(&url)) })
+    }
+}
+
+/// Why a TLS handshake failed, in the words that people know and search for.
+pub fn tls_fault(error: &std::io::Error) -> String {
+    use rustls::CertificateError::{
+        BadSignature, Expired, ExpiredContext, NotValidForNameContext, UnknownIssuer,
+    };
+    let cause = error.get_ref().and_then(|e| e.downcast_ref::<rustls::Error>());
+    let why = match cause {
+        Some(rustls::Error::InvalidCertificate(fault)) => match fault {
+            // The latter if another authority has the same name.
+            UnknownIssuer | BadSignature => "certificate signed by unknown authority".into(),
+            Expired | ExpiredContext { .. } => "certificate has expired or is not yet valid".into(),
+            NotValidForNameContext { expected, presented } => {
+                // They come as `DnsName("a")`.
+                let bare = |name: &String| name.split('"').nth(1).unwrap_or(name).to_owned();
+                let names: Vec<String> = presented.iter().map(bare).collect();
+                format!("certificate is valid for {}, not {}", names.join(", "), expected.to_str())
+            }
+            _ => return format!("tls: {error}"),
+        },
+        _ => return format!("tls: {error}"),
+    };
+    format!("tls: failed to verify certificate: x509: {why}")
+}
+
+/// Settings of a client that believes these CAs, the machine's own if none is given, and shows a
+/// certificate if it has one.
+///
+/// # Errors
+/// If the PEM holds no usable certificate.
+pub fn tls_config(ca_pem: &[u8], own: Option<&Pair>) -> Result<Arc<ClientConfig>, String> {
+    let verifier =
+        if ca_pem.is_empty() { Ok(Verifier::system()) } else { Verifier::from_pem(ca_pem) };
+    let builder =
+        tls::client(verifier.map_err(|e| format!("unable to load root certificates: {e}"))?);
+    let mut config = match own {
+        None => builder.with_no_client_auth(),
+        Some(Pair { certificate, key }) => builder
+            .with_client_cert_resolver(tls::identity(certificate.as_bytes(), key.as_bytes())?),
+    };
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    Ok(Arc::new(config))
+}
+
+/// What tells connections apart: where they lead, as whom, and who is believed there.
+fn destination(target: &Target) -> Destination {
+    let (host, port) = target.authority();
+    let sort = matches!(target.at, At::Service { .. });
+    let mut hash = Sha256::new();
+    let own = &target.credentials.certificate;
+    hash.update(format!("{sort} {} {host} {port} {own:?} ", target.tls));
+    hash.update(&target.ca_bundle);
+    hash.finalize().into()
+}
+
+fn request(
+    target: &Target,
+    body: Option<&Bytes>,
+    timeout: Duration,
+    absolute: bool,
+) -> Request<Full<Bytes>> {
+    let (host, port) = target.authority();
+    let timeout = body.and(Some(timeout));
+    let uri = if absolute { target.url(timeout) } else { target.path_with(timeout) };
+    let mut request = Request::new(Full::new(body.cloned().unwrap_or_default()));
+    *request.method_mut() = if body.is_some() { Method::POST } else { Method::GET };
+    // Both were taken apart from a URL or made of names that were validated.
+    *request.uri_mut() = uri.parse().unwrap_or_default();
+    let headers = request.headers_mut();
+    for (name, value) in [
+        (header::CONTENT_TYPE, "application/json"),
+        (header::ACCEPT, "application/json, */*"),
+        (header::USER_AGENT, "rkube-apiserver-admission"),
+    ] {
+        headers.insert(name, http::HeaderValue::from_static(value));
+    }
+    let token = &target.credentials.token;
+    if !token.is_empty()
+        && let Ok(mut value) = http::HeaderValue::from_str(&format!("Bearer {token}"))
+    {
+        value.set_sensitive(true);
+        headers.insert(header::AUTHORIZATION, value);
+    }
+    if let Ok(value) = http::HeaderValue::from_str(&format!("{host}:{port}")) {
+        headers.insert(header::HOST, value);
+    }
+    request
+}
+
+fn refusal(status: StatusCode, bytes: &[u8]) -> CallError {
+    let value: Option<Value> = serde_json::from_slice(bytes).ok();
+    let said = value.as_ref().and_then(|v| v["message"].as_str()).map(str::to_owned);
+    let message = said.unwrap_or_else(|| match status {
+        StatusCode::NOT_FOUND => "the server could not find the requested resource".into(),
+        StatusCode::INTERNAL_SERVER_ERROR => {
+            let text: String = String::from_utf8_lossy(bytes).chars().take(2048).collect();
+            format!("an error on the server ({text:?}) has prevented the request from succeeding")
+        }
+        StatusCode::SERVICE_UNAVAILABLE => {
+            "the server is currently unable to handle the request".into()
+        }
+        other => format!(
+            "the server responded with the status code {} but did not return more information",
+            other.as_u16()
+        ),
+    });
+    CallError::Status { code: status.as_u16(), message }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn targets_are_read() {
+        let service = json!({"service": {"namespace": "ns", "name": "svc", "path": "/a"}});
+        let target = Target::parse(&service).unwrap();
+        assert_eq!(target.authority(), ("svc.ns.svc".to_owned(), 443));
+        assert_eq!(
+            target.url(Some(Duration::from_millis(1500))),
+            "https://svc.ns.svc:443/a?timeout=2s"
+        );
+        let url = Target::parse(&json!({"url": "https://h:8443/x"})).unwrap();
+        assert_eq!(url.authority(), ("h".to_owned(), 8443));
+        assert!(Target::parse(&json!({})).is_err());
+        assert!(Target::parse(&json!({"url": "https://h/", "caBundle": "!"})).is_err());
+        assert!(tls_config(b"nonsense", None).is_err());
+    }
+}

@@ -1,0 +1,98 @@
+//! Where a webhook of the server's own is and what it is shown, from a file in the form of a kubeconfig.
+
+use crate::config::file;
+use crate::outbound::webhook_client::{Credentials, Target};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::Value;
+use std::path::Path;
+
+const OF_CLUSTER: [&str; 5] = [
+    "server",
+    "certificate-authority",
+    "certificate-authority-data",
+    "disable-compression",
+    "extensions",
+];
+const OF_USER: [&str; 6] = [
+    "client-certificate",
+    "client-certificate-data",
+    "client-key",
+    "client-key-data",
+    "token",
+    "extensions",
+];
+
+/// The webhook that the text of the file at `path` names.
+pub fn parse(text: &str, path: &Path) -> Result<Target, String> {
+    let file = rkube_api::yaml::parse_value(text).map_err(|e| e.to_string())?;
+    let context = entry(&file, "context", &file["current-context"])?;
+    let cluster = entry(&file, "cluster", &context["cluster"])?;
+    let user = entry(&file, "user", &context["user"])?;
+    only(cluster, &OF_CLUSTER)?;
+    only(user, &OF_USER)?;
+    let server = cluster["server"].as_str().ok_or("no current-context leads to a server")?;
+    let folder = path.parent().unwrap_or(path);
+    let credentials = Credentials {
+        certificate: pem(user, "client-certificate", folder)?,
+        key: pem(user, "client-key", folder)?,
+        token: user["token"].as_str().unwrap_or("").trim().into(),
+    };
+    Target::at(server, &pem(cluster, "certificate-authority", folder)?, credentials)
+}
+
+/// The context, cluster or user of a name; without a name the only one, or else null.
+fn entry<'a>(file: &'a Value, what: &str, name: &Value) -> Result<&'a Value, String> {
+    let all = file[format!("{what}s")].as_array().map_or(&[][..], Vec::as_slice);
+    match (name.as_str().unwrap_or(""), all) {
+        ("", [only]) => Ok(&only[what]),
+        ("", _) => Ok(&Value::Null),
+        (name, _) => match all.iter().find(|entry| entry["name"] == name) {
+            Some(entry) => Ok(&entry[what]),
+            None => Err(format!("there is no {what} {name:?}")),
+        },
+    }
+}
+
+/// Refuses what is set and would not be carried out.
+fn only(entry: &Value, known: &[&str]) -> Result<(), String> {
+    let fields = entry.as_object().into_iter().flatten();
+    let mut set = fields.filter(|(_, value)| !matches!(value, Value::Null | Value::Bool(false)));
+    match set.find(|(key, _)| !known.contains(&key.as_str())) {
+        Some((key, _)) => Err(format!("{key} is not supported, only {}", known.join(", "))),
+        None => Ok(()),
+    }
+}
+
+/// What stands under `KEY-data`, or in the file that `KEY` names; else nothing.
+fn pem(entry: &Value, key: &str, folder: &Path) -> Result<String, String> {
+    if let Some(data) = entry[format!("{key}-data")].as_str() {
+        let text = STANDARD.decode(data.trim()).ok().and_then(|pem| String::from_utf8(pem).ok());
+        return text.ok_or_else(|| format!("{key}-data is no base64 of PEM"));
+    }
+    let Some(name) = entry[key].as_str() else { return Ok(String::new()) };
+    file::text(&folder.join(name)).map_err(|why| format!("{key} {name}: {why}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_can_not_be_used_is_named() {
+        let folder = tempfile::tempdir().unwrap();
+        for (cluster, user, why) in [
+            ("", "", "no current-context"),
+            ("server: 'ftp://localhost'", "", "is no URL"),
+            ("server: 'https://localhost', insecure-skip-tls-verify: true", "", "insecure-skip"),
+            ("server: 'https://localhost', certificate-authority: ca", "", "authority ca: No such"),
+            ("server: 'https://localhost'", "exec: {command: x}", "exec is not supported"),
+            ("server: 'https://localhost'", "client-key-data: eA==", "invalid certificate"),
+            ("server: 'http://localhost'", "token: t", "need https"),
+        ] {
+            let text = format!("clusters:\n- cluster: {{{cluster}}}\nusers:\n- user: {{{user}}}");
+            let error = parse(&text, &folder.path().join("hook")).unwrap_err();
+            assert!(error.contains(why), "{text}: {error}");
+        }
+    }
+}

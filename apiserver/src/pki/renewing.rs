@@ -1,0 +1,103 @@
+//! A certificate that is made anew when it is asked for and due.
+//!
+//! No timer is involved, so it is right at once after a suspended machine or a clock that was set. The new
+//! one lives in memory; the files are renewed at the next start.
+
+use crate::pki::key_files::{Pair, PkiError};
+use parking_lot::Mutex;
+use rustls::SignatureScheme;
+use rustls::client::ResolvesClientCert;
+use rustls::pki_types::CertificateDer;
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+/// A certificate with less than this left is due.
+const RENEW_BEFORE: Duration = Duration::from_secs(60 * 24 * 3600);
+
+type Issue = Box<dyn Fn(SystemTime) -> Result<Pair, PkiError> + Send + Sync>;
+
+/// See the module.
+pub struct Renewing {
+    issue: Issue,
+    current: Mutex<Arc<Issued>>,
+}
+
+struct Issued {
+    pair: Pair,
+    key: Arc<CertifiedKey>,
+    fresh: Range<SystemTime>,
+}
+
+/// When a certificate is valid and not due.
+pub(crate) fn fresh(certificate: &CertificateDer<'_>) -> Option<Range<SystemTime>> {
+    let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
+    let validity = parsed.validity();
+    let end = SystemTime::from(validity.not_after.to_datetime());
+    Some(validity.not_before.to_datetime().into()..end - RENEW_BEFORE)
+}
+
+impl Issued {
+    fn new(pair: Pair) -> Result<Arc<Self>, PkiError> {
+        let bad = |why: String| PkiError::Crypto { what: "taking a certificate".into(), why };
+        let (chain, key) = pair.der()?;
+        let fresh = chain.first().and_then(fresh).ok_or_else(|| bad("it is unreadable".into()))?;
+        let key = CertifiedKey::from_der(chain, key, &rustls::crypto::ring::default_provider());
+        Ok(Arc::new(Issued { pair, key: Arc::new(key.map_err(|e| bad(e.to_string()))?), fresh }))
+    }
+}
+
+impl Renewing {
+    /// Begins with `first`; `issue` makes the next ones.
+    pub(crate) fn new(
+        first: Pair,
+        issue: impl Fn(SystemTime) -> Result<Pair, PkiError> + Send + Sync + 'static,
+    ) -> Result<Arc<Self>, PkiError> {
+        Ok(Arc::new(Renewing { issue: Box::new(issue), current: Mutex::new(Issued::new(first)?) }))
+    }
+
+    /// The certificate to show now, with its key.
+    pub fn pair(&self) -> Pair {
+        self.pair_at(SystemTime::now())
+    }
+
+    pub(crate) fn pair_at(&self, now: SystemTime) -> Pair {
+        self.at(now).pair.clone()
+    }
+
+    fn at(&self, now: SystemTime) -> Arc<Issued> {
+        let mut current = self.current.lock();
+        if !current.fresh.contains(&now) {
+            match (self.issue)(now).and_then(Issued::new) {
+                Ok(next) => *current = next,
+                Err(error) => tracing::error!(%error, "renewing a certificate failed"),
+            }
+        }
+        Arc::clone(&current)
+    }
+}
+
+impl std::fmt::Debug for Renewing {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Renewing").finish_non_exhaustive()
+    }
+}
+
+impl ResolvesServerCert for Renewing {
+    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(Arc::clone(&self.at(SystemTime::now()).key))
+    }
+}
+
+impl ResolvesClientCert for Renewing {
+    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        Some(Arc::clone(&self.at(SystemTime::now()).key))
+    }
+
+    fn has_certs(&self) -> bool {
+        true
+    }
+}

@@ -1,0 +1,169 @@
+//! The keys that all members share, and the steps by which one of them is replaced.
+//!
+//! A new key is first believed, then it signs, then the old one is no longer believed. Each step makes a
+//! generation. Until the first one `ca.crt`, `ca.key` and `sa.key` are all there is; from then on they are
+//! copies of what `keys.json` says, which changes at one stroke.
+
+use crate::pki::key_files::{self, Pair, PkiError};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use std::path::Path;
+
+const FILE: &str = "keys.json";
+
+/// The keys that all members share.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SharedKeys {
+    /// The certificate of the CA that signs, PEM.
+    pub ca_certificate: String,
+    /// Its key, PEM.
+    pub ca_key: String,
+    /// Signs service account tokens, PEM.
+    pub service_account_key: String,
+    /// What rotations have added.
+    #[serde(default, skip_serializing_if = "Rotation::is_none")]
+    pub rotation: Rotation,
+}
+
+/// Where the rotations of a cluster stand.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Rotation {
+    version: Version,
+    /// How many steps were taken.
+    pub generation: u64,
+    pub(crate) ca: Option<Overlap<Pair>>,
+    pub(crate) token_key: Option<Overlap<String>>,
+    /// The CA as certified by the one before it, PEM: who knows only that one still believes members.
+    pub(crate) cross_certificate: String,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+enum Version {
+    #[default]
+    #[serde(rename = "1")]
+    First,
+}
+
+impl Rotation {
+    fn is_none(&self) -> bool {
+        self.generation == 0
+    }
+}
+
+/// A key that is believed and does not sign.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Overlap<T> {
+    pub(crate) key: T,
+    pub(crate) stage: Stage,
+}
+
+/// How far the rotation of a key is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Stage {
+    /// The new key is believed, and the old one signs.
+    Announced,
+    /// Since then the new key signs, and the old one is still believed.
+    Switched(Timestamp),
+}
+
+/// Takes the next step with the key that signs and the one beside it.
+pub(crate) fn step<T>(
+    signs: &mut T,
+    beside: &mut Option<Overlap<T>>,
+    make: impl FnOnce() -> Result<T, PkiError>,
+    now: Timestamp,
+) -> Result<(), PkiError> {
+    *beside = match beside.take() {
+        None => Some(Overlap { key: make()?, stage: Stage::Announced }),
+        Some(Overlap { key, stage: Stage::Announced }) => {
+            Some(Overlap { key: std::mem::replace(signs, key), stage: Stage::Switched(now) })
+        }
+        Some(Overlap { stage: Stage::Switched(_), .. }) => None,
+    };
+    Ok(())
+}
+
+impl SharedKeys {
+    /// Those in a member's folder of keys.
+    ///
+    /// # Errors
+    /// If one can't be read.
+    pub fn load(dir: &Path) -> Result<Self, PkiError> {
+        if let Some(rotated) = Self::rotated(dir)? {
+            return Ok(rotated);
+        }
+        let read = |name: &str| {
+            let path = dir.join(name);
+            std::fs::read_to_string(&path).map_err(|source| PkiError::File {
+                action: "reading",
+                path,
+                source,
+            })
+        };
+        Ok(SharedKeys {
+            ca_certificate: read("ca.crt")?,
+            ca_key: read("ca.key")?,
+            service_account_key: read("sa.key")?,
+            rotation: Rotation::default(),
+        })
+    }
+
+    /// The same; None if there never was a rotation.
+    ///
+    /// # Errors
+    /// If they can't be read.
+    pub fn rotated(dir: &Path) -> Result<Option<Self>, PkiError> {
+        key_files::read_json(dir.join(FILE))
+    }
+
+    /// Puts them there; the CA's certificate last, since it says that there is a CA.
+    ///
+    /// # Errors
+    /// If one can't be written.
+    pub fn save(&self, dir: &Path) -> Result<(), PkiError> {
+        key_files::create_dir(dir)?;
+        if !self.rotation.is_none() {
+            key_files::write_json(&dir.join(FILE), self)?;
+        }
+        key_files::write_file(&dir.join("sa.key"), self.service_account_key.as_bytes(), true)?;
+        key_files::write_file(&dir.join("ca.key"), self.ca_key.as_bytes(), true)?;
+        key_files::write_file(&dir.join("ca.crt"), self.ca_certificate.as_bytes(), false)
+    }
+
+    /// The CA that signs.
+    pub fn ca(&self) -> Pair {
+        Pair { certificate: self.ca_certificate.clone(), key: self.ca_key.clone() }
+    }
+
+    /// The certificates of all CAs that are believed, PEM; the first one signs.
+    pub fn bundle(&self) -> String {
+        match &self.rotation.ca {
+            Some(other) => format!("{}\n{}", self.ca_certificate.trim_end(), other.key.certificate),
+            None => self.ca_certificate.clone(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_was_written_is_read_and_a_later_version_is_not() {
+        let plain = r#"{"caCertificate":"c","caKey":"k","serviceAccountKey":"s"}"#;
+        let rotated = plain.replace('}', concat!(
+            r#","rotation":{"version":"1","generation":3,"#,
+            r#""ca":{"key":{"certificate":"d","key":"l"},"stage":{"switched":"2026-12-25T09:00:00Z"}},"#,
+            r#""tokenKey":{"key":"t","stage":"announced"},"crossCertificate":"x"}}"#,
+        ));
+        for (text, bundle) in [(plain, "c"), (&rotated, "c\nd")] {
+            let keys: SharedKeys = serde_json::from_str(text).unwrap();
+            assert_eq!(keys.bundle(), bundle);
+            assert_eq!(serde_json::to_string(&keys).unwrap(), text);
+        }
+        assert!(serde_json::from_str::<SharedKeys>(&rotated.replace(r#""1""#, r#""2""#)).is_err());
+    }
+}

@@ -1,0 +1,212 @@
+//! Logs, exec, attach and port-forward: handed on to the kubelet of the pod's node.
+//!
+//! The kubelet is reached at its node's InternalIP over TLS and must show the certificate of that
+//! very node, so a node that lies about its address reaches nobody else. An upgrade is passed
+//! byte for byte in both directions, whatever protocol is spoken on it, but for those that are
+//! translated ([`crate::proxy::translation`]); a refused one is passed back as it came.
+
+use crate::authz::{self, Attributes};
+use crate::context::Cx;
+use crate::core::Core;
+use crate::http::body::{self, Body, RequestBody};
+use crate::http::forward::{pass_back, refused_redirect, strip_hop_headers, switch};
+use crate::outbound::kubelets::{self, Kubelet};
+use crate::proxy::translation::Translation;
+use bytes::Bytes;
+use http::request::Parts;
+use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use http_body_util::Full;
+use hyper::upgrade::OnUpgrade;
+use rkube_api::ApiError;
+use rkube_api::uri::escape;
+use rkube_store::Key;
+use serde_json::Value;
+use std::sync::Arc;
+
+/// Hands a request on to the kubelet.
+///
+/// # Errors
+/// 400 without a node or container, 403 without the right to, 502-like failures as 500 or 503.
+pub async fn to_kubelet(
+    api: &Arc<Core>,
+    cx: &Cx,
+    mut parts: Parts,
+    body: RequestBody,
+) -> Result<Response<Body>, ApiError> {
+    let Some((node, path)) = target(api, cx)? else {
+        return Ok(crate::http::response::text(StatusCode::OK, ""));
+    };
+    let kubelet = api.kubelets.find(&node)?;
+    let body = body::read(body).await?;
+    let on_upgrade = parts.extensions.remove::<OnUpgrade>();
+    let translation = Translation::of(&parts.headers, &cx.info.subresource);
+    let mut request = outgoing(&parts, &path, &kubelet, body)?;
+    if let Some(translation) = &translation {
+        translation.ask_for_spdy(&mut request);
+    }
+    let sender = api.kubelets.connect(&kubelet).await;
+    let mut sender = sender.map_err(|why| kubelets::unreachable(&kubelet, why))?;
+    let answer = sender
+        .send_request(request)
+        .await
+        .map_err(|e| kubelets::unreachable(&kubelet, format!("sending the request: {e}")))?;
+    if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
+        return match translation {
+            Some(translation) => translation.switch(&api.stopping, cx, on_upgrade, answer),
+            None => switch(&api.stopping, on_upgrade, answer),
+        };
+    }
+    Ok(refused_redirect(&answer).unwrap_or_else(|| pass_back(answer, sender)))
+}
+
+/// The node a request is for, and the path at its kubelet. None for the log of a pod that has no node
+/// yet: that log is empty.
+fn target(api: &Arc<Core>, cx: &Cx) -> Result<Option<(String, String)>, ApiError> {
+    let info = &cx.info;
+    if info.subresource != "log" {
+        authorize_create(api, cx)?;
+    }
+    let pod = pod(api, info)?;
+    let node = pod["spec"]["nodeName"].as_str().unwrap_or("");
+    if node.is_empty() && info.subresource == "log" {
+        return container(cx, &pod).map(|_| None);
+    }
+    if node.is_empty() {
+        return Err(ApiError::bad_request(format!(
+            "pod {} does not have a host assigned",
+            info.name
+        )));
+    }
+    let place = format!("{}/{}", info.namespace, info.name);
+    let path = match info.subresource.as_str() {
+        "portforward" => format!("/portForward/{place}{}", kubelet_query(cx, "portforward")?),
+        sub => {
+            let container = container(cx, &pod)?;
+            let root = match sub {
+                "log" => "containerLogs",
+                "exec" => "exec",
+                _ => "attach",
+            };
+            format!("/{root}/{place}/{container}{}", kubelet_query(cx, sub)?)
+        }
+    };
+    Ok(Some((node.to_owned(), path)))
+}
+
+/// A GET that upgrades does what a POST does, so it needs the same right.
+pub(crate) fn authorize_create(api: &Core, cx: &Cx) -> Result<(), ApiError> {
+    let mut asked = Attributes::of(&cx.info, "");
+    asked.verb = "create";
+    let decided = api.authorizer.decide(&cx.identity, &asked);
+    decided.map(|_| ()).map_err(|why| authz::forbidden(&cx.identity, &asked, &why))
+}
+
+fn pod(api: &Core, info: &crate::http::request_info::RequestInfo) -> Result<Value, ApiError> {
+    let object = api
+        .storage
+        .view()
+        .get(&Key::new("pods", &info.namespace, &info.name))
+        .ok_or_else(|| ApiError::not_found("", "pods", &info.name))?;
+    serde_json::from_slice(&object.json()).map_err(ApiError::internal)
+}
+
+/// The container that is meant: the one named, or the only one.
+fn container(cx: &Cx, pod: &Value) -> Result<String, ApiError> {
+    let name = &cx.info.name;
+    let names = |field: &str| -> Vec<&str> {
+        let list = pod["spec"][field].as_array();
+        list.into_iter().flatten().filter_map(|c| c["name"].as_str()).collect()
+    };
+    let (main, init, ephemeral) =
+        (names("containers"), names("initContainers"), names("ephemeralContainers"));
+    let Some(asked) = cx.query.text("container") else {
+        let default =
+            pod["metadata"]["annotations"]["kubectl.kubernetes.io/default-container"].as_str();
+        return match (default.filter(|d| main.contains(d)), main.as_slice()) {
+            (Some(default), _) => Ok(default.into()),
+            (None, [only]) => Ok((*only).into()),
+            _ => {
+                let mut text = format!(
+                    "a container name must be specified for pod {name}, choose one of: [{}]",
+                    main.join(" ")
+                );
+                if !init.is_empty() {
+                    text.push_str(&format!(" or one of the init containers: [{}]", init.join(" ")));
+                }
+                Err(ApiError::bad_request(text))
+            }
+        };
+    };
+    if main.iter().chain(&init).chain(&ephemeral).any(|c| *c == asked) {
+        Ok(asked.into())
+    } else {
+        Err(ApiError::bad_request(format!("container {asked} is not valid for pod {name}")))
+    }
+}
+
+/// The query in the kubelet's words: upstream renames the streams on the way.
+fn kubelet_query(cx: &Cx, subresource: &str) -> Result<String, ApiError> {
+    let mut pairs: Vec<(String, String)> = Vec::new();
+    if subresource == "log" {
+        let known = [
+            "follow",
+            "previous",
+            "sinceSeconds",
+            "sinceTime",
+            "timestamps",
+            "tailLines",
+            "limitBytes",
+            "stream",
+        ];
+        for name in known {
+            if let Some(value) = cx.query.text(name) {
+                pairs.push((name.into(), value.into()));
+            }
+        }
+    } else if subresource == "portforward" {
+        // A SPDY client names its ports stream by stream, a WebSocket client here.
+        pairs.extend(cx.query.all("ports").map(|ports| ("port".into(), ports.into())));
+    } else {
+        for (name, renamed) in
+            [("stdin", "input"), ("stdout", "output"), ("stderr", "error"), ("tty", "tty")]
+        {
+            if cx.query.flag(name) == Some(true) {
+                pairs.push((renamed.into(), "1".into()));
+            }
+        }
+        pairs.extend(cx.query.all("command").map(|c| ("command".into(), c.into())));
+    }
+    let text: Vec<String> = pairs.iter().map(|(k, v)| format!("{k}={}", escape(v))).collect();
+    Ok(if text.is_empty() { String::new() } else { format!("?{}", text.join("&")) })
+}
+
+fn outgoing(
+    parts: &Parts,
+    path: &str,
+    kubelet: &Kubelet,
+    body: Bytes,
+) -> Result<Request<Full<Bytes>>, ApiError> {
+    let upgrade = parts.headers.get(header::UPGRADE).cloned();
+    let mut headers = parts.headers.clone();
+    strip_hop_headers(&mut headers);
+    for name in
+        [header::AUTHORIZATION, header::HOST, header::CONTENT_LENGTH, header::ACCEPT_ENCODING]
+    {
+        headers.remove(name);
+    }
+    if let Some(upgrade) = upgrade {
+        headers.insert(header::UPGRADE, upgrade);
+        headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
+    }
+    if let Ok(host) = HeaderValue::from_str(&kubelet.address.to_string()) {
+        headers.insert(header::HOST, host);
+    }
+    let method = if parts.method == Method::HEAD { Method::GET } else { parts.method.clone() };
+    let mut request = Request::builder()
+        .method(method)
+        .uri(path)
+        .body(Full::new(body))
+        .map_err(|e| ApiError::bad_request(format!("the request can't be handed on: {e}")))?;
+    *request.headers_mut() = headers;
+    Ok(request)
+}

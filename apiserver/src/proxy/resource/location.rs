@@ -1,0 +1,202 @@
+//! Where `pods/{name}/proxy`, `services/{name}/proxy` and `nodes/{name}/proxy` lead.
+//!
+//! The name may bring a scheme and a port along: `https:web:8443`. Only addresses that can belong to a
+//! pod or a node are gone to, never this machine's own or link-local ones, whatever a status claims.
+
+use crate::http::request_info::RequestInfo;
+use crate::outbound::dial::{self, Endpoint};
+use crate::outbound::kubelets::Kubelet;
+use rkube_api::{ApiError, Reason};
+use rkube_store::{Key, View};
+use serde_json::Value;
+use std::net::{IpAddr, SocketAddr};
+
+/// What a request is handed on to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Location {
+    /// A port of any of these.
+    Pods {
+        /// It is spoken to by TLS.
+        tls: bool,
+        /// In no order.
+        endpoints: Vec<Endpoint>,
+    },
+    /// A port of a node.
+    Node {
+        /// It is spoken to by TLS.
+        tls: bool,
+        /// The node's.
+        address: SocketAddr,
+    },
+    /// The agent of a node.
+    Kubelet(Kubelet),
+}
+
+/// A name with what may stand around it: `[scheme:]name[:port]`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Target<'a> {
+    tls: bool,
+    name: &'a str,
+    /// Empty if none is named.
+    port: &'a str,
+}
+
+impl<'a> Target<'a> {
+    fn parse(text: &'a str) -> Option<Self> {
+        let parts: Vec<&str> = text.split(':').collect();
+        let (scheme, name, port) = match parts.as_slice() {
+            [name] => ("", *name, ""),
+            [name, port] => ("", *name, *port),
+            [scheme, name, port] => (*scheme, *name, *port),
+            _ => return None,
+        };
+        let known = matches!(scheme, "" | "http" | "https") && !name.is_empty();
+        known.then_some(Target { tls: scheme == "https", name, port })
+    }
+
+    /// The port as a number: the scheme's own if none is named.
+    fn number(&self) -> Option<u16> {
+        match (self.port, self.tls) {
+            ("", true) => Some(443),
+            ("", false) => Some(80),
+            (port, _) => port.parse().ok().filter(|port| *port > 0),
+        }
+    }
+}
+
+/// Finds out where a request leads, by the objects of a view.
+///
+/// # Errors
+/// As upstream: 400 for a bad name or address, 404, 503 without endpoints.
+pub fn locate(view: &View, info: &RequestInfo) -> Result<Location, ApiError> {
+    let kind = info.resource.trim_end_matches('s');
+    let invalid = || ApiError::bad_request(format!("invalid {kind} request {:?}", info.name));
+    let target = Target::parse(&info.name).ok_or_else(invalid)?;
+    match info.resource.as_str() {
+        "services" => service(view, &info.namespace, target),
+        "nodes" => node(view, target)?.ok_or_else(invalid),
+        _ => pod(view, &info.namespace, target)?.ok_or_else(invalid),
+    }
+}
+
+fn read(view: &View, resource: &str, namespace: &str, name: &str) -> Result<Value, ApiError> {
+    let object = view.get(&Key::new(resource, namespace, name));
+    let object = object.ok_or_else(|| ApiError::not_found("", resource, name))?;
+    serde_json::from_slice(&object.json()).map_err(ApiError::internal)
+}
+
+/// None if the port is none.
+fn pod(view: &View, namespace: &str, target: Target<'_>) -> Result<Option<Location>, ApiError> {
+    let pod = read(view, "pods", namespace, target.name)?;
+    let ip = pod["status"]["podIP"].as_str().and_then(|ip| ip.parse().ok());
+    let ip: IpAddr = ip.filter(is_proxyable).ok_or_else(not_allowed)?;
+    let containers = pod["spec"]["containers"].as_array().into_iter().flatten();
+    let mut declared = containers.filter_map(|c| c["ports"][0]["containerPort"].as_u64());
+    let first = declared.next().and_then(|port| u16::try_from(port).ok());
+    let port = if target.port.is_empty() { first.or(target.number()) } else { target.number() };
+    let Some(port) = port else { return Ok(None) };
+    let node = pod["spec"]["nodeName"].as_str().unwrap_or("").to_owned();
+    let owner = (node, namespace.to_owned(), target.name.to_owned());
+    let endpoint = Endpoint::of_pod(SocketAddr::new(ip, port), owner);
+    Ok(Some(Location::Pods { tls: target.tls, endpoints: vec![endpoint] }))
+}
+
+fn service(view: &View, namespace: &str, target: Target<'_>) -> Result<Location, ApiError> {
+    let unavailable = |why: String| ApiError::new(Reason::ServiceUnavailable, why);
+    let mut port_name = target.port.to_owned();
+    let service = read(view, "services", namespace, target.name)?;
+    if let Ok(number) = target.port.parse::<i64>() {
+        let ports = service["spec"]["ports"].as_array().into_iter().flatten();
+        let port = ports.into_iter().find(|p| p["port"] == number).ok_or_else(|| {
+            unavailable(format!("no service port {number} found for service {:?}", target.name))
+        })?;
+        port_name = port["name"].as_str().unwrap_or("").to_owned();
+    }
+    let mut endpoints = dial::endpoints(view, namespace, target.name, &port_name);
+    endpoints.retain(|endpoint| is_of_its_pod(view, namespace, endpoint));
+    if endpoints.is_empty() {
+        return Err(unavailable(format!("no endpoints available for service {:?}", target.name)));
+    }
+    Ok(Location::Pods { tls: target.tls, endpoints })
+}
+
+/// An endpoint counts only if it is the address of the pod of this namespace that it claims to be.
+fn is_of_its_pod(view: &View, namespace: &str, endpoint: &Endpoint) -> bool {
+    let Some((_, of, name)) = endpoint.pod() else { return false };
+    let address = endpoint.address().ip();
+    let Ok(pod) = read(view, "pods", of, name) else { return false };
+    let own = pod["status"]["podIPs"].as_array().into_iter().flatten();
+    let mut own = own.filter_map(|ip| ip["ip"].as_str()?.parse::<IpAddr>().ok());
+    of == namespace && is_proxyable(&address) && own.any(|ip| ip == address)
+}
+
+/// None if the port is none.
+fn node(view: &View, target: Target<'_>) -> Result<Option<Location>, ApiError> {
+    let kubelet = Kubelet::of_node(target.name, &read(view, "nodes", "", target.name)?)?;
+    let Some(port) = target.number() else { return Ok(None) };
+    if target.port.is_empty() || port == kubelet.address.port() {
+        return Ok(Some(Location::Kubelet(kubelet)));
+    }
+    let ip = Some(kubelet.address.ip()).filter(is_proxyable).ok_or_else(not_allowed)?;
+    Ok(Some(Location::Node { tls: target.tls, address: SocketAddr::new(ip, port) }))
+}
+
+fn not_allowed() -> ApiError {
+    ApiError::bad_request("address not allowed")
+}
+
+/// A global unicast address (in Go's meaning, which counts private ones in).
+fn is_proxyable(ip: &IpAddr) -> bool {
+    let forbidden = match ip.to_canonical() {
+        IpAddr::V4(ip) => ip.is_link_local() || ip.is_broadcast(),
+        IpAddr::V6(ip) => ip.is_unicast_link_local(),
+    };
+    let ip = ip.to_canonical();
+    !(forbidden || ip.is_unspecified() || ip.is_loopback() || ip.is_multicast())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_bring_schemes_and_ports_along() {
+        let some = |tls, name, port| Some(Target { tls, name, port });
+        for (text, wanted) in [
+            ("web", some(false, "web", "")),
+            ("web:8080", some(false, "web", "8080")),
+            ("https:web:", some(true, "web", "")),
+            ("http:web:main", some(false, "web", "main")),
+            (":web:1", some(false, "web", "1")),
+            ("ftp:web:1", None),
+            ("https::1", None),
+            ("a:b:c:d", None),
+            ("", None),
+        ] {
+            assert_eq!(Target::parse(text), wanted, "{text}");
+        }
+        let number = |text| Target::parse(text).and_then(|t| t.number());
+        assert_eq!(number("https:web:"), Some(443));
+        assert_eq!((number("web"), number("web:99")), (Some(80), Some(99)));
+        assert_eq!((number("web:0"), number("web:70000"), number("web:x")), (None, None, None));
+    }
+
+    #[test]
+    fn addresses_that_may_be_gone_to() {
+        for (ip, wanted) in [
+            ("10.42.0.5", true),
+            ("fd00::1", true),
+            ("127.0.0.1", false),
+            ("::1", false),
+            ("::ffff:127.0.0.1", false),
+            ("169.254.169.254", false),
+            ("::ffff:169.254.169.254", false),
+            ("fe80::1", false),
+            ("224.0.0.1", false),
+            ("0.0.0.0", false),
+            ("255.255.255.255", false),
+        ] {
+            assert_eq!(is_proxyable(&ip.parse().unwrap()), wanted, "{ip}");
+        }
+    }
+}

@@ -1,0 +1,308 @@
+//! `pods/{name}/proxy`, `services/{name}/proxy` and `nodes/{name}/proxy`: requests that are handed on to
+//! HTTP servers inside the cluster, whatever their method, with their bodies as they come, upgrades too.
+//!
+//! The other server learns nothing that this one is told in confidence: who asks stands in no header,
+//! and no token goes along. Its redirects are never followed here; they and the links of its pages are
+//! rewritten so that the client's next request comes this way again.
+
+mod html;
+mod links;
+mod location;
+
+use crate::context::Cx;
+use crate::core::Core;
+use crate::http::body::{Body, RequestBody};
+use crate::http::forward::{self, pieces, strip_hop_headers, switch};
+use crate::http::pretty::AsItIs;
+use crate::http::response;
+use crate::identity::Peer;
+use crate::outbound::dial::{self, Stream};
+use crate::proxy::kubelet::authorize_create;
+use http::request::Parts;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
+use hyper::body::Incoming;
+use hyper::client::conn::http1;
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use links::Links;
+use location::Location;
+use rkube_api::{ApiError, Reason};
+use rkube_transport::tls::{self, Insecure};
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
+use std::net::SocketAddr;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+use tokio_rustls::TlsConnector;
+
+const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(10);
+
+type Sender = http1::SendRequest<RequestBody>;
+
+/// Hands a request on and gives back what comes.
+///
+/// # Errors
+/// As upstream: 400, 404 and 503 for what can't be found, 503 for who can't be reached, 500 for an
+/// upgrade that fails.
+pub async fn proxy(
+    api: &Arc<Core>,
+    cx: &Cx,
+    mut parts: Parts,
+    body: RequestBody,
+) -> Result<Response<Body>, ApiError> {
+    if !is_proxied(&parts.method) {
+        return Err(response::method_not_allowed());
+    }
+    let view = api.storage.fresh_view().await?;
+    let location = location::locate(&view, &cx.info)?;
+    let upgrades = is_upgrade(&parts.headers);
+    if upgrades && matches!(location, Location::Kubelet(_)) {
+        // By its agent a node runs commands, and an upgrade that reads can do so too.
+        authorize_create(api, cx)?;
+    }
+    let reads = matches!(parts.method, Method::GET | Method::HEAD);
+    if cx.info.tail.is_empty() && reads && !upgrades {
+        return Ok(redirect_to_root(&parts));
+    }
+    let on_upgrade = parts.extensions.remove::<OnUpgrade>();
+    let reached = connect(api, location).await;
+    let (mut sender, backend) = reached.map_err(|why| unreachable(upgrades, &why))?;
+    let request = outgoing(cx, &parts, upgrades, body)?;
+    let answer = sender.send_request(request).await;
+    let answer = answer.map_err(|e| unreachable(upgrades, &said(&e)))?;
+    if upgrades {
+        return upgraded(api, on_upgrade, answer, sender);
+    }
+    let links = Links { prefix: prefix(cx, &parts), backend, asked: asked(&parts) };
+    Ok(pass_back(&parts.method, answer, sender, links))
+}
+
+fn is_proxied(method: &Method) -> bool {
+    let known = [
+        Method::GET,
+        Method::HEAD,
+        Method::POST,
+        Method::PUT,
+        Method::PATCH,
+        Method::DELETE,
+        Method::OPTIONS,
+    ];
+    known.contains(method)
+}
+
+fn is_upgrade(headers: &HeaderMap) -> bool {
+    let values = headers.get_all(header::CONNECTION).iter().filter_map(|v| v.to_str().ok());
+    values.into_iter().any(|value| value.to_ascii_lowercase().contains("upgrade"))
+}
+
+/// Relative links of a page at `…/proxy` would lead above it.
+fn redirect_to_root(parts: &Parts) -> Response<Body> {
+    let query = parts.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+    let mut response = Response::new(Body::Empty);
+    *response.status_mut() = StatusCode::MOVED_PERMANENTLY;
+    if let Ok(target) = HeaderValue::from_str(&format!("{}/{query}", parts.uri.path())) {
+        response.headers_mut().insert(header::LOCATION, target);
+    }
+    response
+}
+
+/// The words of upstream, which differ for upgrades.
+fn unreachable(upgrades: bool, why: &str) -> ApiError {
+    match upgrades {
+        true => ApiError::new(Reason::Unknown, format!("error dialing backend: {why}")),
+        false => {
+            let why = format!("error trying to reach service: {why}");
+            ApiError::new(Reason::ServiceUnavailable, why)
+        }
+    }
+}
+
+/// A failure of the HTTP library with its cause, without which it says little.
+fn said(error: &hyper::Error) -> String {
+    match std::error::Error::source(error) {
+        Some(cause) => format!("{error}: {cause}"),
+        None => error.to_string(),
+    }
+}
+
+/// A connection that a request can go by, and the name that the server has there.
+async fn connect(api: &Core, location: Location) -> Result<(Sender, String), String> {
+    let (tls, stream, address) = match location {
+        Location::Kubelet(kubelet) => {
+            let sender = api.kubelets.connect(&kubelet).await?;
+            return Ok((sender, kubelet.address.to_string()));
+        }
+        Location::Node { tls, address } => {
+            let stream = dial::host_port(&address.ip().to_string(), address.port()).await?;
+            (tls, stream, address)
+        }
+        Location::Pods { tls, endpoints } => {
+            let (stream, address) = api.dialer.any(endpoints).await?;
+            (tls, stream, address)
+        }
+    };
+    let sender = match tls {
+        true => {
+            let name = ServerName::from(address.ip());
+            let attempt = TlsConnector::from(client_config()).connect(name, stream);
+            let stream = tokio::time::timeout(HANDSHAKE_DEADLINE, attempt).await;
+            let stream = stream.map_err(|_| "net/http: TLS handshake timeout".to_owned())?;
+            handshake(Box::new(stream.map_err(|e| format!("tls: {e}"))?)).await?
+        }
+        false => handshake(stream).await?,
+    };
+    Ok((sender, address_text(address, tls)))
+}
+
+async fn handshake(stream: Stream) -> Result<Sender, String> {
+    let (sender, connection) =
+        http1::handshake(TokioIo::new(stream)).await.map_err(|e| e.to_string())?;
+    // Ends when the sender and the body are dropped.
+    tokio::spawn(async move {
+        if let Err(error) = connection.with_upgrades().await {
+            tracing::debug!(%error, "a proxied connection ended");
+        }
+    });
+    Ok(sender)
+}
+
+/// TLS to a pod or to a port of a node: nobody vouches for it, and nothing is told to it in confidence.
+fn client_config() -> Arc<ClientConfig> {
+    static CONFIG: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| {
+        let mut config = tls::client(Arc::new(Insecure)).with_no_client_auth();
+        config.alpn_protocols = vec![b"http/1.1".to_vec()];
+        Arc::new(config)
+    });
+    CONFIG.clone()
+}
+
+/// An address as it stands in links: without the scheme's own port.
+fn address_text(address: SocketAddr, tls: bool) -> String {
+    match (address, tls, address.port()) {
+        (SocketAddr::V4(v4), false, 80) | (SocketAddr::V4(v4), true, 443) => v4.ip().to_string(),
+        _ => address.to_string(),
+    }
+}
+
+fn outgoing(
+    cx: &Cx,
+    parts: &Parts,
+    upgrades: bool,
+    body: RequestBody,
+) -> Result<Request<RequestBody>, ApiError> {
+    let root = if cx.info.tail.is_empty() { "/" } else { &cx.info.tail };
+    let query = parts.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+    let mut request = Request::builder()
+        .method(parts.method.clone())
+        .uri(format!("{root}{query}"))
+        .body(body)
+        .map_err(|e| ApiError::bad_request(format!("the request can't be handed on: {e}")))?;
+    *request.headers_mut() = headers(parts, upgrades);
+    Ok(request)
+}
+
+/// A client's headers without what is between it and this server.
+fn headers(parts: &Parts, upgrades: bool) -> HeaderMap {
+    let mut headers = parts.headers.clone();
+    let upgrade = headers.get(header::UPGRADE).cloned();
+    strip_hop_headers(&mut headers);
+    let secret = |name: &HeaderName| {
+        *name == header::AUTHORIZATION
+            || *name == header::EXPECT
+            || ["x-remote-", "impersonate-"].iter().any(|start| name.as_str().starts_with(start))
+    };
+    let secrets: Vec<HeaderName> = headers.keys().filter(|name| secret(name)).cloned().collect();
+    for name in secrets {
+        headers.remove(name);
+    }
+    let mut set = |name: HeaderName, value: &str| {
+        if let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) {
+            headers.insert(name, value);
+        }
+    };
+    set(header::HOST, &asked(parts));
+    if let Some(Peer(peer)) = parts.extensions.get::<Peer>() {
+        let name = HeaderName::from_static("x-forwarded-for");
+        let before = parts.headers.get_all(&name).iter().filter_map(|v| v.to_str().ok());
+        let own = peer.ip().to_canonical().to_string();
+        let all: Vec<&str> = before.chain([own.as_str()]).collect();
+        set(name, &all.join(", "));
+    }
+    match upgrade.filter(|_| upgrades) {
+        Some(upgrade) => {
+            headers.insert(header::UPGRADE, upgrade);
+            headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
+        }
+        None => set(HeaderName::from_static("x-forwarded-uri"), parts.uri.path()),
+    }
+    headers
+}
+
+/// How the client calls this server.
+fn asked(parts: &Parts) -> String {
+    let host = parts.headers.get(header::HOST).and_then(|v| v.to_str().ok());
+    let authority = || parts.uri.authority().map(|a| a.as_str());
+    host.or_else(authority).unwrap_or("").to_owned()
+}
+
+/// The path up to the one that is the other server's, as it was sent.
+fn prefix(cx: &Cx, parts: &Parts) -> String {
+    // Up to and with `proxy`, behind a namespace or not.
+    let segments = if cx.info.namespace.is_empty() { 6 } else { 8 };
+    parts.uri.path().splitn(segments + 1, '/').take(segments).collect::<Vec<_>>().join("/")
+}
+
+/// The answer to an upgrade: a connection from here on, or a refusal. A refused upgrade's connection is
+/// used for nothing else.
+fn upgraded(
+    api: &Arc<Core>,
+    on_upgrade: Option<OnUpgrade>,
+    answer: Response<Incoming>,
+    sender: Sender,
+) -> Result<Response<Body>, ApiError> {
+    match answer.status() {
+        StatusCode::SWITCHING_PROTOCOLS => switch(&api.stopping, on_upgrade, answer),
+        status if status.as_u16() >= 400 => Ok(forward::pass_back(answer, sender)),
+        status => Err(ApiError::new(
+            Reason::Unknown,
+            format!("invalid upgrade response: status code {}", status.as_u16()),
+        )),
+    }
+}
+
+fn pass_back(
+    method: &Method,
+    answer: Response<Incoming>,
+    sender: Sender,
+    links: Links,
+) -> Response<Body> {
+    let (mut head, incoming) = answer.into_parts();
+    let headers = &mut head.headers;
+    strip_hop_headers(headers);
+    // Who may read this answer from another site's page is this server's to say.
+    for name in [
+        header::ACCESS_CONTROL_ALLOW_CREDENTIALS,
+        header::ACCESS_CONTROL_ALLOW_HEADERS,
+        header::ACCESS_CONTROL_ALLOW_METHODS,
+        header::ACCESS_CONTROL_ALLOW_ORIGIN,
+    ] {
+        headers.remove(name);
+    }
+    let target = headers.get(header::LOCATION).and_then(|v| v.to_str().ok());
+    let redirects = target.is_some();
+    let target = target.and_then(|target| HeaderValue::from_str(&links.rewrite(target)?).ok());
+    if let Some(target) = target {
+        headers.insert(header::LOCATION, target);
+    }
+    let page = html::page(headers).filter(|_| !redirects && method != Method::HEAD);
+    let pieces = Box::pin(pieces(incoming, sender));
+    let body = match page {
+        None => Body::stream(pieces),
+        Some(coding) => {
+            headers.remove(header::CONTENT_LENGTH);
+            Body::stream(html::rewrite(pieces, links, coding))
+        }
+    };
+    head.extensions.insert(AsItIs);
+    Response::from_parts(head, body)
+}

@@ -1,0 +1,69 @@
+//! The parts of the control plane as ComponentStatus objects: the scheduler and the controllers,
+//! which run where Raft leads, and each member's store, which is what etcd is elsewhere.
+
+use crate::core::Core;
+use crate::membership::members;
+use serde_json::{Value, json};
+
+/// All parts and how they are.
+pub async fn list(api: &Core) -> Vec<Value> {
+    parts(&members::list(api).await)
+}
+
+fn parts(members: &[Value]) -> Vec<Value> {
+    let is_well = |m: &&Value| m["status"]["health"] == "Ok";
+    let leader = members.iter().find(|m| m["status"]["role"] == "leader");
+    let led = match leader {
+        None => Err("no member leads".to_owned()),
+        Some(leader) if is_well(&leader) => Ok("ok"),
+        Some(leader) => Err(text(&leader["status"]["health"])),
+    };
+    let mut all = vec![part("controller-manager", led.clone())];
+    all.extend(members.iter().enumerate().map(|(index, member)| {
+        let state =
+            if is_well(&member) { Ok("ok") } else { Err(text(&member["status"]["health"])) };
+        part(&format!("etcd-{index}"), state)
+    }));
+    all.push(part("scheduler", led));
+    all
+}
+
+fn text(value: &Value) -> String {
+    value.as_str().unwrap_or_default().to_owned()
+}
+
+fn part(name: &str, state: Result<&str, String>) -> Value {
+    let condition = match state {
+        Ok(message) => json!({"type": "Healthy", "status": "True", "message": message}),
+        Err(why) => json!({"type": "Healthy", "status": "False", "message": why}),
+    };
+    json!({"apiVersion": "v1", "kind": "ComponentStatus", "metadata": {"name": name},
+        "conditions": [condition]})
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parts_are_as_well_as_their_members() {
+        let member = |role: &str, health: &str| json!({"status": {"role": role, "health": health}});
+        let shown = |members: &[Value]| -> Vec<(String, String)> {
+            let all = parts(members);
+            all.iter()
+                .map(|p| (text(&p["metadata"]["name"]), text(&p["conditions"][0]["status"])))
+                .collect()
+        };
+        let pair = |name: &str, status: &str| (name.to_owned(), status.to_owned());
+        assert_eq!(
+            shown(&[member("leader", "Ok"), member("voter", "Unreachable")]),
+            [
+                pair("controller-manager", "True"),
+                pair("etcd-0", "True"),
+                pair("etcd-1", "False"),
+                pair("scheduler", "True")
+            ]
+        );
+        assert_eq!(shown(&[member("voter", "NoLeader")])[0], pair("controller-manager", "False"));
+    }
+}

@@ -1,0 +1,46 @@
+//! The cluster's keys, for controllers that don't hold them.
+
+use crate::certificates::due;
+use crate::core::Core;
+use crate::identity::service_account_user;
+use crate::service_account::claims::{Claims, LEGACY_ISSUER, Named};
+use futures::future::BoxFuture;
+use jiff::Timestamp;
+use rkube_api::ApiError;
+use rkube_api::authority::{Account, Authority, Due};
+use serde_json::Value;
+
+impl Authority for Core {
+    fn certificate(&self) -> String {
+        self.pki().bundle()
+    }
+
+    fn changed(&self) -> BoxFuture<'static, ()> {
+        Box::pin(self.keys.changed())
+    }
+
+    fn is_current(&self, token: &str) -> bool {
+        self.keys.now().token_key.verify(token).is_some()
+    }
+
+    fn token(&self, account: &Account, secret: &str) -> Result<String, ApiError> {
+        let claims = Claims {
+            issuer: LEGACY_ISSUER.into(),
+            subject: service_account_user(&account.namespace, &account.name),
+            namespace: account.namespace.clone(),
+            account: account.name.clone(),
+            account_uid: account.uid.clone(),
+            secret: Some(Named { name: secret.into(), uid: String::new() }),
+            ..Claims::default()
+        };
+        self.keys.now().token_key.sign(&claims.to_value(0))
+    }
+
+    fn look(&self, request: &Value) -> Due {
+        due::look(request)
+    }
+
+    fn sign(&self, request: &Value) -> Result<String, ApiError> {
+        due::certificate(&self.pki(), request, Timestamp::now().as_second())
+    }
+}

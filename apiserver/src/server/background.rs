@@ -1,0 +1,114 @@
+//! What a server does beside answering, from its start to its end, whether it leads or not.
+
+use crate::core::Core;
+use crate::crd::served;
+use crate::leader;
+use crate::membership::rotation;
+use rkube_store::Leadership;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio_util::task::TaskTracker;
+
+/// Between two looks for what nobody asks for any more.
+const FORGET_EVERY: Duration = Duration::from_secs(60);
+/// Timers don't notice a clock that is set, or a machine that sleeps.
+const CHECK_CLOCK_EVERY: Duration = Duration::from_secs(5);
+
+/// Starts all of it, as parts of `tasks`. `terms` are told and heard of here.
+pub fn spawn(
+    api: &Arc<Core>,
+    tasks: &TaskTracker,
+    leadership: watch::Receiver<Leadership>,
+    (told, terms): (watch::Sender<Option<u64>>, watch::Receiver<Option<u64>>),
+) {
+    let keep = Keeper { api, tasks };
+    keep.task("leadership", move |_| leader::tell(leadership.clone(), told.clone()));
+    keep.task("leading", move |api| leader::run(api, terms.clone()));
+    keep.task("contact", async |api| {
+        let refuses_clients = api.storage.store().refuses_clients();
+        api.contact.follow(|| api.storage.leader_contact(), refuses_clients).await;
+    });
+    keep.task("retention", async |api| api.retention.follow(&api.storage).await);
+    keep.task("served-kinds", async |api| served::follow(&api.served, &api.storage).await);
+    keep.task("settings", async |api| {
+        api.settings.follow(&api.storage, api.config.election_timeout).await;
+    });
+    keep.task("keys", async |api| rotation::follow(&api).await);
+    keep.task("admin-kubeconfig", async |api| tell_the_admin(&api).await);
+    if api.authenticator.users.has_issuers() {
+        keep.task("issuers", async |api| api.authenticator.users.follow_keys(&api.webhooks).await);
+    }
+    keep.task("forgetting", async |api| {
+        loop {
+            tokio::time::sleep(FORGET_EVERY).await;
+            api.openapi.forget_unused();
+            api.aggregation.forget_old();
+            api.usages.forget_old();
+            api.webhooks.close_idle();
+        }
+    });
+    // Outlasts the others: requests that end while the server stops have events too.
+    let audited = Arc::clone(api);
+    tasks.spawn(async move {
+        if let Some(audit) = &audited.audit {
+            audit.deliver(&audited.webhooks, &audited.diagnostics).await;
+        }
+    });
+    let (api, stopping) = (Arc::clone(api), api.stopping.clone());
+    tasks.spawn(async move {
+        let catch_up = || api.caught_up.catch_up(&api.storage, &api.retention);
+        tokio::select! {
+            () = stopping.cancelled() => {}
+            () = api.diagnostics.tasks().finish("catching-up", catch_up) => {}
+        }
+    });
+}
+
+struct Keeper<'a> {
+    api: &'a Arc<Core>,
+    tasks: &'a TaskTracker,
+}
+
+impl Keeper<'_> {
+    /// Keeps a task of this server until it stops.
+    fn task<F, Fut>(&self, name: &'static str, start: F)
+    where
+        F: Fn(Arc<Core>) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = ()> + Send,
+    {
+        let api = Arc::clone(self.api);
+        self.tasks.spawn(async move {
+            tokio::select! {
+                // One that ends because the server does has not fallen.
+                biased;
+                () = api.stopping.cancelled() => {}
+                () = api.diagnostics.tasks().supervise(name, || start(Arc::clone(&api))) => {}
+            }
+        });
+    }
+}
+
+/// Keeps the members and a good certificate in the admin's kubeconfig.
+async fn tell_the_admin(api: &Core) {
+    let mut told = None;
+    loop {
+        let members = api.storage.members();
+        let own = api.storage.identity().member_id;
+        let others = members.iter().filter(|m| m.id != own && !m.info.api_url.is_empty());
+        let others: Vec<String> = others.map(|m| m.info.api_url.clone()).collect();
+        let (rotated, keys) = (api.keys.changed(), api.keys.now());
+        let news = Some((others.clone(), keys.generation, keys.pki.admin.pair().certificate));
+        if news != told {
+            match keys.pki.write_admin_kubeconfig(&api.config, &others) {
+                Ok(()) => told = news,
+                Err(error) => tracing::warn!(%error, "writing the admin's kubeconfig failed"),
+            }
+        }
+        tokio::select! {
+            () = rotated => {}
+            () = api.storage.members_changed(&members) => {}
+            () = tokio::time::sleep(CHECK_CLOCK_EVERY) => {}
+        }
+    }
+}

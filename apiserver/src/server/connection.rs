@@ -1,0 +1,191 @@
+//! Connections: accept, handshake, HTTP, and a shutdown that lets requests in flight finish.
+//!
+//! The [`Door`] bounds how many there are: a flood of clients that don't say who they are pushes out its
+//! own. A client has ten seconds for the handshake and two minutes for each head of a request.
+
+use crate::core::Core;
+use crate::http::body::{self, Body};
+use crate::identity::{Caller, Identity, Peer};
+use crate::server::filters;
+use http::{Request, Response, StatusCode};
+use http_body_util::BodyExt;
+use hyper::body::{Body as _, Incoming};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto;
+use rkube_process::{Door, Revocable, Visit, revocable};
+use rustls::pki_types::UnixTime;
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::{Arc, Once};
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tracing::{debug, info};
+
+const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(10);
+/// How long a client whose handshake failed may take to read why.
+const LINGER: Duration = Duration::from_secs(1);
+/// How long the next request's head may take. hyper counts from the end of the last answer, so an
+/// idle connection ends then: later than clients let go of theirs (90 s in Go and hyper), or a
+/// request would now and then meet a connection that is being closed.
+const HEAD_DEADLINE: Duration = Duration::from_secs(120);
+const MAX_HEADER_BYTES: u32 = 64 * 1024;
+
+type Stream = Revocable<TcpStream>;
+
+/// Accepts until `shutdown`; each connection is served by a task of `tracker`.
+pub async fn accept(
+    api: &Arc<Core>,
+    door: &Door,
+    shutdown: &CancellationToken,
+    tracker: &TaskTracker,
+) {
+    while let Some((stream, peer, visit)) = shutdown.run_until_cancelled(door.next()).await {
+        let (api, shutdown) = (Arc::clone(api), shutdown.clone());
+        tracker.spawn(async move {
+            tokio::select! {
+                () = serve_one(api, stream, peer, &visit, shutdown) => {}
+                () = visit.is_over() => debug!(%peer, "the connection of a stranger is closed"),
+            }
+        });
+    }
+}
+
+async fn serve_one(
+    api: Arc<Core>,
+    stream: TcpStream,
+    peer: SocketAddr,
+    visit: &Arc<Visit>,
+    shutdown: CancellationToken,
+) {
+    let _ = stream.set_nodelay(true);
+    let keys = api.keys.now();
+    let stream = Revocable::new(stream, &keys.distrusted);
+    let acceptor = TlsAcceptor::from(Arc::clone(&keys.tls.config));
+    // Both boxed, or the task would keep room for several copies of the TLS state.
+    let Some(stream) = Box::pin(handshake(acceptor, stream, peer)).await else { return };
+    let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    let mut caller = keys.tls.caller(shown, UnixTime::now());
+    if let Some(Err(refusal)) = caller.node().map(|name| api.settings.check_node(name)) {
+        caller = Caller::Refused(refusal.message);
+    }
+    debug!(%peer, ?caller, "connected");
+    if matches!(&caller, Caller::Known { identity, .. } if identity.is_authenticated()) {
+        visit.is_known();
+    }
+    let visitor = Arc::new(Visitor { peer, caller, told: Once::new() });
+    let service = hyper::service::service_fn(|mut request: Request<Incoming>| {
+        visit.asks();
+        request.extensions_mut().insert(Peer(visitor.peer));
+        request.extensions_mut().insert(Arc::clone(visit));
+        handle(Arc::clone(&api), visitor.identity(UnixTime::now()), request)
+    });
+    let builder = builder(api.config.limits.streams);
+    let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
+    tokio::pin!(connection);
+    // A token of its own, or each poll of each connection would take one lock.
+    let distrusted = keys.distrusted.child_token();
+    let result = tokio::select! {
+        result = connection.as_mut() => result,
+        // Its watches end with the connection.
+        () = api.settings.revocation(visitor.caller.node()) => Ok(()),
+        // Whatever it was let in by, its client has to show it again.
+        () = distrusted.cancelled() => {
+            connection.as_mut().graceful_shutdown();
+            tokio::time::timeout(revocable::GRACE, connection).await.unwrap_or(Ok(()))
+        }
+        () = shutdown.cancelled() => {
+            connection.as_mut().graceful_shutdown();
+            connection.await
+        }
+    };
+    if let Err(error) = result {
+        debug!(%peer, %error, "connection ended");
+    }
+}
+
+async fn handshake(
+    acceptor: TlsAcceptor,
+    stream: Stream,
+    peer: SocketAddr,
+) -> Option<Box<TlsStream<Stream>>> {
+    match tokio::time::timeout(HANDSHAKE_DEADLINE, acceptor.accept(stream).into_fallible()).await {
+        Ok(Ok(stream)) => return Some(Box::new(stream)),
+        Ok(Err((error, stream))) => {
+            info!(%peer, %error, "TLS handshake failed");
+            let _ = tokio::time::timeout(LINGER, linger(stream)).await;
+        }
+        Err(_) => info!(%peer, "TLS handshake took too long"),
+    }
+    None
+}
+
+/// The client of a connection.
+struct Visitor {
+    peer: SocketAddr,
+    caller: Caller,
+    /// Whether the log has said why its requests are refused.
+    told: Once,
+}
+
+impl Visitor {
+    /// Who makes a request now.
+    fn identity(&self, now: UnixTime) -> Identity {
+        match self.caller.at(now) {
+            Ok(identity) => identity.clone(),
+            Err(why) => {
+                let peer = self.peer;
+                self.told.call_once(|| info!(%peer, %why, "client certificate refused"));
+                Identity::refused()
+            }
+        }
+    }
+}
+
+/// Lets the client read the alert that says why its handshake failed (that its key is not its
+/// certificate's, say): closing while its first request waits unread would reset the connection
+/// and throw the alert away.
+async fn linger(mut stream: Stream) {
+    let _ = stream.shutdown().await;
+    let mut unread = [0; 4096];
+    while stream.read(&mut unread).await.is_ok_and(|n| n > 0) {}
+}
+
+fn builder(streams: u32) -> auto::Builder<TokioExecutor> {
+    let mut builder = auto::Builder::new(TokioExecutor::new());
+    builder
+        .http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEAD_DEADLINE)
+        .keep_alive(true)
+        .http2()
+        .timer(TokioTimer::new())
+        .max_concurrent_streams(streams)
+        .max_header_list_size(MAX_HEADER_BYTES)
+        .keep_alive_interval(Duration::from_secs(30))
+        .keep_alive_timeout(Duration::from_secs(20));
+    builder
+}
+
+async fn handle(
+    api: Arc<Core>,
+    identity: Identity,
+    request: Request<Incoming>,
+) -> Result<Response<Body>, Infallible> {
+    let is_empty = request.body().is_end_stream();
+    let request = request.map(|body| body.map_err(Into::into).boxed_unsync());
+    if is_empty {
+        return Ok(filters::handle(&api, identity, request).await);
+    }
+    let (head, whole) = request.into_parts();
+    let (lent, remainder) = body::lend(whole);
+    let response = filters::handle(&api, identity, Request::from_parts(head, lent)).await;
+    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        remainder.drain().await;
+    }
+    Ok(response)
+}

@@ -1,0 +1,244 @@
+//! What every request goes through: who asks, in whose name, what is counted and told of it.
+//!
+//! The order: authenticate, begin the audit record, impersonate, wait until it is due ([`heartbeats`],
+//! [`fairness`]), then authorization and the handler ([`routes`]).
+
+use crate::audit::Record;
+use crate::authn::{bearer, impersonate};
+use crate::core::Core;
+use crate::fairness::{self, heartbeats};
+use crate::http::body::{Body, RequestBody};
+use crate::http::negotiate::PLAIN;
+use crate::http::query::Query;
+use crate::http::request_info::{self, RequestInfo};
+use crate::http::{pretty, response};
+use crate::identity::{Identity, Peer, unauthorized};
+use crate::membership::requests;
+use crate::monitoring::metrics::{Flight, FlightLabels, KindLabels, LatencyLabels, RequestLabels};
+use crate::server::routes;
+use crate::{ids, join};
+use futures::FutureExt;
+use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use jiff::Timestamp;
+use rkube_api::ApiError;
+use rkube_process::door::Visit;
+use std::panic::AssertUnwindSafe;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tracing::Instrument;
+
+/// Answers one request.
+pub async fn handle(
+    api: &Arc<Core>,
+    mut identity: Identity,
+    mut request: Request<RequestBody>,
+) -> Response<Body> {
+    let started = Instant::now();
+    let audit_id = audit_id(&request);
+    let method = request.method().clone();
+    let query = Query::parse(request.uri().query().unwrap_or(""));
+    let indents = pretty::is_wanted(&query, request.headers());
+    let parsed = request_info::parse(&method, request.uri().path(), &query);
+    let (info, malformed) = match parsed {
+        Ok(info) => (info, None),
+        Err(error) => (RequestInfo::default(), Some(error)),
+    };
+    let _flight = fly(api, &method, &info);
+    let span = tracing::debug_span!(
+        "request",
+        audit_id,
+        verb = info.verb,
+        resource = info.resource,
+        namespace = info.namespace,
+        name = info.name,
+        revision = tracing::field::Empty,
+    );
+    let is_remote = request.extensions().get::<Peer>().is_some();
+    let mut record = None;
+    let work = async {
+        let recognized = recognize(api, &mut identity, &info, &mut request).await;
+        if recognized.is_err() {
+            identity = Identity::refused();
+        }
+        if let Some(audit) = &api.audit {
+            record = audit.begin((&audit_id, started), &identity, &info, &mut request).await;
+        }
+        malformed.map_or(recognized, Err)?;
+        if !joins(&info) {
+            act_as_wished(api, &mut identity, &mut request, record.as_deref_mut()).await?;
+        }
+        if is_remote
+            && identity.is_authenticated()
+            && heartbeats::is_heartbeat(&info)
+            && heartbeats::may_wait(&api.storage.view(), &info.name, Timestamp::now())
+        {
+            api.heartbeats.gather().await;
+        }
+        let answer = pin!(routes::route(api, &identity, info.clone(), query, request));
+        // Strangers are the door's affair: as one user they could shut out probes and nodes that join.
+        match is_remote && identity.is_authenticated() && !info.is_long_running() {
+            true => api.fairness.serve(&identity.user, answer).await,
+            false => Ok(answer.await),
+        }
+    };
+    let outcome = AssertUnwindSafe(work.instrument(span)).catch_unwind().await;
+    let outcome = outcome.unwrap_or_else(|_| {
+        tracing::error!(path = info.path, "a handler panicked");
+        if let Some(record) = &mut record {
+            record.panicked();
+        }
+        Err(ApiError::internal("a handler panicked"))
+    });
+    let mut response = outcome.unwrap_or_else(|error| response::error(&error, PLAIN));
+    if let Some(record) = record {
+        response = record.answered(response);
+    }
+    if indents && info.verb != "watch" {
+        pretty::indent(&mut response);
+    }
+    let headers = response.headers_mut();
+    headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-cache, private"));
+    if let Ok(value) = HeaderValue::from_str(&audit_id) {
+        headers.insert("audit-id", value);
+    }
+    if is_remote {
+        fairness::announce(headers);
+    }
+    if method == Method::HEAD {
+        *response.body_mut() = Body::Empty;
+    }
+    account(api, &info, &identity, &audit_id, response.status(), started.elapsed());
+    response
+}
+
+fn fly(api: &Core, method: &Method, info: &RequestInfo) -> Flight {
+    if info.is_long_running() {
+        let labels = KindLabels { group: info.group.clone(), resource: info.resource.clone() };
+        return Flight::start(api.metrics.long_running.get_or_create_owned(&labels));
+    }
+    let reads = matches!(*method, Method::GET | Method::HEAD);
+    let labels = FlightLabels { request_kind: if reads { "readOnly" } else { "mutating" } };
+    Flight::start(api.metrics.inflight.get_or_create_owned(&labels))
+}
+
+fn account(
+    api: &Core,
+    info: &RequestInfo,
+    identity: &Identity,
+    audit_id: &str,
+    code: StatusCode,
+    took: Duration,
+) {
+    // Names from the outside must not make series without bound.
+    let known = !info.is_resource
+        || api.served.now().registry.resource(&info.group, &info.version, &info.resource).is_some();
+    let (group, version, resource, subresource) = match (info.is_resource, known) {
+        (true, true) => (&*info.group, &*info.version, &*info.resource, &*info.subresource),
+        _ => ("", "", "", ""),
+    };
+    let verb = metric_verb(info.verb);
+    api.metrics
+        .requests
+        .get_or_create(&RequestLabels {
+            verb: verb.clone(),
+            group: group.into(),
+            version: version.into(),
+            resource: resource.into(),
+            subresource: subresource.into(),
+            code: code.as_u16(),
+        })
+        .inc();
+    if !info.is_long_running() {
+        let labels = LatencyLabels { verb, group: group.into(), resource: resource.into() };
+        api.metrics.durations.get_or_create(&labels).observe(took.as_secs_f64());
+    }
+    tracing::debug!(
+        audit_id,
+        verb = info.verb,
+        path = info.path,
+        user = identity.user,
+        code = code.as_u16(),
+        micros = took.as_micros() as u64,
+        "request"
+    );
+}
+
+/// Who joins shows a token that is good for that and looked at there.
+fn joins(info: &RequestInfo) -> bool {
+    info.path == join::PATH || info.path == requests::PATH
+}
+
+/// Finds out who asks, beyond what the connection says: by a bearer token.
+async fn recognize(
+    api: &Core,
+    identity: &mut Identity,
+    info: &RequestInfo,
+    request: &mut Request<RequestBody>,
+) -> Result<(), ApiError> {
+    // As upstream: a certificate that is not believed closes even what everybody may ask.
+    if identity.is_refused() {
+        return Err(unauthorized());
+    }
+    if joins(info) {
+        return Ok(());
+    }
+    // Taken out in any case: nobody further on needs it, a kubelet or another server least of all.
+    let shown = bearer::take_token(request.headers_mut());
+    if !identity.is_authenticated()
+        && let Some(token) = shown.map_err(|()| unauthorized())?
+    {
+        *identity = match api.authenticator.identify(&token, &[]).await? {
+            Ok((known, _)) => known,
+            Err(why) => {
+                tracing::debug!(why, "bearer token refused");
+                return Err(unauthorized());
+            }
+        };
+        if let Some(visit) = request.extensions().get::<Arc<Visit>>() {
+            visit.is_known();
+        }
+    }
+    Ok(())
+}
+
+/// Goes on in somebody else's name, if the request asks for that and may.
+async fn act_as_wished(
+    api: &Core,
+    identity: &mut Identity,
+    request: &mut Request<RequestBody>,
+    record: Option<&mut Record>,
+) -> Result<(), ApiError> {
+    let Some(wish) = impersonate::Wish::take(request.headers_mut())? else { return Ok(()) };
+    if !identity.is_authenticated() {
+        return Err(unauthorized());
+    }
+    for asked in wish.asked() {
+        api.authorizer.authorize(identity, &asked).await?;
+    }
+    let other = wish.granted();
+    tracing::info!(user = identity.user, acts_as = other.user, "impersonation");
+    if let Some(record) = record {
+        record.impersonates(&other);
+    }
+    *identity = other;
+    Ok(())
+}
+
+/// A verb as upstream's metrics name it.
+fn metric_verb(verb: &str) -> String {
+    match verb {
+        "create" => "POST".into(),
+        "update" => "PUT".into(),
+        other => other.to_uppercase(),
+    }
+}
+
+fn audit_id(request: &Request<RequestBody>) -> String {
+    request
+        .headers()
+        .get("audit-id")
+        .and_then(|v| v.to_str().ok())
+        .filter(|v| !v.is_empty() && v.len() <= 64)
+        .map_or_else(ids::uuid, str::to_owned)
+}

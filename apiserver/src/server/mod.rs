@@ -1,0 +1,303 @@
+//! The server: opened, served, shut down.
+//!
+//! States: starting (the store and the PKI are open, the objects that every cluster has are being
+//! made), ready, stopping (not ready, watches end, requests in flight finish), stopped.
+
+mod authority;
+mod background;
+#[cfg(test)]
+mod cluster_tests;
+mod connection;
+mod filters;
+mod issuer_discovery;
+pub mod local;
+mod routes;
+
+use crate::admission::{self, Chain, PluginContext};
+use crate::audit::Audit;
+use crate::authn::bearer::Authenticator;
+use crate::authn::users::Users;
+use crate::authz::Authorizer;
+use crate::config::ApiServerConfig;
+use crate::core::Core;
+use crate::crd::served::Served;
+use crate::fairness::Fairness;
+use crate::fairness::heartbeats::Heartbeats;
+use crate::identity::Identity;
+use crate::ids::HexId;
+use crate::join::{self, NewToken};
+use crate::keyring::Keyring;
+use crate::membership::{requests, snapshot, store_setup};
+use crate::monitoring::diagnostics::Diagnostics;
+use crate::monitoring::health::CaughtUp;
+use crate::monitoring::metrics::Metrics;
+use crate::openapi::OpenApi;
+use crate::outbound::aggregated::Aggregation;
+use crate::outbound::dial::Dialer;
+use crate::outbound::kubelets::Kubelets;
+use crate::outbound::peers::PeerStatuses;
+use crate::outbound::webhook_client::WebhookClient;
+use crate::pki::Pki;
+use crate::pki::member_file::MemberFile;
+use crate::start_error::StartError;
+use crate::storage::Storage;
+use crate::storage::contact::Contact;
+use crate::storage::retention::Retention;
+use crate::storage::settings::Settings;
+use crate::usage::Usages;
+use crate::{LocalService, leader};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use rkube_api::ApiError;
+use rkube_api::authority::Authority;
+use rkube_api::family::{Dual, Family};
+use rkube_process::door::{Door, Room};
+use rkube_store::Store;
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+/// An API server and the store behind it.
+pub struct ApiServer {
+    pub(crate) core: Arc<Core>,
+    /// The term while this member leads.
+    terms: watch::Receiver<Option<u64>>,
+    /// What runs until the server stops.
+    tasks: TaskTracker,
+}
+
+/// The long futures are boxed: a crate that awaits one would compile all of it anew.
+impl ApiServer {
+    /// Opens the store and the PKI; a member that leads at once makes the objects that every cluster
+    /// has, any other starts without a leader and tells by `/readyz` when it has caught up. The server
+    /// answers [`ApiServer::local`] from here on; [`ApiServer::serve`] opens it to the network.
+    ///
+    /// # Errors
+    /// What could not be opened or made.
+    pub fn start(config: ApiServerConfig) -> BoxFuture<'static, Result<Arc<Self>, StartError>> {
+        Self::open(config).boxed()
+    }
+
+    /// Reads the settings of users and audit as a start would.
+    ///
+    /// # Errors
+    /// What is wrong with them.
+    pub fn check_access(config: &ApiServerConfig) -> Result<(), StartError> {
+        Users::open(&config.users)?;
+        config.audit.as_ref().map(Audit::open).transpose()?;
+        Ok(())
+    }
+
+    async fn open(config: ApiServerConfig) -> Result<Arc<Self>, StartError> {
+        let users = Users::open(&config.users)?;
+        let audit = config.audit.as_ref().map(Audit::open).transpose()?;
+        // The store's lock comes first: a second server must not touch the first one's files.
+        let settings = store_setup::settings(&config)?;
+        let storage = Storage::open(settings).await.map_err(StartError::Store)?;
+        snapshot::remove_leftovers(&config);
+        let keys = Keyring::open(&config)?;
+        let registry = rkube_api::registry::builtin();
+        let address = crate::pki::authority(config.advertise_address, config.secure_port);
+        let leadership = storage.leadership();
+        let kubelets = Kubelets::new(storage.clone(), keys.clone());
+        let dialer = Dialer::new(storage.clone(), kubelets.clone(), &config.cluster_domain);
+        let config = Arc::new(config);
+        let authorizer = Authorizer::new(storage.clone());
+        let served = Arc::new(Served::new(registry, address));
+        let webhooks = Arc::new(WebhookClient::new(dialer.clone()));
+        let authenticator = Authenticator {
+            keys: keys.clone(),
+            storage: storage.clone(),
+            users,
+            webhooks: Arc::clone(&webhooks),
+        };
+        let plugin_context = PluginContext {
+            config: Arc::clone(&config),
+            storage: storage.clone(),
+            authorizer: authorizer.clone(),
+            served: Arc::clone(&served),
+            webhooks: Arc::clone(&webhooks),
+        };
+        let core = Arc::new(Core {
+            authorizer,
+            settings: Settings::of(&storage.view()),
+            storage,
+            retention: Retention::open(&config.store_dir(), config.watch_history),
+            usages: Usages::new(kubelets.clone()),
+            kubelets,
+            registry,
+            schema: rkube_api::schema::builtin(),
+            admission: Chain::new(admission::plugins(), plugin_context),
+            aggregation: Aggregation::default(),
+            webhooks,
+            dialer,
+            audit,
+            fairness: Fairness::new(&config),
+            heartbeats: Heartbeats::default(),
+            authenticator,
+            metrics: Metrics::new(),
+            diagnostics: Diagnostics::default(),
+            stopping: CancellationToken::new(),
+            served,
+            openapi: OpenApi::new(),
+            contact: Contact::default(),
+            caught_up: CaughtUp::default(),
+            peers: OnceLock::new(),
+            keys,
+            config,
+        });
+        core.diagnostics.add_metrics(core.fairness.metrics());
+        let leads = leader::term_of(&leadership.borrow());
+        if let Some(term) = leads {
+            // The only member of its cluster, most likely: nobody else would make them.
+            leader::bootstrap::make_first_objects(&core, term)
+                .await
+                .map_err(StartError::Bootstrap)?;
+            core.caught_up.catch_up(&core.storage, &core.retention).await;
+        }
+        let (told, terms) = watch::channel(None);
+        let tasks = TaskTracker::new();
+        background::spawn(&core, &tasks, leadership, (told, terms.clone()));
+        Ok(Arc::new(ApiServer { core, terms, tasks }))
+    }
+
+    /// The term of this member whenever it leads: what a leader scope waits for.
+    pub fn terms(&self) -> watch::Receiver<Option<u64>> {
+        self.terms.clone()
+    }
+
+    /// Tells whenever no leader was heard of for too long.
+    pub fn out_of_touch(&self) -> watch::Receiver<bool> {
+        self.core.contact.subscribe()
+    }
+
+    /// Tells how to ask other members how they are; once.
+    pub fn ask_peers_by(&self, peers: Arc<dyn PeerStatuses>) {
+        if self.core.peers.set(peers).is_err() {
+            tracing::warn!("the way to other members was given before");
+        }
+    }
+
+    /// The settings.
+    pub fn config(&self) -> &ApiServerConfig {
+        &self.core.config
+    }
+
+    /// The families of addresses that the cluster was made with, if this member knows yet.
+    pub fn families(&self) -> Option<Dual<Family>> {
+        crate::leader::first_objects::families(&self.core.storage.view())
+    }
+
+    /// The CA's certificate, PEM.
+    pub fn ca_pem(&self) -> String {
+        self.pki().ca_pem().to_owned()
+    }
+
+    /// The keys and certificates of the cluster.
+    pub fn pki(&self) -> Arc<Pki> {
+        self.core.pki()
+    }
+
+    /// What controllers need the cluster's keys for.
+    pub fn authority(&self) -> Arc<dyn Authority> {
+        Arc::clone(&self.core) as Arc<dyn Authority>
+    }
+
+    /// Where components of the same process show their metrics and faults.
+    pub fn diagnostics(&self) -> &Diagnostics {
+        &self.core.diagnostics
+    }
+
+    /// A service in this process that acts as `identity`.
+    pub fn local(&self, identity: Identity) -> LocalService {
+        LocalService::new(Arc::clone(&self.core), identity)
+    }
+
+    /// Whether the server takes requests.
+    pub fn ready(&self) -> bool {
+        self.core.caught_up.is_done() && !self.core.stopping.is_cancelled()
+    }
+
+    /// A listener on the configured address.
+    ///
+    /// # Errors
+    /// If the address is taken.
+    pub async fn listen(&self) -> Result<TcpListener, StartError> {
+        let address = SocketAddr::new(self.core.config.bind_address, self.core.config.secure_port);
+        TcpListener::bind(address).await.map_err(|source| StartError::Listen { address, source })
+    }
+
+    /// Serves HTTPS until `shutdown`; then stops accepting, ends watches and waits for the
+    /// requests in flight, at most for the configured grace. The store stays open.
+    pub fn serve(&self, listener: TcpListener, shutdown: CancellationToken) -> BoxFuture<'_, ()> {
+        self.accept(listener, shutdown).boxed()
+    }
+
+    async fn accept(&self, listener: TcpListener, shutdown: CancellationToken) {
+        let stop = shutdown.clone();
+        let stopping = self.core.stopping.clone();
+        let watcher = tokio::spawn(async move {
+            stop.cancelled().await;
+            stopping.cancel();
+        });
+        let door = Door::new(listener, Room::part(2, self.core.config.max_connections));
+        let connections = TaskTracker::new();
+        let accept = || connection::accept(&self.core, &door, &shutdown, &connections);
+        self.core.diagnostics.tasks().finish("connections", accept).await;
+        drop(door);
+        connections.close();
+        let ended = connections.wait();
+        if tokio::time::timeout(self.core.config.shutdown_grace, ended).await.is_err() {
+            tracing::warn!(connections = connections.len(), "connections cut at shutdown");
+        }
+        watcher.abort();
+    }
+
+    /// Ends watches and background tasks and closes the store; everything acknowledged is on
+    /// disk.
+    pub fn shutdown(&self) -> BoxFuture<'_, ()> {
+        self.close().boxed()
+    }
+
+    async fn close(&self) {
+        self.core.stopping.cancel();
+        self.core.audit.iter().for_each(Audit::close);
+        self.tasks.close();
+        if tokio::time::timeout(self.core.config.shutdown_grace, self.tasks.wait()).await.is_err() {
+            tracing::warn!(tasks = self.tasks.len(), "background tasks did not end");
+        }
+        self.core.storage.shutdown().await;
+    }
+
+    /// Makes a token with which any node joins, the one beside this server among them.
+    ///
+    /// # Errors
+    /// If it can't be stored.
+    pub async fn create_token(&self, life: Duration) -> Result<String, ApiError> {
+        join::create_token(&self.core, &NewToken::trusted(life)).await
+    }
+
+    /// The store, for who carries its frames to the other members.
+    pub fn store(&self) -> &Store {
+        self.core.storage.store()
+    }
+
+    /// Waits until the store has stopped after a fatal error, for ever if all goes well: the process
+    /// must end then. If the member was removed, its directory says so from now on.
+    pub async fn failed(&self) -> StartError {
+        let error = self.core.storage.store().failed().await;
+        if !requests::is_removal(&error) {
+            return StartError::Store(Box::new(error));
+        }
+        let identity = self.core.storage.identity();
+        if let Err(error) = MemberFile::mark_removed(&self.core.config.store_dir(), identity) {
+            tracing::error!(%error, "noting that this member was removed failed");
+        }
+        let (id, dir) = (HexId(identity.member_id), self.core.config.data_dir.clone());
+        StartError::Removed { id, dir }
+    }
+}

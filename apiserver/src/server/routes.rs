@@ -1,0 +1,275 @@
+//! From a path to who answers it.
+
+use crate::audit::Notes;
+use crate::authz::Attributes;
+use crate::context::{Cx, LeaderTerm};
+use crate::core::Core;
+use crate::fairness;
+use crate::http::body::{Body, RequestBody};
+use crate::http::negotiate::{self, PLAIN};
+use crate::http::query::Query;
+use crate::http::request_info::RequestInfo;
+use crate::http::{gzip, response};
+use crate::identity::{Identity, unauthorized};
+use crate::join::{self, renewal};
+use crate::membership::{requests, rotation, snapshot};
+use crate::monitoring::health::{self, CATCH_UP, Check, DISK};
+use crate::monitoring::metrics::KindLabels;
+use crate::server::issuer_discovery;
+use crate::{aggregation, rest};
+use http::{Method, Request, Response, StatusCode, header};
+use jiff::Timestamp;
+use rkube_api::{ApiError, Reason, version};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Authorizes and routes.
+pub async fn route(
+    api: &Arc<Core>,
+    identity: &Identity,
+    info: RequestInfo,
+    query: Query,
+    request: Request<RequestBody>,
+) -> Response<Body> {
+    let plain_error = |error: &ApiError| response::error(error, PLAIN);
+    let long = info.is_long_running();
+    let timeout = match query.get("timeout").filter(|_| !long).map_or(Ok(None), parse_timeout) {
+        Ok(asked) => asked.unwrap_or(Duration::MAX).min(api.config.request_timeout),
+        Err(error) => return plain_error(&error),
+    };
+    if let Some(response) = route_anonymous(api, &info, &query, &request) {
+        return response;
+    }
+    if info.path == join::PATH {
+        return Box::pin(join::join_node(api, request)).await;
+    }
+    if info.path == renewal::PATH && request.method() == Method::POST {
+        return Box::pin(renewal::answer(api, request)).await;
+    }
+    if info.path == requests::PATH {
+        return Box::pin(requests::add_member(api, request)).await;
+    }
+    if !identity.is_authenticated() {
+        return plain_error(&unauthorized());
+    }
+    let selector = query.get("fieldSelector").unwrap_or("");
+    let asked = Attributes::of(&info, selector);
+    let notes: Notes = request.extensions().get().cloned().unwrap_or_default();
+    let authorized = api.authorizer.authorize(identity, &asked).await;
+    if notes.are_kept() {
+        let decision = if authorized.is_ok() { "allow" } else { "forbid" };
+        let (Ok(reason) | Err(reason)) = api.authorizer.decide(identity, &asked);
+        notes.annotate("authorization.k8s.io/decision", decision);
+        notes.annotate("authorization.k8s.io/reason", &reason);
+    }
+    if let Err(refusal) = authorized {
+        return plain_error(&refusal);
+    }
+    if let Some(remote) = aggregation::behind(api, &info.path) {
+        fairness::give_up_seat();
+        return Box::pin(aggregation::hand_on(api, identity, &remote, request)).await;
+    }
+    if !info.is_resource {
+        return Box::pin(route_path(api, identity, &info, &query, request)).await;
+    }
+    let (parts, body) = request.into_parts();
+    let accepted = accepted_or_plain(&parts.headers);
+    let kind = api.served.resource_anywhere(&api.storage, &info).await;
+    let cx = match Cx::new(info, identity.clone(), query, parts.headers.clone(), Timestamp::now()) {
+        Ok(cx) => cx.in_term(parts.extensions.get::<LeaderTerm>().map(|term| term.0)),
+        Err(error) => return plain_error(&error),
+    };
+    let cx = match cx.of_kind(kind) {
+        Ok(cx) => cx.audited(notes),
+        Err(error) => return plain_error(&error),
+    };
+    // Boxed: it is moved into what is around it, which is moved in its turn.
+    let work = Box::pin(rest::dispatch(api, &cx, parts, body));
+    let result = if long {
+        work.await
+    } else {
+        match tokio::time::timeout(timeout, work).await {
+            Ok(result) => result,
+            Err(_) => Err(ApiError::new(
+                Reason::Timeout,
+                "Timeout: request did not complete within the allotted timeout",
+            )),
+        }
+    };
+    let mut response = result.unwrap_or_else(|error| response::error(&error, accepted));
+    response::add_warnings(&mut response, &cx.take_warnings());
+    gzip::compress(&mut response, cx.header(header::ACCEPT_ENCODING));
+    response
+}
+
+/// Parses the `timeout` parameter. None if it is empty or not positive.
+fn parse_timeout(text: &str) -> Result<Option<Duration>, ApiError> {
+    let nanoseconds = if text.is_empty() { Some(0) } else { rkube_api::duration::parse(text) };
+    let nanoseconds = nanoseconds.ok_or_else(|| {
+        ApiError::bad_request(format!("invalid timeout specified in the request URL: {text:?}"))
+    })?;
+    Ok(u64::try_from(nanoseconds).ok().filter(|n| *n > 0).map(Duration::from_nanos))
+}
+
+/// What everybody may ask.
+fn route_anonymous(
+    api: &Core,
+    info: &RequestInfo,
+    query: &Query,
+    request: &Request<RequestBody>,
+) -> Option<Response<Body>> {
+    if !matches!(*request.method(), Method::GET | Method::HEAD) {
+        return None;
+    }
+    let path = info.path.as_str();
+    if let Some((root, only)) = health_path(path) {
+        let checks = checks(api, root);
+        return Some(health::report(root, only, query, &checks));
+    }
+    match path {
+        "/version" => Some(version()),
+        "/rkube/v1/ca" => Some(response::bytes(
+            StatusCode::OK,
+            "application/x-pem-file",
+            api.pki().ca_pem().to_owned(),
+        )),
+        _ => None,
+    }
+}
+
+fn checks(api: &Core, root: &str) -> Vec<Check> {
+    let mut checks = vec![
+        Check { name: "ping", fault: None },
+        Check { name: "store", fault: api.storage.fault() },
+    ];
+    if root == "readyz" {
+        let fault = |is: bool, why: &str| is.then(|| why.to_owned());
+        checks.push(Check { name: CATCH_UP, fault: api.caught_up.fault() });
+        let full = api.storage.status().disk_full;
+        let why = "no room for the log on this member's disk: writes wait until there is some";
+        checks.push(Check { name: DISK, fault: fault(full, why) });
+        let lost = "no leader is heard of: writes and most reads are refused here";
+        let lost = fault(api.contact.is_lost() && !full, lost);
+        checks.push(Check { name: "leader", fault: lost });
+        checks.push(Check {
+            name: "shutdown",
+            fault: fault(api.stopping.is_cancelled(), "stopping"),
+        });
+        checks.extend(api.diagnostics.checks());
+    }
+    checks
+}
+
+async fn route_path(
+    api: &Arc<Core>,
+    identity: &Identity,
+    info: &RequestInfo,
+    query: &Query,
+    request: Request<RequestBody>,
+) -> Response<Body> {
+    if let Some(target) = requests::removed(request.method(), &info.path) {
+        let force = query.get("force") == Some("true");
+        return requests::remove_member(api, identity, target, force).await;
+    }
+    let reads = matches!(*request.method(), Method::GET | Method::HEAD);
+    match info.path.as_str() {
+        "/metrics" if reads => {
+            count_objects(api);
+            api.metrics.response(&api.diagnostics)
+        }
+        "/metrics/slis" if reads => health::metrics(|root| checks(api, root)),
+        "/rkube/v1/tokens" if request.method() == Method::POST => {
+            join::create_join_token(api, request).await
+        }
+        rotation::PATH => rotation::answer(api, request).await,
+        snapshot::PATH if request.method() == Method::GET => snapshot::download(api).await,
+        "/" if reads => response::json(
+            StatusCode::OK,
+            &serde_json::json!({"paths": api.served.now().discovery.paths(&other_paths(api))}),
+        ),
+        issuer_discovery::CONFIGURATION | issuer_discovery::KEYS if reads => {
+            issuer_discovery::respond(api, &info.path)
+                .unwrap_or_else(|| response::error(&ApiError::no_route(), PLAIN))
+        }
+        path if reads && path.starts_with("/openapi/v") => {
+            let parts = match path {
+                "/openapi/v2" => aggregation::swaggers(api).await,
+                _ => Vec::new(),
+            };
+            let snapshot = api.served.refresh(&api.storage);
+            let own = |headers: &http::HeaderMap| {
+                api.openapi.response((&snapshot, api.schema), path, query, headers, &parts)
+            };
+            let index = || own(&http::HeaderMap::new()).ok();
+            match aggregation::openapi(api, identity, path, index, request).await {
+                Ok(response) => response,
+                Err(request) => {
+                    own(request.headers()).unwrap_or_else(|error| response::error(&error, PLAIN))
+                }
+            }
+        }
+        path if reads => match aggregation::discovery(api, path, request.headers()).await {
+            Some(response) => response,
+            None if path.starts_with("/api/") || path == "/api" => {
+                response::error(&ApiError::no_route(), PLAIN)
+            }
+            None => response::text(StatusCode::NOT_FOUND, "404 page not found\n"),
+        },
+        _ => response::error(&response::method_not_allowed(), PLAIN),
+    }
+}
+
+/// The paths outside of discovery, for the root's list.
+fn other_paths(api: &Core) -> Vec<String> {
+    let plain = [
+        issuer_discovery::CONFIGURATION,
+        "/metrics",
+        "/metrics/slis",
+        "/openapi/v2",
+        "/openapi/v3",
+        issuer_discovery::KEYS,
+        "/version",
+    ];
+    let mut paths: Vec<String> = plain.map(str::to_owned).into();
+    for root in ["healthz", "livez", "readyz"] {
+        paths.push(format!("/{root}"));
+        paths.extend(checks(api, root).iter().map(|check| format!("/{root}/{}", check.name)));
+    }
+    paths
+}
+
+fn count_objects(api: &Core) {
+    for kind in api.served.now().registry.kinds.iter().filter(|k| k.stored_as.is_none()) {
+        let labels = KindLabels { group: kind.group.clone(), resource: kind.plural.clone() };
+        let count = api.storage.count(&kind.store_resource());
+        api.metrics.objects.get_or_create(&labels).set(count as i64);
+    }
+}
+
+fn accepted_or_plain(headers: &http::HeaderMap) -> negotiate::Accepted {
+    let accept = headers.get(header::ACCEPT).and_then(|v| v.to_str().ok());
+    negotiate::accepted(accept).unwrap_or(PLAIN)
+}
+
+/// `readyz` and the check below it.
+fn health_path(path: &str) -> Option<(&'static str, Option<&str>)> {
+    ["healthz", "livez", "readyz"].iter().find_map(|root| {
+        let rest = path.strip_prefix('/')?.strip_prefix(root)?;
+        match rest.strip_prefix('/') {
+            Some(check) => Some((*root, Some(check))),
+            None => rest.is_empty().then_some((*root, None)),
+        }
+    })
+}
+
+fn version() -> Response<Body> {
+    response::json(
+        StatusCode::OK,
+        &serde_json::json!({
+            "major": version::MAJOR, "minor": version::MINOR, "gitVersion": version::FULL,
+            "gitCommit": "", "gitTreeState": "clean", "buildDate": "2026-01-01T00:00:00Z",
+            "goVersion": "none", "compiler": "rustc",
+            "platform": format!("linux/{}", match std::env::consts::ARCH { "x86_64" => "amd64", "aarch64" => "arm64", other => other }),
+        }),
+    )
+}

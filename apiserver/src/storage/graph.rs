@@ -1,0 +1,291 @@
+//! Which pods are bound to which node and what they refer to: what a node may read. To it belong the
+//! certificates of the Ingresses and Gateways that nodes serve.
+
+use rkube_api::gateway::{Gateway, Kind, Object, gateways};
+use rkube_api::ingress::{CONTROLLER, EXCLUDED, OLD_CLASS};
+use rkube_api::meta::metadata_str;
+use rkube_store::{Key, Scope, View};
+use serde_json::Value;
+
+/// What the rules for nodes need to know of the cluster.
+pub trait NodeGraph {
+    /// Whether this pod is bound to the node.
+    fn is_bound(&self, node: &str, namespace: &str, pod: &str) -> bool;
+
+    /// Whether a pod bound to the node refers to this object (`secrets`, `configmaps`,
+    /// `serviceaccounts`, `resourceclaims`, `persistentvolumeclaims`; `persistentvolumes` by their claims), or an attachment
+    /// is to it (`volumeattachments`), or the node serves an Ingress or a Gateway with this certificate (`secrets`).
+    fn is_referenced(&self, node: &str, resource: &str, namespace: &str, name: &str) -> bool;
+}
+
+/// The pods of all nodes and what they refer to, at one revision.
+pub struct Graph(View);
+
+impl Graph {
+    /// Of the cluster as this view shows it.
+    pub fn new(view: View) -> Self {
+        Graph(view)
+    }
+
+    /// Whether there is such a pod on a node, by its name and object. Those that don't hold the text at all
+    /// are left out: looking for it is cheaper than parsing.
+    fn any_pod(
+        &self,
+        node: &str,
+        namespace: &str,
+        text: &str,
+        is_wanted: impl Fn(&str, &Value) -> bool,
+    ) -> bool {
+        let term = format!("node={node}");
+        let mut near = self.0.indexed("pods", &term).filter(|pod| &*pod.key.namespace == namespace);
+        near.any(|pod| {
+            let json = pod.json();
+            contains(&json, text.as_bytes())
+                && serde_json::from_slice::<Value>(&json)
+                    .is_ok_and(|object| is_wanted(&pod.key.name, &object))
+        })
+    }
+
+    /// Whether a pod of the node mounts the claim.
+    fn mounts(&self, node: &str, namespace: &str, claim: &str) -> bool {
+        self.any_pod(node, namespace, "\"volumes\"", |name, pod| {
+            claims_of(name, &pod["spec"]).iter().any(|mounted| mounted == claim)
+        })
+    }
+
+    fn get(&self, resource: &str, namespace: &str, name: &str) -> Option<Value> {
+        let found = self.0.get(&Key::new(resource, namespace, name))?;
+        serde_json::from_slice(&found.json()).ok()
+    }
+
+    /// Whether a pod of the node mounts the claim that has the volume.
+    fn mounts_volume(&self, node: &str, volume: &str) -> bool {
+        self.get("persistentvolumes", "", volume).is_some_and(|object| {
+            let claim = &object["spec"]["claimRef"];
+            let name = |field: &str| claim[field].as_str().unwrap_or("");
+            self.mounts(node, name("namespace"), name("name"))
+        })
+    }
+
+    /// Whether a storage driver needs the secret for a volume that a pod of the node mounts.
+    fn opens_volume(&self, node: &str, namespace: &str, secret: &str) -> bool {
+        let term = format!("node={node}");
+        let pods =
+            self.0.indexed("pods", &term).filter(|pod| contains(&pod.json(), b"\"volumes\""));
+        pods.into_iter().any(|pod| {
+            let object: Value = serde_json::from_slice(&pod.json()).unwrap_or_default();
+            let mut volumes = self.volumes_of(&object).into_iter();
+            volumes.any(|volume| is_for_node(&volume["spec"]["csi"], namespace, secret))
+        })
+    }
+
+    /// Whether the node serves an Ingress or a Gateway whose certificate the secret is. One that takes no traffic
+    /// from outside needs none.
+    fn is_certificate(&self, node: &str, namespace: &str, secret: &str) -> bool {
+        (self.is_of_ingress(namespace, secret) || self.is_of_gateway(namespace, secret))
+            && self
+                .get("nodes", "", node)
+                .is_some_and(|node| node["metadata"]["labels"].get(EXCLUDED).is_none())
+    }
+
+    fn is_of_gateway(&self, namespace: &str, secret: &str) -> bool {
+        let kinds = [Kind::GatewayClass, Kind::Gateway, Kind::ReferenceGrant];
+        let scopes = kinds.map(|kind| Scope::all(&kind.definition()));
+        let stored = scopes.iter().flat_map(|scope| self.0.range(scope, None));
+        let objects = stored.filter_map(|o| serde_json::from_slice::<Object>(&o.json()).ok());
+        let wanted = (namespace.to_owned(), secret.to_owned());
+        gateways(&objects.collect()).iter().flat_map(Gateway::certificates).any(|c| *c == wanted)
+    }
+
+    fn is_of_ingress(&self, namespace: &str, secret: &str) -> bool {
+        let quoted = format!("\"{secret}\"");
+        let all = Scope::namespace("ingresses.networking.k8s.io", namespace);
+        let near = self.0.range(&all, None).filter(|o| contains(&o.json(), quoted.as_bytes()));
+        let mut near = near.filter_map(|o| serde_json::from_slice::<Value>(&o.json()).ok());
+        near.any(|ingress| names_certificate(&ingress, secret) && self.serves_class(&ingress))
+    }
+
+    /// Whether an Ingress is of a class that nodes serve.
+    fn serves_class(&self, ingress: &Value) -> bool {
+        let old = ingress["metadata"]["annotations"][OLD_CLASS].as_str();
+        let class = old.or(ingress["spec"]["ingressClassName"].as_str());
+        let class = class.and_then(|name| self.get("ingressclasses.networking.k8s.io", "", name));
+        class.is_some_and(|class| class["spec"]["controller"] == CONTROLLER)
+    }
+
+    /// The volumes that a pod's claims have.
+    fn volumes_of(&self, pod: &Value) -> Vec<Value> {
+        let text = |key: &str| metadata_str(pod, key);
+        let volume = |claim: String| {
+            let claim = self.get("persistentvolumeclaims", text("namespace"), &claim)?;
+            self.get("persistentvolumes", "", claim["spec"]["volumeName"].as_str()?)
+        };
+        claims_of(text("name"), &pod["spec"]).into_iter().filter_map(volume).collect()
+    }
+
+    /// For whom the storage drivers of a pod's volumes want tokens; empty for the API itself.
+    pub fn audiences_of_drivers(&self, pod: &Value) -> Vec<String> {
+        let inline = pod["spec"]["volumes"].as_array().into_iter().flatten();
+        let inline = inline.map(|volume| volume["csi"]["driver"].clone());
+        let bound = self.volumes_of(pod).into_iter().map(|v| v["spec"]["csi"]["driver"].clone());
+        let drivers = inline
+            .chain(bound)
+            .filter_map(|driver| self.get("csidrivers.storage.k8s.io", "", driver.as_str()?));
+        let requests = drivers.flat_map(|driver| {
+            driver["spec"]["tokenRequests"].as_array().cloned().unwrap_or_default()
+        });
+        requests.map(|one| one["audience"].as_str().unwrap_or("").to_owned()).collect()
+    }
+}
+
+impl NodeGraph for Graph {
+    fn is_bound(&self, node: &str, namespace: &str, pod: &str) -> bool {
+        let term = format!("node={node}");
+        self.0
+            .get(&Key::new("pods", namespace, pod))
+            .is_some_and(|pod| pod.header.index.iter().any(|t| **t == *term))
+    }
+
+    fn is_referenced(&self, node: &str, resource: &str, namespace: &str, name: &str) -> bool {
+        match resource {
+            "persistentvolumes" => self.mounts_volume(node, name),
+            "persistentvolumeclaims" => self.mounts(node, namespace, name),
+            "resourceclaims" => self.any_pod(node, namespace, "\"resourceClaims\"", |_, pod| {
+                has_resource_claim(pod, name)
+            }),
+            "volumeattachments" => {
+                let object = self.get("volumeattachments.storage.k8s.io", "", name);
+                object.is_some_and(|object| object["spec"]["nodeName"] == node)
+            }
+            _ => {
+                let quoted = format!("\"{name}\"");
+                self.any_pod(node, namespace, &quoted, |_, pod| {
+                    refers(&pod["spec"], resource, name)
+                }) || resource == "secrets"
+                    && (self.opens_volume(node, namespace, name)
+                        || self.is_certificate(node, namespace, name))
+            }
+        }
+    }
+}
+
+/// The claims that a pod of this name and spec mounts; those of its ephemeral volumes bear its name.
+fn claims_of(pod: &str, spec: &Value) -> Vec<String> {
+    let volumes = spec["volumes"].as_array().into_iter().flatten();
+    let claims = volumes.filter_map(|volume| match volume.get("ephemeral") {
+        None => volume["persistentVolumeClaim"]["claimName"].as_str().map(str::to_owned),
+        Some(_) => Some(format!("{pod}-{}", volume["name"].as_str()?)),
+    });
+    claims.collect()
+}
+
+/// Whether a pod names the ResourceClaim, or has got it from a template.
+fn has_resource_claim(pod: &Value, claim: &str) -> bool {
+    let lists = [&pod["spec"]["resourceClaims"], &pod["status"]["resourceClaimStatuses"]];
+    lists.into_iter().filter_map(Value::as_array).flatten().any(|e| e["resourceClaimName"] == claim)
+}
+
+fn names_certificate(ingress: &Value, secret: &str) -> bool {
+    ingress["spec"]["tls"].as_array().into_iter().flatten().any(|tls| tls["secretName"] == secret)
+}
+
+/// Whether a volume's driver needs the secret on nodes.
+fn is_for_node(source: &Value, namespace: &str, secret: &str) -> bool {
+    let fields = ["nodeStageSecretRef", "nodePublishSecretRef", "nodeExpandSecretRef"];
+    fields
+        .map(|field| &source[field])
+        .into_iter()
+        .any(|reference| reference["name"] == secret && reference["namespace"] == namespace)
+}
+
+fn contains(haystack: &[u8], needle: &[u8]) -> bool {
+    memchr::memmem::find(haystack, needle).is_some()
+}
+
+/// Whether a pod's spec refers to an object.
+fn refers(spec: &Value, resource: &str, name: &str) -> bool {
+    match resource {
+        "serviceaccounts" => spec["serviceAccountName"] == name,
+        "secrets" => {
+            let pulls = spec["imagePullSecrets"].as_array();
+            pulls.into_iter().flatten().any(|s| s["name"] == name)
+                || any_reference(
+                    spec,
+                    &[
+                        ("secretRef", "name"),
+                        ("secretKeyRef", "name"),
+                        ("secret", "secretName"),
+                        ("secret", "name"),
+                        ("nodePublishSecretRef", "name"),
+                    ],
+                    name,
+                )
+        }
+        "configmaps" => any_reference(
+            spec,
+            &[("configMapRef", "name"), ("configMapKeyRef", "name"), ("configMap", "name")],
+            name,
+        ),
+        _ => false,
+    }
+}
+
+/// Whether an object under one of these keys, at any depth, has the name in its field.
+fn any_reference(value: &Value, keys: &[(&str, &str)], name: &str) -> bool {
+    match value {
+        Value::Object(map) => map.iter().any(|(key, inner)| {
+            keys.iter().any(|(k, field)| k == key && inner[*field] == name)
+                || any_reference(inner, keys, name)
+        }),
+        Value::Array(list) => list.iter().any(|inner| any_reference(inner, keys, name)),
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn references() {
+        let spec = json!({
+            "serviceAccountName": "sa",
+            "imagePullSecrets": [{"name": "pull"}],
+            "containers": [{"name": "decoy", "env": [
+                {"name": "A", "valueFrom": {"secretKeyRef": {"name": "key", "key": "k"}}},
+                {"name": "B", "value": "decoy"}],
+                "envFrom": [{"configMapRef": {"name": "env"}}]}],
+            "volumes": [{"name": "v", "secret": {"secretName": "vol"}},
+                {"name": "w", "projected": {"sources": [{"configMap": {"name": "proj"}}]}}],
+        });
+        for (resource, name) in [
+            ("serviceaccounts", "sa"),
+            ("secrets", "pull"),
+            ("secrets", "key"),
+            ("secrets", "vol"),
+            ("configmaps", "env"),
+            ("configmaps", "proj"),
+        ] {
+            assert!(refers(&spec, resource, name), "{resource}/{name}");
+        }
+        assert!(!refers(&spec, "secrets", "decoy"));
+        assert!(!refers(&spec, "configmaps", "key"));
+    }
+
+    #[test]
+    fn claims_of_pods() {
+        let spec = json!({"volumes": [{"name": "a", "persistentVolumeClaim": {"claimName": "data"}},
+            {"name": "scratch", "ephemeral": {}}, {"name": "b", "emptyDir": {}}]});
+        assert_eq!(claims_of("p", &spec), ["data", "p-scratch"]);
+    }
+
+    #[test]
+    fn secrets_of_volumes() {
+        let source = json!({"nodeStageSecretRef": {"name": "key", "namespace": "storage"},
+            "controllerExpandSecretRef": {"name": "admin", "namespace": "storage"}});
+        assert!(is_for_node(&source, "storage", "key"));
+        assert!(!is_for_node(&source, "default", "key"));
+        assert!(!is_for_node(&source, "storage", "admin"));
+    }
+}
