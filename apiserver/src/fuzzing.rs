@@ -169,7 +169,7 @@ pub fn quantity(bytes: &[u8]) {
 
 /// Expressions: whatever compiles ends within its budget.
 pub fn cel(bytes: &[u8]) {
-    use rkube_api::cel::{Activation, Budget, Env, Program, Type};
+    use rkube_cel::{Activation, Budget, Env, Program, Type};
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     let env = Env::default().with("object", Type::Dyn);
     if let Ok(program) = Program::compile(&env, text) {

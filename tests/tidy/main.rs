@@ -11,7 +11,9 @@ use std::process::Command;
 
 /// For each crate of the workspace the other crates of the workspace that it may depend on.
 const MAY_KNOW: &[(&str, &[&str])] = &[
-    ("rkube-api", &[]),
+    ("rkube-api", &["rkube-cel", "rkube-primitives"]),
+    ("rkube-cel", &["rkube-primitives"]),
+    ("rkube-primitives", &[]),
     ("rkube-client", &["rkube-transport"]),
     ("rkube-process", &[]),
     ("rkube-proto", &[]),
@@ -33,10 +35,17 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     ("rkube-runtime", &["rkube-api", "rkube-process"]),
     (
         "rkube-apiserver",
-        &["rkube-api", "rkube-process", "rkube-store", "rkube-streaming", "rkube-transport"],
+        &[
+            "rkube-api",
+            "rkube-cel",
+            "rkube-process",
+            "rkube-store",
+            "rkube-streaming",
+            "rkube-transport",
+        ],
     ),
     ("rkube-controller", &["rkube-api", "rkube-runtime"]),
-    ("rkube-scheduler", &["rkube-api", "rkube-runtime"]),
+    ("rkube-scheduler", &["rkube-api", "rkube-cel", "rkube-runtime"]),
     (
         "rkube-kubelet",
         &[
@@ -127,9 +136,10 @@ fn every_library_is_in_the_workspace_hack() {
 
 #[test]
 fn the_objects_are_pure() {
-    for banned in NOT_IN_API {
-        let has = &dependencies()["rkube-api"];
-        assert!(!has.contains(&banned.to_string()), "rkube-api brings in {banned}");
+    let dependencies = dependencies();
+    for name in ["rkube-api", "rkube-cel", "rkube-primitives"] {
+        let banned = dependencies[name].iter().find(|d| NOT_IN_API.contains(&d.as_str()));
+        assert_eq!(banned, None, "{name} must stay free of I/O, clocks and randomness");
     }
 }
 

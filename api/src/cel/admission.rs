@@ -1,9 +1,9 @@
 //! What expressions of policies and match conditions may name, and the types of that.
 
-use super::escape::escape;
 use super::rules::shape::shape;
-use super::{Env, ObjectTable, ObjectTypes, Program, Type};
 use crate::schema::{self, FieldType, Scalar};
+use rkube_cel::escape::escape;
+use rkube_cel::{Env, ObjectTable, ObjectTypes, Program, Type};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

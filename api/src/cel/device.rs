@@ -1,13 +1,13 @@
 //! Selectors of device classes and resource claims, and the `device` that they look at.
 
-use super::eval::Activation;
-use super::evaluated::EvalError;
-use super::program::{Budget, Env, Program};
-use super::semver::Semver;
-use super::types::{ObjectTable, Type};
-use super::value::{Key, Map, Object, Value};
 use crate::quantity::Quantity;
 use k8s_openapi::api::resource::v1::{Device, DeviceAttribute};
+use rkube_cel::Activation;
+use rkube_cel::EvalError;
+use rkube_cel::semver::Semver;
+use rkube_cel::types::{ObjectTable, Type};
+use rkube_cel::value::{Key, Map, Object, Value};
+use rkube_cel::{Budget, Env, Program};
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 

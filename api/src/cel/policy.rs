@@ -2,8 +2,8 @@
 //! parameters come from and how changes are carried out is for who calls.
 
 use super::admission::{Declared, Names};
-use super::authz::{Decide, Question, authorizer, request_resource};
-use super::{
+use rkube_cel::authz::{Decide, Question, authorizer, request_resource};
+use rkube_cel::{
     Activation, Budget, EvalError, Evaluated, LazyFields, MATCH_CONDITIONS_BUDGET, PER_CALL_LIMIT,
     Program, RUNTIME_BUDGET, Type, Value,
 };

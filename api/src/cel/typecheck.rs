@@ -2,8 +2,8 @@
 //! `status.typeChecking`. A warning, since other kinds may match.
 
 use super::admission::{Names, custom_type, kind_type};
-use super::{ObjectTable, Program, Type};
 use crate::registry::builtin;
+use rkube_cel::{ObjectTable, Program, Type};
 use serde_json::{Value as Json, json};
 use std::collections::BTreeSet;
 

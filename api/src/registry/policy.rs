@@ -6,13 +6,13 @@ use super::builder::{Builder, define};
 use super::fault::{Faults, Path};
 use super::webhook::{conditions, rule};
 use super::{Kind, Strategy, Target, access, metadata, names};
-use crate::cel::Type;
 use crate::cel::admission::Names;
 use crate::cel::policy::{compile_mutation, policy_names};
 use crate::error::FieldError;
 use crate::selector::qualified_name_fault;
 use jiff::Timestamp;
 use k8s_openapi::api::admissionregistration::v1;
+use rkube_cel::Type;
 use serde_json::{Map, Value, json};
 
 const REASONS: [&str; 4] = ["Forbidden", "Invalid", "RequestEntityTooLarge", "Unauthorized"];

@@ -5,13 +5,13 @@ use super::builder::{Builder, define};
 use super::fault::{Faults, Path};
 use super::rules::Rules;
 use super::{Kind, metadata, names};
-use crate::cel::Type;
 use crate::cel::admission::Names;
 use crate::error::FieldError;
 use crate::selector::qualified_name_fault;
 use k8s_openapi::api::admissionregistration::v1::{
     MutatingWebhookConfiguration, ValidatingWebhookConfiguration,
 };
+use rkube_cel::Type;
 use serde_json::{Map, Value};
 
 /// The most conditions of one webhook.

@@ -24,7 +24,7 @@
 //! | One user's flood | src/fairness | its own, limits.rs |
 //! | Old TLS | rustls | old_tls_is_refused |
 //! | Wrong, expired, stolen certificates | src/pki/tls.rs | certificates.rs |
-//! | Expensive expressions and patterns | api/src/cel/cost.rs, regex' own limit | definitions.rs, cel_policies.rs, expensive_patterns_are_refused |
+//! | Expensive expressions and patterns | api/cel/src/cost.rs, regex' own limit | definitions.rs, cel_policies.rs, expensive_patterns_are_refused |
 //! | Headers of a proxy that is none (x-remote-user) | not read | scenario bad_input strangers |
 //! | Headers that come twice | src/authn/bearer.rs, hyper | headers_that_come_twice |
 //! | Credentials that travel on | src/server/filters.rs `recognize`, src/aggregation/proxy.rs | credentials_stay_here |

@@ -8,7 +8,7 @@ use super::search::{MAX_PER_CLAIM, Offer, search};
 use super::{Devices, allocation};
 use crate::node::NodeState;
 use crate::pod::PodInfo;
-use rkube_api::cel::{Budget, EvalError, PER_CALL_LIMIT, RUNTIME_BUDGET};
+use rkube_cel::{Budget, EvalError, PER_CALL_LIMIT, RUNTIME_BUDGET};
 use rkube_runtime::ObjectKey;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, HashMap, HashSet};

@@ -3,8 +3,8 @@
 use super::EXTENSION;
 use super::rule::{compile, compile_message, env};
 use super::shape::{Shape, embedded, shape};
-use crate::cel::{ObjectTable, ObjectTypes};
 use crate::error::FieldError;
+use rkube_cel::{ObjectTable, ObjectTypes};
 use serde_json::{Value as Json, json};
 use std::sync::Arc;
 

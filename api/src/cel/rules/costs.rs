@@ -2,7 +2,7 @@
 
 use super::rule::{compile, env};
 use super::shape::shape;
-use crate::cel::{ObjectTable, ObjectTypes};
+use rkube_cel::{ObjectTable, ObjectTypes};
 use serde_json::{Value as Json, json};
 use std::sync::Arc;
 

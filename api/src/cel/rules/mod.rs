@@ -14,8 +14,8 @@ mod tests;
 
 pub use check::check;
 
-use super::{Budget, EvalError, RUNTIME_BUDGET};
 use crate::error::FieldError;
+use rkube_cel::{Budget, EvalError, RUNTIME_BUDGET};
 use rule::{Outcome, Rule, compile_rules};
 use serde_json::Value as Json;
 use shape::{Shape, map_keys};
@@ -58,9 +58,9 @@ type Kept = bool;
 impl Rules {
     /// The rules of a schema; `None` if it has none.
     pub fn compile(schema: &Json) -> Option<Rules> {
-        let mut table = super::ObjectTable::default();
+        let mut table = rkube_cel::ObjectTable::default();
         let shape = shape::shape(schema, true, check::ROOT_TYPE, &mut table);
-        let table: Arc<dyn super::ObjectTypes> = Arc::new(table);
+        let table: Arc<dyn rkube_cel::ObjectTypes> = Arc::new(table);
         let root = node(schema, shape.as_ref(), &table);
         (!root.is_empty()).then_some(Rules { root })
     }
@@ -82,7 +82,11 @@ impl Rules {
 }
 
 /// The rules of a schema, whose values have the shape of another or the same one.
-fn node(schema: &Json, shape: Option<&Arc<Shape>>, table: &Arc<dyn super::ObjectTypes>) -> Node {
+fn node(
+    schema: &Json,
+    shape: Option<&Arc<Shape>>,
+    table: &Arc<dyn rkube_cel::ObjectTypes>,
+) -> Node {
     let Some(shape) = shape else { return Node::default() };
     let below = |key: &str, shape: Option<&Arc<Shape>>| {
         let schema = &schema[key];

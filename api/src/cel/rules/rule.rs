@@ -2,11 +2,11 @@
 
 use super::EXTENSION;
 use super::shape::Shape;
-use crate::cel::{
+use crate::error::FieldError;
+use rkube_cel::{
     Activation, Budget, CompileError, Env, EvalError, ObjectTypes, PER_CALL_LIMIT, Program, Type,
     Value,
 };
-use crate::error::FieldError;
 use serde_json::Value as Json;
 use std::sync::Arc;
 

@@ -1,9 +1,9 @@
 //! A structural schema as CEL sees it: types with sizes, and how JSON becomes a value of them.
 
-use crate::cel::escape::escape;
-use crate::cel::lib_time::parse_timestamp;
-use crate::cel::types::{Declared, ObjectTable, Type};
-use crate::cel::value::{Key, List, ListKind, Value, number};
+use rkube_cel::escape::escape;
+use rkube_cel::library::time::parse_timestamp;
+use rkube_cel::types::{Declared, ObjectTable, Type};
+use rkube_cel::value::{Key, List, ListKind, Value, number};
 use serde_json::Value as Json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Expressions in CEL over a token's `claims`, or over the `user` that was made of them.
 
-use rkube_api::cel::ast::{Expr, ExprKind};
-use rkube_api::cel::{self, Activation, Budget, Env, ObjectTable, Program, Type};
+use rkube_cel::ast::{Expr, ExprKind};
+use rkube_cel::{Activation, Budget, Env, ObjectTable, Program, Type};
 use serde_json::Value;
 use std::sync::Arc;
 
@@ -53,7 +53,7 @@ impl Expression {
     /// Its value for a value of its variable.
     pub fn evaluate(&self, input: &Value) -> Result<Value, String> {
         let activation = Activation::default().with(self.variable, input.into());
-        let value = self.program.evaluate(&activation, &mut Budget::new(cel::PER_CALL_LIMIT));
+        let value = self.program.evaluate(&activation, &mut Budget::new(rkube_cel::PER_CALL_LIMIT));
         let source = &self.program.source;
         let value = value.map_err(|error| format!("{source}: {error}"))?;
         value.to_json().ok_or_else(|| format!("{source}: gives a {}", value.type_of()))
@@ -62,9 +62,9 @@ impl Expression {
 
 /// Whether an expression reads a claim: as `claims.a`, `claims.?a` or `claims["a"]`.
 pub fn reads_claim(source: &str, claim: &str) -> bool {
-    let Ok(tree) = cel::parser::parse(source) else { return false };
+    let Ok(tree) = rkube_cel::parser::parse(source) else { return false };
     let is_claims = |e: &Expr| matches!(&e.kind, ExprKind::Ident(name) if name == CLAIMS);
-    let is_name = |e: &Expr| matches!(&e.kind, ExprKind::Literal(cel::Value::String(name)) if **name == *claim);
+    let is_name = |e: &Expr| matches!(&e.kind, ExprKind::Literal(rkube_cel::Value::String(name)) if **name == *claim);
     let mut reads = false;
     tree.walk(&mut |e| {
         reads |= match &e.kind {

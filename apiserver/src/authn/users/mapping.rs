@@ -4,7 +4,7 @@ use super::configuration::{Authenticator, ClaimMapping, ClaimRule, ExtraMapping}
 use super::expression::{Expression, reads_claim};
 use crate::config::file::{each, require};
 use crate::identity::Identity;
-use rkube_api::cel::Type;
+use rkube_cel::Type;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 

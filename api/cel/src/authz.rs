@@ -1,0 +1,88 @@
+//! `authorizer`: questions that an expression puts to whoever decides who may do what.
+
+pub use crate::permission::{Answer, Decide, Question};
+
+use crate::evaluated::Evaluated;
+use crate::evaluated::{Builtin, no_overload};
+use crate::permission::{AuthzValue, Step};
+use crate::value::Value;
+use std::sync::Arc;
+
+/// `authorizer`
+pub fn authorizer(decide: Arc<dyn Decide>) -> Value {
+    Value::Authz(Arc::new(AuthzValue {
+        step: Step::Authorizer,
+        question: Question::default(),
+        decide,
+    }))
+}
+
+/// `authorizer.requestResource`: a check that knows the resource of the request already.
+pub fn request_resource(decide: Arc<dyn Decide>, question: Question) -> Value {
+    Value::Authz(Arc::new(AuthzValue { step: Step::Resource, question, decide }))
+}
+
+/// The code of a function of the authorizer.
+pub fn builtin(name: &str) -> Option<Builtin> {
+    Some(match name {
+        "path" => |args| step("path", args),
+        "group" => |args| step("group", args),
+        "serviceAccount" => |args| step("serviceAccount", args),
+        "resource" => |args| step("resource", args),
+        "subresource" => |args| step("subresource", args),
+        "namespace" => |args| step("namespace", args),
+        "name" => |args| step("name", args),
+        "fieldSelector" => |args| step("fieldSelector", args),
+        "labelSelector" => |args| step("labelSelector", args),
+        "check" => |args| step("check", args),
+        "allowed" => |args| answer(args, |a| a.allowed.into()),
+        "reason" => |args| answer(args, |a| a.reason.as_str().into()),
+        "errored" => |args| answer(args, |a| a.error.is_some().into()),
+        "error" => |args| answer(args, |a| a.error.as_deref().unwrap_or_default().into()),
+        _ => return None,
+    })
+}
+
+fn step(function: &str, args: &[Value]) -> Evaluated {
+    let [Value::Authz(on), rest @ ..] = args else { return no_overload() };
+    let [Value::String(text), rest @ ..] = rest else { return no_overload() };
+    let text = text.to_string();
+    match (&on.step, function, rest) {
+        (Step::Authorizer, "serviceAccount", [Value::String(name)]) => {
+            let account = (text, name.to_string());
+            next(on, Step::Authorizer, |q| q.service_account = Some(account))
+        }
+        (Step::Authorizer, "path", []) => next(on, Step::Path, |q| q.path = Some(text)),
+        (Step::Authorizer, "group", []) => next(on, Step::Group, |q| q.group = text),
+        (Step::Group, "resource", []) => next(on, Step::Resource, |q| q.resource = text),
+        (Step::Resource, "subresource", []) => next(on, Step::Resource, |q| q.subresource = text),
+        (Step::Resource, "namespace", []) => next(on, Step::Resource, |q| q.namespace = text),
+        (Step::Resource, "name", []) => next(on, Step::Resource, |q| q.name = text),
+        (Step::Resource, "fieldSelector", []) => {
+            next(on, Step::Resource, |q| q.field_selector = Some(text))
+        }
+        (Step::Resource, "labelSelector", []) => {
+            next(on, Step::Resource, |q| q.label_selector = Some(text))
+        }
+        (Step::Resource | Step::Path, "check", []) => {
+            let question = Question { verb: text, ..on.question.clone() };
+            let answer = on.decide.decide(&question);
+            next(on, Step::Decision(answer), |q| *q = question)
+        }
+        _ => no_overload(),
+    }
+}
+
+fn answer(args: &[Value], of: fn(&Answer) -> Value) -> Evaluated {
+    match args {
+        [Value::Authz(on)] => match &on.step {
+            Step::Decision(answer) => Ok(of(answer)),
+            _ => no_overload(),
+        },
+        _ => no_overload(),
+    }
+}
+
+fn next(on: &AuthzValue, step: Step, change: impl FnOnce(&mut Question)) -> Evaluated {
+    Ok(Value::Authz(Arc::new(on.next(step, change))))
+}
