@@ -12,52 +12,34 @@ mod codec;
 pub mod command;
 pub mod config;
 mod core;
-#[cfg(test)]
-mod crash_tests;
 mod disk;
-#[cfg(test)]
-mod disk_tests;
 mod driver;
 pub mod error;
 pub mod event;
-#[cfg(test)]
-mod fault_tests;
 mod files;
-#[cfg(test)]
-mod format_tests;
 mod frame;
-#[cfg(test)]
-mod full_disk_tests;
-mod history;
-mod input;
-mod interest;
 mod lock;
-mod log_thread;
 pub mod member;
 mod memlog;
 pub mod metrics;
 pub mod object;
-mod receive_thread;
 mod rekey;
 mod replica;
 mod root;
 mod roster;
-mod shared;
 #[cfg(any(test, feature = "sim"))]
 pub mod sim;
-#[cfg(test)]
-mod sim_tests;
 mod snapshot;
 mod splitmix;
 mod state;
 mod status;
 mod store;
+#[cfg(test)]
+mod tests;
 mod text;
 mod transfer;
-mod undo;
 mod upkeep;
 mod view;
-mod view_cache;
 mod wal;
 mod watch;
 
@@ -71,7 +53,6 @@ pub use error::{Compacted, Lagged, StoreError, ViewError, WatchError};
 pub use event::{Event, EventKind, WatchType};
 pub use files::Bootstrap;
 pub use frame::FRAME_VERSION;
-pub use interest::Interest;
 pub use member::{
     ELECTION_TIMEOUTS, Identity, Leadership, MAX_LEADER_SILENCE, Member, MemberChange, MemberInfo,
     Role, TICK, Transport,
@@ -82,3 +63,4 @@ pub use status::{Progress, Status};
 pub use store::Store;
 pub use view::{Mark, View};
 pub use watch::Watch;
+pub use watch::interest::Interest;

@@ -4,11 +4,11 @@
 //! and the object that was there before. One record for many changes is what keeps the archive cheap: objects
 //! of one resource are alike, and sled and the cipher are called once for all.
 
+use crate::archive::view_cache::set_object;
 use crate::codec::{Interner, Reader, put_bytes, put_u64, write_object};
 use crate::event::Event;
 use crate::object::Key;
 use crate::root::Root;
-use crate::view_cache::set_object;
 use lz4_flex::block;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;

@@ -2,8 +2,8 @@
 
 use crate::cipher::Cipher;
 use crate::disk::Disk;
+use crate::driver::input::Input;
 use crate::error::{StoreError, caught};
-use crate::input::Input;
 use crate::member::Identity;
 use crate::snapshot::stream::Receiver;
 use crate::state::State;

@@ -11,8 +11,8 @@
 
 use crate::error::WatchError;
 use crate::event::Event;
-use crate::interest::{Interest, Topic};
 use crate::watch::Watch;
+use crate::watch::interest::{Interest, Topic};
 use parking_lot::{Mutex, RwLock};
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;

@@ -8,6 +8,11 @@
 //! States: running; closing (no new proposals; a leader hands over, pending writes are finished);
 //! finished. After a fatal error it stops at once, and every later call returns the reason.
 
+pub mod input;
+pub mod log_thread;
+pub mod receive_thread;
+pub mod shared;
+
 use crate::archive::Archive;
 use crate::cipher::Cipher;
 use crate::command::Outcome;
@@ -16,19 +21,19 @@ use crate::core::ExportedState;
 use crate::disk::Disk;
 use crate::error::{StoreError, caught};
 use crate::files::Dirs;
-use crate::input::{Caller, Input, Proposer};
 use crate::lock::DirLock;
-use crate::log_thread::{LogTask, LogThread};
 use crate::member::{Identity, TICK, Transport};
 use crate::metrics::add;
-use crate::receive_thread::ReceiveThread;
 use crate::replica::{Effect, Replica, WriteOutcome};
-use crate::shared::Shared;
 use crate::snapshot::{self, Snapshot};
 use crate::status::Status;
 use crate::upkeep::{LogBytes, may_end};
 use crate::view::View;
 use crate::wal::{LogWrite, Room};
+use input::{Caller, Input, Proposer};
+use log_thread::{LogTask, LogThread};
+use receive_thread::ReceiveThread;
+use shared::Shared;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;

@@ -5,10 +5,10 @@
 //! close without them. The queue is unbounded, or a full disk would block the driver; the core
 //! limits how much may wait, see [`crate::core::Core::step`].
 
+use crate::driver::input::Input;
+use crate::driver::shared::Shared;
 use crate::error::{StoreError, caught};
-use crate::input::Input;
 use crate::metrics::add;
-use crate::shared::Shared;
 use crate::wal::{LogWrite, Wal};
 use std::collections::VecDeque;
 use std::sync::Arc;

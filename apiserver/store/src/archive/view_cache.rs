@@ -5,11 +5,11 @@
 //! a while, so a long list pays once.
 
 use crate::archive::ArchiveReader;
+use crate::driver::shared::Shared;
 use crate::error::{Compacted, ViewError};
 use crate::event::Event;
 use crate::object::Key;
 use crate::root::Root;
-use crate::shared::Shared;
 use crate::view::View;
 use parking_lot::Mutex;
 use std::collections::VecDeque;

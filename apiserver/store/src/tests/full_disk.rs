@@ -1,7 +1,7 @@
 //! A member whose disk is full. A follower: what it is sent waits and is bounded, who asks is sent on,
 //! the others go on, and it can be closed. A leader gives way. Both recover by themselves.
 
-#[path = "../tests/store/common/net.rs"]
+#[path = "../../tests/store/common/net.rs"]
 mod net;
 
 use crate::command::{Command, Outcome, Write};

@@ -1,11 +1,11 @@
 //! What the store's handle and its threads share.
 
 use crate::error::StoreError;
-use crate::history::History;
 use crate::member::{Leadership, Member};
 use crate::metrics::Metrics;
 use crate::status::{Progress, Status};
 use crate::view::View;
+use crate::watch::history::History;
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -4,10 +4,13 @@
 //! only a cache: sled's flush is no durable sync, so if there is a gap to the log's revisions the
 //! archive is deleted and started over. It is opened some seconds after the first change.
 //!
-//! `c` + revision + resource holds the [record](crate::undo) that ends with that revision, encrypted, with
+//! `c` + revision + resource holds the [record](crate::archive::undo) that ends with that revision, encrypted, with
 //! its database key as associated data. So writes go to the end of the database and removals to its
 //! beginning. `m` holds C and L, `k` a check of the encryption key. Invariant: every change with a revision
 //! in C+1..=L is in a record.
+
+pub mod undo;
+pub mod view_cache;
 
 use crate::cipher::Cipher;
 use crate::codec::Reader;
@@ -17,7 +20,6 @@ use crate::event::Event;
 use crate::files::Dirs;
 use crate::metrics::{Metrics, add};
 use crate::root::Root;
-use crate::undo::{self, Undo};
 use crate::view::View;
 use parking_lot::{Mutex, RwLock};
 use std::path::PathBuf;
@@ -26,6 +28,7 @@ use std::sync::{Arc, Once};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
+use undo::Undo;
 
 /// Most bytes of events that wait to be written; further ones are skipped, and the archive starts
 /// over after them.

@@ -1,10 +1,13 @@
 //! One watcher: a cursor into the shared history.
 
+pub mod history;
+pub mod interest;
+
 use crate::error::Lagged;
 use crate::event::Event;
-use crate::history::{History, HistoryRead, Ring, TopicState};
-use crate::interest::Interest;
 use crate::object::Scope;
+use history::{History, HistoryRead, Ring, TopicState};
+use interest::Interest;
 use std::sync::Arc;
 use tokio::sync::watch as signal;
 

@@ -1,0 +1,8 @@
+//! Tests of several modules together, which need the private parts of the crate.
+
+mod crash;
+mod disk;
+mod fault;
+mod format;
+mod full_disk;
+mod sim;
