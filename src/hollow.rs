@@ -1,9 +1,10 @@
 //! `rkube hollow`: simulated nodes in one process.
 
 use crate::cli::HollowArgs;
-use crate::{client, shutdown};
+use crate::shutdown;
 use anyhow::{Context, Result};
 use kube::config::{Config, Kubeconfig};
+use rkube_admin::client;
 use rkube_client::{Protocol, Route};
 use rkube_hollow::HollowConfig;
 

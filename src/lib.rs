@@ -1,40 +1,25 @@
 //! The `rkube` binary as a library: it reads the command line and wires the parts together.
 
-mod access;
 mod agent;
 mod api_address;
-mod backup;
-mod cleanup;
 mod cli;
-mod client;
-mod cluster_network;
-mod config_file;
-mod election;
 mod help;
 mod hollow;
-mod image;
-mod install;
-mod kubeconfig;
-mod member;
 mod member_join;
-mod node_init;
 mod peers;
-mod recover;
 mod repeats;
-mod revoke;
-mod rotate;
 mod scheduler_file;
 mod server;
 mod shutdown;
-mod snapshot;
-mod token;
-mod up;
 
 use anyhow::{Context, Result};
 use clap::{CommandFactory, FromArgMatches};
-use cli::{Cli, Command, LogFormat, NodeCommand};
+use cli::{Cli, Command, LogFormat, NodeCommand, service_config};
 use repeats::Repeats;
+use rkube_admin::{backup, config_file, image, kubeconfig, member, rotate, snapshot, token};
+use rkube_install::cleanup;
 use rkube_process::descriptors;
+use rkube_up::node_init;
 use std::process::ExitCode;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -78,21 +63,27 @@ fn try_main() -> Result<()> {
 
 async fn dispatch(cli: Cli) -> Result<()> {
     match cli.command {
-        Command::Up(args) => up::run(args).await,
+        Command::Up(args) => {
+            // An invalid file fails here, before the cluster starts.
+            scheduler_file::read(args.scheduler.scheduler_config.as_deref())?;
+            rkube_up::run(args).await
+        }
         Command::Server(args) => server::run(*args).await,
         Command::Agent(args) => agent::run(*args).await,
         Command::Token(command) => token::run(command).await,
         Command::Member(command) => member::run(command).await,
         Command::Snapshot(command) => snapshot::run(command).await,
         Command::Kubeconfig(args) => kubeconfig::run(&args),
-        Command::Node(NodeCommand::OfUp(command)) => up::node_command(command).await,
+        Command::Node(NodeCommand::OfUp(command)) => rkube_up::node_command(command).await,
         Command::Node(NodeCommand::Revoke { admin, name }) => {
             member::revoke_node(&admin, &name).await
         }
-        Command::Install(args) => install::install(&args).await,
-        Command::Upgrade => install::upgrade().await,
-        Command::Stop { all } => install::stop(all).await,
-        Command::Uninstall { delete_data } => install::uninstall(delete_data).await,
+        Command::Install(args) => rkube_install::install(&args, service_config::parse).await,
+        Command::Upgrade => rkube_install::upgrade(service_config::parse).await,
+        Command::Stop { all } => rkube_install::stop(all, service_config::parse).await,
+        Command::Uninstall { delete_data } => {
+            rkube_install::uninstall(delete_data, service_config::parse).await
+        }
         Command::Backup(command) => backup::run(command).await,
         Command::Rotate(command) => rotate::run(command).await,
         Command::Image(command) => image::run(command).await,

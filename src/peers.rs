@@ -58,25 +58,6 @@ fn told(status: rkube_peer::PeerStatus) -> PeerStatus {
     }
 }
 
-/// What a member shows to others and takes for good.
-pub fn config(config: &ApiServerConfig, identity: Identity) -> Result<PeerConfig> {
-    let pair = pki::peer(config, &peer_name(identity), SystemTime::now())?;
-    let cas = CertificateDer::pem_slice_iter(pair.bundle.as_bytes())
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(|e| anyhow::anyhow!("the cluster's CA: {e:?}"))?;
-    let mut tls = PeerTls::showing(&cas, pair.own)?;
-    let former = Former::load(&config.store_dir())?;
-    for was in &former {
-        let (name, file) = (peer_name(was.identity()), format!("peer-{}", was.cluster_id));
-        let pair = pki::peer_in(config, &file, &name, SystemTime::now())?;
-        tls = tls.answering_to(name, pair.own);
-    }
-    let address = MemberRequest::of(config).peer_address;
-    let former_clusters = former.iter().map(|former| former.cluster_id.0).collect();
-    let usual = PeerConfig::new(tls, env!("CARGO_PKG_VERSION"));
-    Ok(PeerConfig { address, former_clusters, ..usual })
-}
-
 /// Connects the store to the other members and serves them until `stop`.
 ///
 /// A member alone in its cluster goes on without the port if another program has it: most of those
@@ -126,7 +107,7 @@ pub async fn start(
 async fn follow_keys(server: &ApiServer, tls: &PeerTls) {
     loop {
         let changed = server.authority().changed();
-        match config(server.config(), server.store().identity()) {
+        match rkube_admin::peer_config::load(server.config(), server.store().identity()) {
             Ok(next) => {
                 tls.replace(&next.tls);
                 changed.await;

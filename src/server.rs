@@ -5,9 +5,10 @@
 //! ([`local_client`]), and each of their writes carries the leader's term.
 
 use crate::cli::{LoadBalancer, ServerArgs};
-use crate::{api_address, backup, election, member_join, peers, scheduler_file, shutdown};
+use crate::{api_address, member_join, peers, scheduler_file, shutdown};
 use anyhow::{Context, Result, bail, ensure};
 use prometheus_client::registry::Registry;
+use rkube_admin::{backup, election};
 use rkube_api::family::{Family, OfFamily};
 use rkube_apiserver::membership::requests::warning_of_two;
 use rkube_apiserver::membership::store_setup::Role;

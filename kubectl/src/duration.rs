@@ -2,17 +2,12 @@
 
 use std::time::Duration;
 
+pub use rkube_api::duration::parse_flag;
 pub use rkube_api::registry::human_duration as human;
 
 /// `1h30m`, `500ms`, `0`; None if it is none or negative.
 pub fn parse(text: &str) -> Option<Duration> {
-    let nanos = rkube_api::duration::parse(text)?;
-    u64::try_from(nanos).ok().map(Duration::from_nanos)
-}
-
-/// As clap's value parser.
-pub fn parse_flag(text: &str) -> Result<Duration, String> {
-    parse(text).ok_or_else(|| format!("time: invalid duration {text:?}"))
+    parse_flag(text).ok()
 }
 
 #[cfg(test)]

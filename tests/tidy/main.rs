@@ -44,6 +44,42 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
             "rkube-transport",
         ],
     ),
+    (
+        "rkube-admin",
+        &[
+            "rkube-api",
+            "rkube-apiserver",
+            "rkube-client",
+            "rkube-node",
+            "rkube-peer",
+            "rkube-process",
+        ],
+    ),
+    (
+        "rkube-up",
+        &[
+            "rkube-admin",
+            "rkube-api",
+            "rkube-kubelet",
+            "rkube-net",
+            "rkube-process",
+            "rkube-runtime",
+            "rkube-transport",
+        ],
+    ),
+    (
+        "rkube-install",
+        &[
+            "rkube-admin",
+            "rkube-api",
+            "rkube-apiserver",
+            "rkube-kubelet",
+            "rkube-net",
+            "rkube-node",
+            "rkube-process",
+            "rkube-up",
+        ],
+    ),
     ("rkube-controller", &["rkube-api", "rkube-runtime"]),
     ("rkube-scheduler", &["rkube-api", "rkube-cel", "rkube-runtime"]),
     (

@@ -1,6 +1,17 @@
 //! Go's durations, the one form of a span of time that the API, its expressions and flags share.
 //! A span is held in nanoseconds.
 
+use std::time::Duration;
+
+/// Parses the value of a flag, such as `1h30m`, `500ms` or `0`.
+///
+/// # Errors
+/// Go's message, if the text is not a duration or is negative.
+pub fn parse_flag(text: &str) -> Result<Duration, String> {
+    let nanos = parse(text).and_then(|nanos| u64::try_from(nanos).ok());
+    nanos.map(Duration::from_nanos).ok_or_else(|| format!("time: invalid duration {text:?}"))
+}
+
 /// The nanoseconds of `1h2m3.5s`; None if it is no duration.
 pub fn parse(text: &str) -> Option<i64> {
     let (negative, mut rest) = match text.strip_prefix('-') {

@@ -1,0 +1,151 @@
+//! `rkube cleanup`: ends all that rkube runs on this machine with a data directory, and puts the
+//! machine back as it was before. The data stays unless told otherwise.
+//!
+//! What is rkube's is known by that directory and by names that only rkube gives, so nothing of
+//! Docker or of another containerd is touched but the node's own pods.
+
+use crate::args::CleanupArgs;
+use anyhow::{Context, Result, bail, ensure};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use rkube_admin::args::DATA_DIR;
+use rkube_admin::config_file;
+use rkube_kubelet::processes::{self, Process};
+use rkube_node::clear_node;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+/// How long `rkube` gets to end by itself: `rkube up` stops its nodes meanwhile.
+const PATIENCE: Duration = Duration::from_secs(30);
+const POLL: Duration = Duration::from_millis(50);
+
+/// Carries it out and says what was done.
+pub async fn run(args: CleanupArgs) -> Result<()> {
+    ensure!(nix::unistd::geteuid().is_root(), "rkube cleanup ends containers: run it as root");
+    let dir = absolute(&args.data.data_dir)?;
+    let mut done = end_rkube(&dir).await?;
+    done.extend(rkube_up::remove_leftovers(&dir).await?);
+    done.extend(clear_node(&dir.join("agent"), &args.cgroup_root, args.delete_data).await?);
+    if args.delete_data && dir.exists() {
+        std::fs::remove_dir_all(&dir).with_context(|| format!("removing {}", dir.display()))?;
+        done.push(format!("removed {}", dir.display()));
+    }
+    if done.is_empty() {
+        done.push("nothing of rkube runs here, and nothing of it is left".into());
+    }
+    done.iter().for_each(|line| println!("{line}"));
+    if dir.exists() {
+        println!("the data stays in {} (--delete-data removes it)", dir.display());
+    }
+    Ok(())
+}
+
+/// Ends every `rkube up`, `server` and `agent` with this data directory, in good order if they do so
+/// in time.
+async fn end_rkube(dir: &Path) -> Result<Vec<String>> {
+    let running: Vec<Process> =
+        processes::all().into_iter().filter(|process| works_with(process, dir)).collect();
+    let pids: Vec<i32> = running.iter().map(|process| process.pid).collect();
+    for pid in &pids {
+        let _ = kill(Pid::from_raw(*pid), Signal::SIGTERM);
+    }
+    let began = Instant::now();
+    let is_there = || processes::all().iter().any(|process| pids.contains(&process.pid));
+    while !pids.is_empty() && is_there() && began.elapsed() < PATIENCE {
+        tokio::time::sleep(POLL).await;
+    }
+    let left = processes::end(&pids);
+    if !left.is_empty() {
+        bail!("rkube does not end: processes {left:?}");
+    }
+    let name = |process: &Process| {
+        let verb = subcommand(&process.arguments).unwrap_or_default();
+        format!("ended `rkube {verb}` (process {})", process.pid)
+    };
+    Ok(running.iter().map(name).collect())
+}
+
+/// Whether a process is an rkube that keeps its data in `dir`. One in a container or in a node of
+/// `rkube up` has process ids of its own, and may have any directory.
+fn works_with(process: &Process, dir: &Path) -> bool {
+    let own = std::env::current_exe().ok();
+    let own = own.as_deref().and_then(Path::file_name).and_then(|name| name.to_str());
+    let is_rkube = process.program() == "rkube" || own == Some(process.program());
+    if !is_rkube || subcommand(&process.arguments).is_none() {
+        return false;
+    }
+    let pid_namespace = |pid: &str| std::fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
+    let proc = PathBuf::from(format!("/proc/{}", process.pid));
+    let environment = std::fs::read(proc.join("environ")).unwrap_or_default();
+    let place = std::fs::read_link(proc.join("cwd")).unwrap_or_default();
+    let named =
+        place.join(data_dir(&process.arguments, &place, &String::from_utf8_lossy(&environment)));
+    pid_namespace("self") == pid_namespace(&process.pid.to_string())
+        && absolute(&named).is_ok_and(|named| named == dir)
+}
+
+fn subcommand(arguments: &[String]) -> Option<&str> {
+    let verbs = ["up", "server", "agent"];
+    arguments.iter().skip(1).map(String::as_str).find(|argument| verbs.contains(argument))
+}
+
+/// The data directory of an rkube with this command line, folder and environment.
+fn data_dir(arguments: &[String], folder: &Path, environment: &str) -> PathBuf {
+    let variable = |name: &str| {
+        environment.split('\0').find_map(|line| line.strip_prefix(name)?.strip_prefix('='))
+    };
+    let arguments = arguments.iter().map(Into::into).collect();
+    let expanded = config_file::expand_for(arguments, folder, |name| variable(name).is_some());
+    let expanded = expanded.unwrap_or_default();
+    let mut all = expanded.iter().map(|argument| argument.to_string_lossy());
+    let mut named = None;
+    while let Some(argument) = all.next() {
+        match argument.strip_prefix("--data-dir") {
+            Some("") => named = all.next().map(|value| value.into_owned()),
+            Some(value) => named = value.strip_prefix('=').map(String::from),
+            None => {}
+        }
+    }
+    named.as_deref().or(variable("RKUBE_DATA_DIR")).unwrap_or(DATA_DIR).into()
+}
+
+/// The path without links, as running processes have it; of one that is gone, as it was named.
+fn absolute(path: &Path) -> Result<PathBuf> {
+    let canonical = path.canonicalize().or_else(|_| std::path::absolute(path));
+    canonical.with_context(|| format!("the data directory {}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_data_directory_is_found_in_every_form() {
+        let of = |line: &str, environment| {
+            let arguments: Vec<String> = line.split(' ').map(String::from).collect();
+            data_dir(&arguments, &std::env::temp_dir(), environment).display().to_string()
+        };
+        assert_eq!(of("rkube server", "A=b\0"), "/var/lib/rkube");
+        assert_eq!(of("rkube server --data-dir /a --secure-port 1", ""), "/a");
+        assert_eq!(of("rkube agent --data-dir=/b", "RKUBE_DATA_DIR=/c\0"), "/b");
+        assert_eq!(of("rkube agent", "A=b\0RKUBE_DATA_DIR=/c\0"), "/c");
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), "data-dir: /d\n").unwrap();
+        assert_eq!(of(&format!("rkube --config {} server", file.path().display()), ""), "/d");
+        let relative =
+            format!("rkube server --config {}", file.path().file_name().unwrap().display());
+        assert_eq!(of(&relative, ""), "/d");
+        assert_eq!(of(&relative, "RKUBE_DATA_DIR=/c\0"), "/c");
+    }
+
+    #[test]
+    fn only_what_works_has_a_subcommand() {
+        let of = |line: &str| {
+            let arguments: Vec<String> = line.split(' ').map(String::from).collect();
+            subcommand(&arguments).map(String::from)
+        };
+        assert_eq!(of("rkube --log debug up --nodes 3").as_deref(), Some("up"));
+        assert_eq!(of("rkube node start node-1"), None);
+        assert_eq!(of("rkube cleanup"), None);
+    }
+}

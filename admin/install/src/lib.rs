@@ -1,0 +1,259 @@
+//! rkube as a service of its machine: `rkube install`, `upgrade`, `stop` and `uninstall`.
+//!
+//! The unit says which role is installed, so it is written on machines without systemd too.
+
+pub mod args;
+pub mod cleanup;
+mod programs;
+mod systemd;
+
+use anyhow::{Context, Result, bail, ensure};
+use args::{CleanupArgs, InstallArgs, Role};
+use rkube_admin::args::DataDir;
+use rkube_admin::{client, member, token};
+use rkube_apiserver::pki::write_file;
+use rkube_node::NodeArgs;
+use rkube_process::folder;
+use serde_json::json;
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use systemd::{UNIT_FILE, systemctl};
+use tokio::net::TcpStream;
+
+const FOLDER: &str = "/etc/rkube";
+const CONFIG_FILE: &str = "/etc/rkube/config.yaml";
+/// What a new machine begins with. As a default of the flag it would break pods that run on others.
+const FIRST_CONFIG: &str = "seccomp-default: true";
+const PATIENCE: Duration = Duration::from_secs(180);
+const ANSWER: Duration = Duration::from_secs(5);
+const POLL: Duration = Duration::from_millis(250);
+
+/// The service, as its configuration describes it.
+pub struct Service {
+    /// Whether it is a server or an agent.
+    pub role: Role,
+    /// The text of the configuration file, with the flags of this command added.
+    pub config: String,
+    /// The data directory.
+    pub data: DataDir,
+    /// The flags of the node.
+    pub node: NodeArgs,
+    /// The flags of a server; `None` for an agent.
+    pub server: Option<Server>,
+}
+
+/// The flags of `rkube server` that the installer needs.
+pub struct Server {
+    /// The port of the API.
+    pub secure_port: u16,
+    /// Whether the server joins an existing control plane.
+    pub joins: bool,
+    /// Whether the server runs without a node.
+    pub no_agent: bool,
+}
+
+/// Parses the text of a configuration file, followed by flags, as `rkube server` or `rkube agent` would.
+pub type ParseService = fn(Role, &str, &[String]) -> Result<Service>;
+
+/// `rkube install`; once more, it changes what is given and keeps the rest.
+pub async fn install(args: &InstallArgs, parse: ParseService) -> Result<()> {
+    let installed = systemd::role();
+    if let Some(other) = installed.filter(|role| *role != args.role) {
+        bail!("`rkube {}` is installed here; `rkube uninstall` removes it", other.name());
+    }
+    let service = Service::new(args.role, &args.flags, parse)?;
+    if service.has_node() {
+        programs::check_others(&service.node)?;
+    }
+    let file = Path::new(CONFIG_FILE);
+    if !args.flags.is_empty() || !file.exists() {
+        folder::make_private(Path::new(FOLDER))?;
+        if let Ok(before) = std::fs::read(file) {
+            write_file(&file.with_extension("yaml.old"), &before, true)?;
+        }
+        write_file(file, service.config.as_bytes(), true)?;
+    }
+    service.start(true).await?;
+    match &service.server {
+        Some(server) if installed.is_none() && !server.joins && systemd::is_there() => {
+            invite(&service.kubeconfig(), server.secure_port).await
+        }
+        _ => Ok(()),
+    }
+}
+
+/// `rkube upgrade`. A configuration that this version does not understand changes nothing.
+pub async fn upgrade(parse: ParseService) -> Result<()> {
+    Service::installed(parse)?.start(false).await
+}
+
+/// `rkube stop`
+pub async fn stop(all: bool, parse: ParseService) -> Result<()> {
+    // Before the configuration is read: a bad one may be the reason.
+    installed_role()?;
+    systemctl(&["stop", "rkube"])?;
+    if all {
+        return Service::installed(parse)?.clean(false).await;
+    }
+    ensure!(systemd::is_there(), "this machine has no systemd: stop rkube where it was started");
+    println!("stopped; containers go on (--all ends them). To go on: systemctl start rkube");
+    Ok(())
+}
+
+/// `rkube uninstall`
+pub async fn uninstall(delete_data: bool, parse: ParseService) -> Result<()> {
+    let service = Service::installed(parse)?;
+    systemctl(&["disable", "--now", "rkube"])?;
+    service.clean(delete_data).await?;
+    remove_empty_folders(&service.node.kubelet.kubelet_root_dir);
+    for file in
+        [UNIT_FILE.into()].into_iter().chain(programs::copies()).filter(|file| file.exists())
+    {
+        std::fs::remove_file(&file).with_context(|| format!("removing {}", file.display()))?;
+        println!("removed {}", file.display());
+    }
+    systemctl(&["daemon-reload"])?;
+    if delete_data {
+        // Only what we wrote: the passphrase of the backups may lie there too.
+        for file in [CONFIG_FILE.into(), format!("{CONFIG_FILE}.old")] {
+            if std::fs::remove_file(&file).is_ok() {
+                println!("removed {file}");
+            }
+        }
+        let _ = std::fs::remove_dir(FOLDER);
+    }
+    Ok(())
+}
+
+/// Those that a node shares with plugins and other runtimes; one that anybody has files in stays.
+fn remove_empty_folders(kubelet_root: &Path) {
+    let socket = kubelet_root.join("device-plugins/kubelet.sock");
+    if std::os::unix::net::UnixStream::connect(&socket).is_ok() {
+        // Another kubelet's.
+        return;
+    }
+    let _ = std::fs::remove_file(socket);
+    for root in [kubelet_root, Path::new("/var/lib/cni")] {
+        for entry in std::fs::read_dir(root).into_iter().flatten().flatten() {
+            let _ = std::fs::remove_dir(entry.path());
+        }
+        let _ = std::fs::remove_dir(root);
+    }
+}
+
+fn installed_role() -> Result<Role> {
+    systemd::role()
+        .context("rkube is not installed here; `rkube cleanup` ends one that was started by hand")
+}
+
+impl Service {
+    fn installed(parse: ParseService) -> Result<Self> {
+        Self::new(installed_role()?, &[], parse)
+    }
+
+    fn new(role: Role, typed: &[String], parse: ParseService) -> Result<Self> {
+        ensure!(nix::unistd::geteuid().is_root(), "the service is root's: run this as root");
+        let service = match std::fs::read(CONFIG_FILE) {
+            Err(error) if error.kind() == ErrorKind::NotFound => parse(role, FIRST_CONFIG, typed),
+            file => {
+                let read = || parse(role, &rkube_api::text::decode(file?)?, typed);
+                read().with_context(|| format!("with the settings of {CONFIG_FILE}"))
+            }
+        };
+        service.inspect_err(|error| {
+            if let Some(help) =
+                error.downcast_ref::<clap::Error>().filter(|error| !error.use_stderr())
+            {
+                help.exit();
+            }
+        })
+    }
+
+    fn has_node(&self) -> bool {
+        self.server.as_ref().is_none_or(|server| !server.no_agent)
+    }
+
+    fn kubeconfig(&self) -> PathBuf {
+        self.data.data_dir.join("admin.kubeconfig")
+    }
+
+    /// Starts this program as the service, in place of one that runs, and waits until it works.
+    async fn start(&self, at_boot: bool) -> Result<()> {
+        let role = self.role.name();
+        let command =
+            format!("{} {role} --config {CONFIG_FILE}", programs::put_in_place()?.display());
+        let unit = Path::new(UNIT_FILE);
+        unit.parent().map(std::fs::create_dir_all).transpose()?;
+        write_file(unit, systemd::unit(&command).as_bytes(), false)?;
+        if !systemd::is_there() {
+            println!(
+                "This machine has no systemd. Have its init system keep this running, and stop it by a SIGTERM to \
+                 that process alone:\n\n  {command}"
+            );
+            return Ok(());
+        }
+        systemctl(if at_boot { &["enable", "rkube"] } else { &["daemon-reload"] })?;
+        // Not `restart`, which would keep the count of earlier failures.
+        systemctl(&["stop", "rkube"])?;
+        systemctl(&["start", "rkube"])?;
+        let began = Instant::now();
+        loop {
+            tokio::time::sleep(POLL).await;
+            let ready = self.check_ready().await;
+            systemd::check_alive()?;
+            let Err(why) = ready else { break };
+            ensure!(
+                began.elapsed() < PATIENCE,
+                "the service is not ready: {why:#}\n{}",
+                systemd::last_words()?
+            );
+        }
+        println!(
+            "rkube {role} {} runs. Settings: {CONFIG_FILE}. Log: journalctl -u rkube",
+            env!("CARGO_PKG_VERSION")
+        );
+        Ok(())
+    }
+
+    async fn check_ready(&self) -> Result<()> {
+        if self.server.is_some() {
+            tokio::time::timeout(ANSWER, client::ready(&self.kubeconfig())).await??;
+        }
+        if self.has_node() {
+            // It listens once it has joined and has a container runtime.
+            let kubelet = &self.node.kubelet;
+            TcpStream::connect((kubelet.kubelet_address, kubelet.kubelet_port))
+                .await
+                .context("the node")?;
+        }
+        Ok(())
+    }
+
+    async fn clean(&self, delete_data: bool) -> Result<()> {
+        cleanup::run(CleanupArgs {
+            data: self.data.clone(),
+            cgroup_root: self.node.kubelet.cgroup_root.clone(),
+            delete_data,
+        })
+        .await
+    }
+}
+
+/// Prints what to type on the next machines.
+async fn invite(kubeconfig: &Path, port: u16) -> Result<()> {
+    let client = client::from_kubeconfig(kubeconfig).await?;
+    let (_, peer) =
+        member::peer_addresses(&client).await?.pop_first().context("there is no member")?;
+    let url = format!("https://{}", SocketAddr::new(peer.parse::<SocketAddr>()?.ip(), port));
+    for (what, command, role) in [
+        ("a node", "agent --server", "node"),
+        ("a member of the control plane (three survive the loss of one)", "server --join", "any"),
+    ] {
+        let token =
+            token::create(&client, &json!({"role": role, "description": "rkube install"})).await?;
+        println!("\nTo add {what}, within a day:\n  rkube install {command} {url} --token {token}");
+    }
+    Ok(())
+}

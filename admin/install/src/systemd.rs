@@ -1,0 +1,86 @@
+//! The unit, and what systemd is asked about it.
+
+use crate::args::Role;
+use anyhow::{Context, Result, ensure};
+use std::path::Path;
+use std::process::Command;
+
+pub const UNIT_FILE: &str = "/etc/systemd/system/rkube.service";
+
+/// Whether systemd runs this machine.
+pub fn is_there() -> bool {
+    Path::new("/run/systemd/system").exists()
+}
+
+/// The unit that runs a command line.
+pub fn unit(command: &str) -> String {
+    format!(
+        "# Written by rkube install, and anew by rkube upgrade. For changes: systemctl edit rkube
+[Unit]
+Description=rkube
+Documentation=man:rkube(1)
+Wants=network-online.target
+After=network-online.target remote-fs.target containerd.service
+StartLimitIntervalSec=0
+
+[Service]
+Type=exec
+EnvironmentFile=-/etc/rkube/environment
+ExecStart={command}
+Restart=always
+RestartSec=3
+# At a shutdown it ends its pods first; see --shutdown-grace.
+TimeoutStopSec=120
+# Containers outlive a restart, and one that is short of memory is no reason for one.
+KillMode=process
+OOMPolicy=continue
+Delegate=yes
+LimitNOFILE=1048576
+TasksMax=infinity
+
+[Install]
+WantedBy=multi-user.target
+"
+    )
+}
+
+/// What the installed unit runs; None if there is none.
+pub fn role() -> Option<Role> {
+    let unit = std::fs::read_to_string(UNIT_FILE).ok()?;
+    let verb = unit.lines().find_map(|line| line.strip_prefix("ExecStart="))?.split(' ').nth(1)?;
+    [Role::Server, Role::Agent].into_iter().find(|role| role.name() == verb)
+}
+
+/// What `systemctl` prints; nothing on a machine without systemd.
+pub fn systemctl(args: &[&str]) -> Result<String> {
+    if is_there() { output("systemctl", args) } else { Ok(String::new()) }
+}
+
+/// Fails with the service's last words if it has ended since it was started.
+pub fn check_alive() -> Result<()> {
+    let state = systemctl(&["show", "--property=SubState,NRestarts", "rkube"])?;
+    ensure!(
+        state.lines().all(|line| ["SubState=running", "NRestarts=0"].contains(&line)),
+        "the service has ended; systemd tries again until `rkube stop`:\n{}",
+        last_words()?
+    );
+    Ok(())
+}
+
+/// The end of the service's log.
+pub fn last_words() -> Result<String> {
+    output("journalctl", &["--sync"])?;
+    output("journalctl", &["--identifier=rkube", "--lines=5", "--output=cat"])
+}
+
+fn output(program: &str, args: &[&str]) -> Result<String> {
+    let ran =
+        Command::new(program).args(args).output().with_context(|| format!("running {program}"))?;
+    ensure!(
+        ran.status.success(),
+        "{program} {}: {}",
+        args.join(" "),
+        rkube_process::child::failure(&ran)
+    );
+    Ok(String::from_utf8_lossy(&ran.stdout).trim().to_owned())
+}

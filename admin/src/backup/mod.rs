@@ -1,0 +1,60 @@
+//! Backups: a snapshot and the cluster's keys in one encrypted file, made by `rkube backup` or on a schedule.
+
+mod archive;
+mod make;
+mod place;
+mod s3;
+mod schedule;
+
+pub use schedule::Scheduled;
+
+use crate::args::BackupCommand;
+use crate::{client, snapshot};
+use anyhow::{Context, Result, ensure};
+use archive::{Opened, Passphrase};
+use jiff::Timestamp;
+use place::Place;
+use rkube_apiserver::ApiServerConfig;
+use rkube_apiserver::pki::shared_keys::SharedKeys;
+use std::sync::Arc;
+
+/// Carries out a subcommand.
+pub async fn run(command: BackupCommand) -> Result<()> {
+    match command {
+        BackupCommand::Create { admin, passphrase_file, place } => {
+            let (place, passphrase) = (Place::parse(&place)?, Passphrase::read(&passphrase_file)?);
+            let keys = SharedKeys::load(&ApiServerConfig::new(&admin.data.data_dir).pki_dir())
+                .context("a backup is made on a member's machine, which has the keys")?;
+            let client = client::admin(&admin).await?;
+            let ca =
+                client.request_text(http::Request::get("/rkube/v1/ca").body(Vec::new())?).await?;
+            ensure!(
+                ca == keys.ca_certificate,
+                "the kubeconfig is of another cluster than the data directory"
+            );
+            let name = make::name(Timestamp::now(), "manual");
+            make::backup(&client, keys, Arc::new(passphrase), &place, &name).await?;
+            println!("{place}/{name}");
+        }
+        BackupCommand::List { place } => {
+            let place = Place::parse(&place)?;
+            let mut names = place.list().await?;
+            names.retain(|name| make::parse_name(name).is_some());
+            ensure!(!names.is_empty(), "there are no backups in {place}");
+            names.iter().for_each(|name| println!("{place}/{name}"));
+        }
+        BackupCommand::Restore { data, passphrase_file, encryption_key_file, backup } => {
+            let passphrase = Passphrase::read(&passphrase_file)?;
+            let (place, name) = backup.rsplit_once('/').unwrap_or((".", &backup));
+            let sealed = Place::parse(&format!("{place}/"))?.get(name).await?;
+            let opened = Opened::new(sealed, &passphrase).with_context(|| backup.clone())?;
+            snapshot::restore_from(
+                &|out| opened.extract(out),
+                Some(&opened.keys),
+                &data.data_dir,
+                encryption_key_file,
+            )?;
+        }
+    }
+    Ok(())
+}

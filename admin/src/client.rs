@@ -1,0 +1,161 @@
+//! The administrator's client of this machine's own API server.
+
+use crate::args::AdminArgs;
+use anyhow::{Context, Result, bail};
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::Client;
+use kube::api::{Api, Patch, PatchParams};
+use kube::client::Body;
+use kube::config::{Config, Kubeconfig};
+use rkube_apiserver::settings;
+use rkube_client::{Endpoints, Protocol, Route};
+use rkube_node::token;
+use serde_json::json;
+use std::path::{Path, PathBuf};
+
+/// A client that speaks as the administrator of a kubeconfig.
+pub async fn from_kubeconfig(path: &Path) -> Result<Client> {
+    let (mut config, _) = read(path).await?;
+    config.default_retry = false;
+    Ok(rkube_client::connect(config, Route::Internal, Protocol::Http1)?)
+}
+
+/// The administrator's client that a command line means: of the server that it names, or of
+/// whichever member of the kubeconfig answers.
+pub async fn admin(args: &AdminArgs) -> Result<Client> {
+    let own = args.data.data_dir.join("admin.kubeconfig");
+    let path = args.kubeconfig.as_deref().unwrap_or(&own);
+    if let Some(server) = &args.server {
+        token::https_url(server)?;
+    }
+    of_members(path, args.server.as_deref()).await
+}
+
+/// A client that speaks as the user of a kubeconfig, to `server` or else to whichever member that
+/// the kubeconfig names answers.
+pub async fn of_members(path: &Path, server: Option<&str>) -> Result<Client> {
+    let (config, others) = read(path).await?;
+    let urls = match server {
+        Some(server) => vec![server.to_owned()],
+        None => [vec![config.cluster_url.to_string()], others].concat(),
+    };
+    let endpoints = Endpoints::new(config, &urls);
+    Ok(endpoints.with_context(|| format!("using {}", path.display()))?.client())
+}
+
+/// A client that outlives the certificates of its kubeconfig, which a member writes anew in time.
+pub struct Lasting {
+    path: PathBuf,
+    seen: Vec<u8>,
+    endpoints: Endpoints,
+}
+
+impl Lasting {
+    pub async fn new(path: PathBuf) -> Result<Self> {
+        let (config, _) = read(&path).await?;
+        let url = config.cluster_url.to_string();
+        Ok(Lasting { path, seen: Vec::new(), endpoints: Endpoints::new(config, &[url])? })
+    }
+
+    pub fn client(&self) -> Client {
+        self.endpoints.client()
+    }
+
+    /// Goes by what the file says now, if it can be read.
+    pub async fn refresh(&mut self) {
+        if let Ok(text) = std::fs::read(&self.path)
+            && text != self.seen
+            && let Ok((config, _)) = read(&self.path).await
+        {
+            self.endpoints.reconnect(config);
+            self.seen = text;
+        }
+    }
+}
+
+/// What a kubeconfig says of its current context, and the members that it names beside its server.
+async fn read(path: &Path) -> Result<(Config, Vec<String>)> {
+    let kubeconfig =
+        Kubeconfig::read_from(path).with_context(|| format!("reading {}", path.display()))?;
+    let others = others(&kubeconfig)?;
+    let config = rkube_client::load(kubeconfig).await;
+    Ok((config.with_context(|| format!("using {}", path.display()))?, others))
+}
+
+/// The members that the cluster of the current context names beside its server.
+fn others(kubeconfig: &Kubeconfig) -> Result<Vec<String>> {
+    let current = kubeconfig.current_context.as_ref();
+    let context = kubeconfig.contexts.iter().find(|c| Some(&c.name) == current);
+    let name = context.and_then(|c| c.context.as_ref()).map(|c| &c.cluster);
+    let cluster = kubeconfig.clusters.iter().find(|c| Some(&c.name) == name);
+    let entry = serde_json::to_value(cluster.and_then(|c| c.cluster.as_ref()))?;
+    Ok(rkube_client::members(&entry))
+}
+
+/// Sets one key of the ConfigMaps that all members go by, and leaves the others.
+pub async fn set(client: &Client, map: &str, key: &str, value: &str) -> kube::Result<()> {
+    let maps = Api::<ConfigMap>::namespaced(client.clone(), settings::NAMESPACE);
+    let empty = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": map}});
+    maps.patch(map, &PatchParams::apply("rkube"), &Patch::Apply(empty)).await?;
+    let entry = Patch::Merge(json!({"data": {key: value}}));
+    maps.patch(map, &PatchParams::default(), &entry).await.map(drop)
+}
+
+/// Whether a delete found anything.
+pub fn was_there<T>(deleted: kube::Result<T>) -> kube::Result<bool> {
+    match deleted {
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(false),
+        other => other.map(|_| true),
+    }
+}
+
+/// The body of the answer to a request; of a refusal, what it says.
+pub async fn ask(client: &Client, request: http::Request<Body>) -> Result<Body> {
+    let (head, body) = client.send(request).await?.into_parts();
+    if head.status.is_success() {
+        return Ok(body);
+    }
+    let body = body.collect_bytes().await?;
+    let status: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
+    let text = String::from_utf8_lossy(&body);
+    bail!(
+        "the server answered {}: {}",
+        head.status,
+        status["message"].as_str().unwrap_or(text.trim())
+    )
+}
+
+/// The client of a kubeconfig, if its API server is ready.
+pub async fn ready(path: &Path) -> Result<Client> {
+    let client = from_kubeconfig(path).await?;
+    let request = http::Request::get("/readyz").body(Vec::new())?;
+    match client.request_text(request).await?.as_str() {
+        "ok" => Ok(client),
+        other => bail!("the API server is not ready: {other}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn members_are_those_of_the_current_cluster() {
+        let cluster = |name: &str, member: &str| {
+            format!(
+                "- name: {name}\n  cluster:\n    server: https://a:1\n    extensions:\n    \
+                 - name: other\n      extension: {{servers: [x]}}\n    \
+                 - name: rkube.dev/members\n      extension: {{servers: ['{member}']}}\n"
+            )
+        };
+        let text = format!(
+            "clusters:\n{}{}contexts:\n- name: c\n  context: {{cluster: rkube}}\n\
+             current-context: c\n",
+            cluster("elsewhere", "https://e:1"),
+            cluster("rkube", "https://b:1")
+        );
+        let kubeconfig = Kubeconfig::from_yaml(&text).unwrap();
+        assert_eq!(others(&kubeconfig).unwrap(), ["https://b:1"]);
+        assert!(others(&Kubeconfig::default()).unwrap().is_empty());
+    }
+}

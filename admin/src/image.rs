@@ -1,0 +1,123 @@
+//! `rkube image`: archives go to the nodes through the API server, so a kubeconfig is all it takes.
+
+use crate::args::ImageCommand;
+use crate::{client, member};
+use anyhow::{Context, Result, bail, ensure};
+use bytes::Bytes;
+use http::Method;
+use k8s_openapi::api::core::v1::Node;
+use kube::api::{Api, ListParams};
+use kube::{Client, ResourceExt};
+use rkube_api::uri::escape;
+use std::collections::BTreeMap;
+use std::io::{ErrorKind, Read};
+use std::path::Path;
+use tokio::process::Command;
+
+/// Carries out a subcommand.
+pub async fn run(command: ImageCommand) -> Result<()> {
+    let (ImageCommand::Load { on, .. } | ImageCommand::Push { on, .. } | ImageCommand::List { on }) =
+        &command;
+    let client = client::admin(&on.admin).await?;
+    let mut names = on.nodes.clone();
+    if names.is_empty() {
+        let all = Api::<Node>::all(client.clone()).list_metadata(&ListParams::default()).await;
+        names = all.context("asking for the nodes")?.iter().map(ResourceExt::name_any).collect();
+        ensure!(!names.is_empty(), "the cluster has no nodes");
+    }
+    let mut nodes = Nodes { client, names, is_whole: true };
+    match command {
+        ImageCommand::Load { files, .. } => {
+            for file in files {
+                let name = file.display().to_string();
+                let archive = tokio::task::spawn_blocking(move || read(&file)).await?;
+                nodes.load(&name, archive.with_context(|| format!("reading {name}"))?).await;
+            }
+        }
+        ImageCommand::Push { images, .. } => {
+            for image in images {
+                nodes.load(&image, saved(&image).await?).await;
+            }
+        }
+        ImageCommand::List { .. } => nodes.list().await?,
+    }
+    ensure!(nodes.is_whole, "it failed on the nodes named above");
+    Ok(())
+}
+
+struct Nodes {
+    client: Client,
+    names: Vec<String>,
+    /// None has failed.
+    is_whole: bool,
+}
+
+impl Nodes {
+    /// The answers by node; one that fails keeps no other from being asked.
+    async fn ask(&mut self, method: Method, body: Bytes) -> BTreeMap<String, Bytes> {
+        let mut answers = BTreeMap::new();
+        for name in &self.names {
+            let answer = async {
+                let path = format!("/api/v1/nodes/{}/proxy/images", escape(name));
+                let request =
+                    http::Request::builder().method(&method).uri(path).body(body.clone().into())?;
+                anyhow::Ok(client::ask(&self.client, request).await?.collect_bytes().await?)
+            };
+            match answer.await {
+                Ok(answer) => drop(answers.insert(name.clone(), answer)),
+                Err(error) => {
+                    eprintln!("{name}: {}", rkube_client::chain(&*error));
+                    self.is_whole = false;
+                }
+            }
+        }
+        answers
+    }
+
+    async fn load(&mut self, what: &str, archive: Vec<u8>) {
+        for node in self.ask(Method::POST, archive.into()).await.keys() {
+            println!("{node}: loaded {what}");
+        }
+    }
+
+    async fn list(&mut self) -> Result<()> {
+        let mut images: BTreeMap<(String, u64), Vec<String>> = BTreeMap::new();
+        for (node, answer) in self.ask(Method::GET, Bytes::new()).await {
+            for image in serde_json::from_slice::<BTreeMap<String, u64>>(&answer)? {
+                images.entry(image).or_default().push(node.clone());
+            }
+        }
+        let mut rows = vec![["IMAGE", "SIZE", "NODES"].map(String::from)];
+        for ((name, size), nodes) in images {
+            rows.push([name, indicatif::DecimalBytes(size).to_string(), nodes.join(",")]);
+        }
+        print!("{}", member::columns(&rows));
+        Ok(())
+    }
+}
+
+fn read(file: &Path) -> std::io::Result<Vec<u8>> {
+    if file != "-" {
+        return std::fs::read(file);
+    }
+    let mut archive = Vec::new();
+    std::io::stdin().read_to_end(&mut archive).map(|_| archive)
+}
+
+/// The archive of an image, from the first engine that has it.
+async fn saved(image: &str) -> Result<Vec<u8>> {
+    let mut said = Vec::new();
+    for engine in ["docker", "podman"] {
+        match Command::new(engine).args(["save", "--", image]).output().await {
+            Ok(output) if output.status.success() => return Ok(output.stdout),
+            Ok(output) => {
+                said.push(format!("{engine}: {}", rkube_process::child::failure(&output)))
+            }
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                said.push(format!("there is no {engine}"))
+            }
+            Err(error) => said.push(format!("{engine}: {error}")),
+        }
+    }
+    bail!("saving {image}: {}", said.join("; "))
+}

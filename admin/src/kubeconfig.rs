@@ -1,0 +1,99 @@
+//! `rkube kubeconfig`: the administrator's kubeconfig for another machine.
+//!
+//! The one in the data directory leads to this machine's loopback address. The server's certificate
+//! may lack the name by which others reach it (an address that a router translates, say); clients
+//! then check it for the name that every member's has.
+
+use crate::args::KubeconfigArgs;
+use anyhow::{Context, Result};
+use http::Uri;
+use rkube_apiserver::config::ApiServerConfig;
+use rkube_apiserver::pki::{self, certificate_names};
+use rkube_node::token;
+use rkube_process::host;
+use serde_yaml::Value;
+
+/// Writes or prints it.
+pub fn run(args: &KubeconfigArgs) -> Result<()> {
+    let config = ApiServerConfig::new(&args.data.data_dir);
+    let own = args.data.data_dir.join("admin.kubeconfig");
+    let text = std::fs::read_to_string(&own).with_context(|| {
+        format!("reading {}, which `rkube server` and `rkube up` write", own.display())
+    })?;
+    let server = args.server.as_deref().map(token::https_url).transpose()?;
+    let names = certificate_names::of_server(&config)?;
+    let text = elsewhere(&text, server, &names).with_context(|| own.display().to_string())?;
+    match &args.file {
+        Some(file) => Ok(pki::write_file(file, text.as_bytes(), true)?),
+        None => {
+            print!("{text}");
+            Ok(())
+        }
+    }
+}
+
+/// A kubeconfig that leads to `server`, or to this machine's address in place of its loopback one.
+/// `names` are those of the server's certificate.
+fn elsewhere(text: &str, server: Option<Uri>, names: &[String]) -> Result<String> {
+    let mut kubeconfig: Value = serde_yaml::from_str(text)?;
+    let cluster = kubeconfig.get_mut("clusters").and_then(|all| all.get_mut(0));
+    let cluster = cluster.and_then(|entry| entry.get_mut("cluster"));
+    let cluster = cluster.and_then(Value::as_mapping_mut).context("it names no cluster")?;
+    let own = cluster.get("server").and_then(Value::as_str).context("its cluster has no server")?;
+    let url = match server {
+        Some(url) => url,
+        None => reachable(token::https_url(own)?)?,
+    };
+    let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
+    if !names.iter().any(|name| name.eq_ignore_ascii_case(host)) {
+        cluster.insert("tls-server-name".into(), rkube_client::SERVER_NAME.into());
+    }
+    cluster.insert("server".into(), url.to_string().trim_end_matches('/').into());
+    Ok(serde_yaml::to_string(&kubeconfig)?)
+}
+
+/// The URL with this machine's address if it has a loopback one.
+fn reachable(url: Uri) -> Result<Uri> {
+    let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
+    if !host.parse::<std::net::IpAddr>().is_ok_and(|address| address.is_loopback()) {
+        return Ok(url);
+    }
+    let port = url.port_u16().unwrap_or(443);
+    Ok(format!("https://{}", pki::authority(host::address(), port)).parse()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OWN: &str = "clusters:\n- name: rkube\n  cluster: {server: 'https://127.0.0.1:7443'}\n";
+
+    fn cluster(server: Option<&str>) -> Value {
+        let names = ["kubernetes", "192.0.2.5", "2001:db8::1"].map(String::from);
+        let server = server.map(|url| token::https_url(url).unwrap());
+        let text = elsewhere(OWN, server, &names).unwrap();
+        serde_yaml::from_str::<Value>(&text).unwrap()["clusters"][0]["cluster"].clone()
+    }
+
+    #[test]
+    fn a_server_that_the_certificate_names_is_checked_by_its_own_name() {
+        for url in ["https://192.0.2.5:6443", "https://[2001:db8::1]:6443", "https://Kubernetes"] {
+            let cluster = cluster(Some(url));
+            assert_eq!(cluster["server"].as_str().unwrap().to_lowercase(), url.to_lowercase());
+            assert!(cluster.get("tls-server-name").is_none(), "{url}");
+        }
+    }
+
+    #[test]
+    fn another_is_checked_by_the_name_that_all_have() {
+        let cluster = cluster(Some("https://gate.example.org:443/"));
+        assert_eq!(cluster["server"], "https://gate.example.org:443");
+        assert_eq!(cluster["tls-server-name"], "kubernetes");
+    }
+
+    #[test]
+    fn without_a_server_this_machines_address_is_taken() {
+        let server = cluster(None)["server"].as_str().unwrap().to_owned();
+        assert_eq!(server, format!("https://{}", pki::authority(host::address(), 7443)));
+    }
+}

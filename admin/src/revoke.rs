@@ -1,0 +1,50 @@
+//! `rkube node revoke` and `rkube member revoke`: a machine whose keys may be in other hands.
+
+use crate::args::KeysArgs;
+use crate::client::{self, was_there};
+use crate::rotate;
+use anyhow::{Context, Result};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use kube::api::{Api, DeleteParams, ListParams};
+use kube::{Client, ResourceExt};
+use rkube_apiserver::settings::REVOKED_NODES;
+
+/// Shuts a node out.
+pub async fn node(client: &Client, name: &str) -> Result<()> {
+    if !shut_out(client, name).await? {
+        eprintln!("There is no node {name} at present.");
+    }
+    println!(
+        "{name} is shut out. It knew the Secrets of its pods and of Ingresses, and the token that it joined with."
+    );
+    Ok(())
+}
+
+/// Makes worthless what a member that was removed has kept.
+pub async fn removed_member(args: &KeysArgs, name: &str) -> Result<()> {
+    let revoke = async {
+        shut_out(&client::admin(&args.admin).await?, name).await?;
+        rotate::all(args).await
+    };
+    revoke.await.with_context(|| {
+        format!(
+            "its keys may still hold; go on with `rkube node revoke {name}` and `rkube rotate all`"
+        )
+    })
+}
+
+/// Refuses the node's certificate, and deletes it with its pods: the tokens that it holds for them end with them.
+/// Whether there was such a node.
+async fn shut_out(client: &Client, name: &str) -> Result<bool> {
+    let now = format!("{:.0}", Timestamp::now());
+    client::set(client, REVOKED_NODES, name, &now).await.context("shutting the node out")?;
+    let at_once = DeleteParams::default().grace_period(0);
+    let found = was_there(Api::<Node>::all(client.clone()).delete(name, &at_once).await)?;
+    let of_node = ListParams::default().fields(&format!("spec.nodeName={name}"));
+    for pod in Api::<Pod>::all(client.clone()).list_metadata(&of_node).await? {
+        let pods = Api::<Pod>::namespaced(client.clone(), &pod.namespace().unwrap_or_default());
+        was_there(pods.delete(&pod.name_any(), &at_once).await)?;
+    }
+    Ok(found)
+}

@@ -1,0 +1,275 @@
+//! `rkube rotate`: new keys for a running cluster. A command that was cut off goes on where it was when it is
+//! typed again.
+
+use crate::args::{AdminArgs, KeysArgs, RotateCommand};
+use crate::client;
+use anyhow::{Context, Result, bail, ensure};
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::{Node, Secret};
+use kube::ResourceExt;
+use kube::api::{Api, DeleteParams, ListParams};
+use rkube_api::authority::CA_HASHES;
+use rkube_apiserver::membership::rotation::{PATH, SharedKey, Status, Step};
+use rkube_apiserver::membership::store_setup;
+use rkube_apiserver::pki::shared_keys::Stage;
+use rkube_apiserver::{ApiServerConfig, FRONT_PROXY_CA, FRONT_PROXY_NAMESPACE};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+/// By then agents have renewed the tokens that pods get unasked.
+const TOKENS_RENEWED: SignedDuration = SignedDuration::from_hours(1);
+const ASK_EVERY: Duration = Duration::from_millis(200);
+
+/// Carries out a subcommand.
+pub async fn run(command: RotateCommand) -> Result<()> {
+    let (key, args) = match command {
+        RotateCommand::Ca(args) => (SharedKey::Ca, args),
+        RotateCommand::TokenKey(args) => (SharedKey::TokenKey, args),
+        RotateCommand::All(args) => return all(&args).await,
+        RotateCommand::StorageKey(data) => return storage_key(&data.data_dir),
+        RotateCommand::Status(admin) => return show(&admin).await,
+    };
+    // Who can't ask at all is told at once.
+    status(&args.keys.admin).await?;
+    if args.finish {
+        finish(key, &args.keys, args.force).await
+    } else {
+        begin(key, &args.keys).await
+    }
+}
+
+fn name(key: SharedKey) -> &'static str {
+    match key {
+        SharedKey::Ca => "ca",
+        SharedKey::TokenKey => "token-key",
+    }
+}
+
+fn stage(key: SharedKey, status: &Status) -> Option<Stage> {
+    match key {
+        SharedKey::Ca => status.ca,
+        SharedKey::TokenKey => status.token_key,
+    }
+}
+
+async fn begin(key: SharedKey, args: &KeysArgs) -> Result<()> {
+    let since = switch(key, args).await?;
+    let meanwhile = match key {
+        SharedKey::Ca => "Replace the copies of admin.kubeconfig and the certificates of users",
+        SharedKey::TokenKey => "Replace the tokens that were handed out, give pods an hour",
+    };
+    println!("The new key signs since {since:.0}, and the old one still holds.");
+    println!("{meanwhile}, then: rkube rotate {} --finish", name(key));
+    Ok(())
+}
+
+async fn finish(key: SharedKey, args: &KeysArgs, force: bool) -> Result<()> {
+    let status = settled(args).await?;
+    let Some(Stage::Switched(since)) = stage(key, &status) else {
+        bail!("there is no old key to give up; `rkube rotate {}` makes a new one", name(key));
+    };
+    match key {
+        _ if force => {}
+        SharedKey::Ca => within(args.timeout, || check_nodes(&args.admin, &status)).await?,
+        SharedKey::TokenKey => check_pods(since)?,
+    }
+    give_up(key, args).await?;
+    println!("The old key no longer holds. Make a backup: earlier ones would bring it back.");
+    Ok(())
+}
+
+/// Replaces every key that members share, with no more overlap than the nodes need that are there.
+pub async fn all(args: &KeysArgs) -> Result<()> {
+    let status = status(&args.admin).await?;
+    // Who has the old keys has the new ones of a rotation that is under way.
+    if status.ca.is_some() || status.token_key.is_some() {
+        replace_all(args).await?;
+    }
+    let left = replace_all(args).await?;
+    if !left.is_empty() {
+        eprintln!(
+            "These nodes did not follow, and still believe the old CA: {}. Start each with the token of \
+             `rkube token create --node NAME`.",
+            names(&left)
+        );
+    }
+    println!(
+        "The old keys no longer hold. Who had them could read all Secrets: change those. Replace the copies of \
+         admin.kubeconfig and the certificates of users, and make a backup."
+    );
+    Ok(())
+}
+
+/// Gives the nodes that are left behind.
+async fn replace_all(args: &KeysArgs) -> Result<Vec<Node>> {
+    // The token key first: pods get new tokens along with the new CA.
+    switch(SharedKey::TokenKey, args).await?;
+    switch(SharedKey::Ca, args).await?;
+    let (status, began) = (settled(args).await?, Instant::now());
+    let left = loop {
+        let behind = within(args.timeout, || nodes_behind(&args.admin, &status)).await?;
+        if behind.iter().all(is_silent) || began.elapsed() >= args.timeout {
+            break behind;
+        }
+        tokio::time::sleep(ASK_EVERY).await;
+    };
+    // It is made anew.
+    let secrets =
+        Api::<Secret>::namespaced(client::admin(&args.admin).await?, FRONT_PROXY_NAMESPACE);
+    client::was_there(secrets.delete(FRONT_PROXY_CA, &DeleteParams::default()).await)?;
+    give_up(SharedKey::TokenKey, args).await?;
+    give_up(SharedKey::Ca, args).await?;
+    Ok(left)
+}
+
+/// Has a new key sign, and says since when it does.
+async fn switch(key: SharedKey, args: &KeysArgs) -> Result<Timestamp> {
+    let since = |stage| match stage {
+        Some(Stage::Switched(since)) => Some(since),
+        _ => None,
+    };
+    advance(key, args, since).await
+}
+
+async fn give_up(key: SharedKey, args: &KeysArgs) -> Result<()> {
+    let given_up = advance(key, args, |stage| stage.is_none().then_some(())).await;
+    given_up.context("that all members have given the old key up is not confirmed")
+}
+
+/// Takes steps until all members are at a stage of which `reached` makes something. A step that fails, in an
+/// election for instance, is taken again.
+async fn advance<T>(
+    key: SharedKey,
+    args: &KeysArgs,
+    reached: impl Fn(Option<Stage>) -> Option<T>,
+) -> Result<T> {
+    loop {
+        let next = within(args.timeout, async || {
+            let status = agreed(&args.admin).await?;
+            let reached = reached(stage(key, &status));
+            if reached.is_none() {
+                step(key, &args.admin, &status).await?;
+            }
+            Ok(reached)
+        });
+        if let Some(reached) = next.await? {
+            return Ok(reached);
+        }
+    }
+}
+
+async fn show(admin: &AdminArgs) -> Result<()> {
+    let status = status(admin).await?;
+    for key in [SharedKey::Ca, SharedKey::TokenKey] {
+        let state = match stage(key, &status) {
+            None => "one key".into(),
+            Some(Stage::Announced) => format!("begun; `rkube rotate {}` goes on", name(key)),
+            Some(Stage::Switched(since)) => {
+                let ready = match key {
+                    SharedKey::Ca => check_nodes(admin, &status).await,
+                    SharedKey::TokenKey => check_pods(since),
+                };
+                let next =
+                    ready.map_or_else(|why| why.to_string(), |()| "ready for --finish".into());
+                format!("two keys since {since:.0}; {next}")
+            }
+        };
+        println!("{:<10} {state}", name(key));
+    }
+    check_members(&status)
+}
+
+fn storage_key(data_dir: &Path) -> Result<()> {
+    store_setup::add_key(&ApiServerConfig::new(data_dir).store_dir()).context(
+        "making a new key (in a file of --encryption-key-file, write it above the old one yourself)",
+    )?;
+    println!(
+        "At its next start (systemctl restart rkube) this member encrypts its files with the new key and erases \
+         the old one."
+    );
+    Ok(())
+}
+
+/// With the kubeconfig as it is now: a member writes its own anew at each step.
+async fn ask(admin: &AdminArgs, request: http::Request<Vec<u8>>) -> Result<Vec<u8>> {
+    let answer = client::ask(&client::admin(admin).await?, request.map(Into::into)).await?;
+    Ok(answer.collect_bytes().await?.into())
+}
+
+async fn status(admin: &AdminArgs) -> Result<Status> {
+    Ok(serde_json::from_slice(&ask(admin, http::Request::get(PATH).body(Vec::new())?).await?)?)
+}
+
+async fn step(key: SharedKey, admin: &AdminArgs, from: &Status) -> Result<()> {
+    let step = serde_json::to_vec(&Step { key, generation: from.generation })?;
+    ask(admin, http::Request::post(PATH).body(step)?).await.map(drop)
+}
+
+/// The status if all members agree on it.
+async fn agreed(admin: &AdminArgs) -> Result<Status> {
+    let status = status(admin).await?;
+    check_members(&status).map(|()| status)
+}
+
+/// The same once they do.
+async fn settled(args: &KeysArgs) -> Result<Status> {
+    within(args.timeout, || agreed(&args.admin)).await
+}
+
+async fn within<T>(timeout: Duration, attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
+    let began = Instant::now();
+    loop {
+        match attempt().await {
+            Err(_) if began.elapsed() < timeout => tokio::time::sleep(ASK_EVERY).await,
+            outcome => return outcome,
+        }
+    }
+}
+
+fn check_members(status: &Status) -> Result<()> {
+    ensure!(
+        status.members_behind.is_empty(),
+        "these members lack the newest keys: {}; start, upgrade or remove them",
+        status.members_behind.join(", ")
+    );
+    Ok(())
+}
+
+/// Those without a certificate of the CA that signs.
+async fn nodes_behind(admin: &AdminArgs, status: &Status) -> Result<Vec<Node>> {
+    let nodes = Api::<Node>::all(client::admin(admin).await?);
+    let mut behind = nodes.list(&ListParams::default()).await?.items;
+    behind.retain(|node| {
+        !node.annotations().get(CA_HASHES).is_some_and(|cas| cas.starts_with(&status.ca_hash))
+    });
+    Ok(behind)
+}
+
+fn is_silent(node: &Node) -> bool {
+    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "Unknown")
+}
+
+fn names(nodes: &[Node]) -> String {
+    Vec::from_iter(nodes.iter().map(ResourceExt::name_any)).join(", ")
+}
+
+async fn check_nodes(admin: &AdminArgs, status: &Status) -> Result<()> {
+    let behind = nodes_behind(admin, status).await?;
+    ensure!(
+        behind.is_empty(),
+        "these nodes have no certificate of the new CA: {}; start, upgrade or delete them, or after --force join \
+         them again",
+        names(&behind)
+    );
+    Ok(())
+}
+
+fn check_pods(switched: Timestamp) -> Result<()> {
+    let renewed = switched + TOKENS_RENEWED;
+    ensure!(
+        Timestamp::now() >= renewed,
+        "pods may have tokens of the old key until {renewed:.0}; wait, or after --force replace those that use the API"
+    );
+    Ok(())
+}

@@ -1,0 +1,169 @@
+//! `rkube token`: with what nodes and members join.
+
+use crate::args::{TokenCommand, TokenCreateArgs, TokenDeleteArgs, TokenRole};
+use crate::{client, member};
+use anyhow::{Context, Result, bail};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Secret;
+use kube::api::{DeleteParams, ListParams};
+use kube::{Api, Client};
+use rkube_api::registry::human_duration;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+/// Tokens are Secrets of this type, as Kubernetes has them.
+const TYPE: &str = "type=bootstrap.kubernetes.io/token";
+const PREFIX: &str = "bootstrap-token-";
+
+/// Carries out a subcommand.
+pub async fn run(command: TokenCommand) -> Result<()> {
+    match command {
+        TokenCommand::Create(args) => create_and_print(&args).await,
+        TokenCommand::List(args) => {
+            let (api, params) = (secrets(&client::admin(&args).await?), ListParams::default());
+            let list = api.list(&params.fields(TYPE)).await.context("asking for the tokens")?;
+            print!("{}", table(&list.items, Timestamp::now()));
+            Ok(())
+        }
+        TokenCommand::Delete(args) => delete(&args).await,
+    }
+}
+
+async fn create_and_print(args: &TokenCreateArgs) -> Result<()> {
+    let role = match (args.role, &args.node) {
+        (Some(TokenRole::Any), Some(_)) => {
+            bail!("--node makes a token for a node: leave out --role any")
+        }
+        (Some(role), _) => role,
+        (None, Some(_)) => TokenRole::Node,
+        (None, None) => TokenRole::Any,
+    };
+    let seconds = args.ttl.as_secs();
+    if seconds == 0 && !args.ttl.is_zero() {
+        bail!("--ttl {:?}: a token lives for a second at least, or for ever with 0", args.ttl);
+    }
+    let wanted = json!({
+        "role": role.name(), "ttlSeconds": seconds, "description": args.description,
+        "node": args.node.as_deref().unwrap_or_default(),
+    });
+    println!("{}", create(&client::admin(&args.admin).await?, &wanted).await?);
+    if args.role.is_none() && role == TokenRole::Any {
+        eprintln!(
+            "Whoever has this token can join the control plane and gets its keys. For nodes alone: \
+             rkube token create --role node"
+        );
+    }
+    Ok(())
+}
+
+#[derive(Deserialize)]
+struct Created {
+    token: String,
+}
+
+/// Makes a token as it is wanted.
+pub async fn create(client: &Client, wanted: &Value) -> Result<String> {
+    let request = http::Request::post("/rkube/v1/tokens")
+        .header("content-type", "application/json")
+        .body(serde_json::to_vec(wanted)?)?;
+    let created: kube::Result<Created> = client.request(request).await;
+    let created = created.map_err(|error| match error {
+        // The server's own words, without what is around them.
+        kube::Error::Api(status) => anyhow::anyhow!("creating a join token: {}", status.message),
+        error => anyhow::Error::new(error).context("creating a join token"),
+    });
+    Ok(created?.token)
+}
+
+fn secrets(client: &Client) -> Api<Secret> {
+    Api::namespaced(client.clone(), "kube-system")
+}
+
+const HEAD: [&str; 6] = ["ID", "ROLE", "NODE", "TTL", "EXPIRES", "DESCRIPTION"];
+
+/// The tokens as a table; their secrets stay where they are.
+fn table(tokens: &[Secret], now: Timestamp) -> String {
+    let mut rows = vec![HEAD.map(str::to_owned)];
+    rows.extend(tokens.iter().map(|token| {
+        let entry = |key: &str| {
+            let bytes = token.data.as_ref().and_then(|data| data.get(key));
+            bytes.map(|bytes| String::from_utf8_lossy(&bytes.0).into_owned()).unwrap_or_default()
+        };
+        let end = entry("expiration");
+        let left = match end.parse::<Timestamp>() {
+            Ok(end) if end <= now => "<expired>".into(),
+            Ok(end) => human_duration(end.duration_since(now).as_secs()),
+            Err(_) => "<forever>".into(),
+        };
+        // As the server reads it.
+        let role = if entry("role") == "any" { "any" } else { "node" };
+        [entry("token-id"), role.into(), entry("node-name"), left, end, entry("description")]
+            .map(|text| if text.is_empty() { "-".into() } else { one_line(&text) })
+    }));
+    member::columns(&rows)
+}
+
+fn one_line(text: &str) -> String {
+    text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
+}
+
+async fn delete(args: &TokenDeleteArgs) -> Result<()> {
+    let api = secrets(&client::admin(&args.admin).await?);
+    for token in &args.tokens {
+        let id = id_of(token)?;
+        match api.delete(&format!("{PREFIX}{id}"), &DeleteParams::default()).await {
+            Ok(_) => println!("token {id} deleted"),
+            Err(kube::Error::Api(status)) if status.code == 404 => {
+                bail!("there is no token {id:?}")
+            }
+            Err(error) => return Err(error).with_context(|| format!("deleting the token {id}")),
+        }
+    }
+    Ok(())
+}
+
+/// The id of a token that is given whole or by its id. What is no id may be a secret: it is not repeated.
+fn id_of(token: &str) -> Result<&str> {
+    let id = token.split('.').next().unwrap_or_default();
+    let good = id.len() == 6 && id.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
+    if !good {
+        bail!("a token's id has six small letters or digits; see `rkube token list`");
+    }
+    Ok(id)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use k8s_openapi::ByteString;
+
+    #[test]
+    fn the_list_tells_all_but_the_secret() {
+        let token = |entries: &[(&str, &str)]| Secret {
+            data: Some(
+                entries.iter().map(|(k, v)| ((*k).to_owned(), ByteString((*v).into()))).collect(),
+            ),
+            ..Secret::default()
+        };
+        let secret = ("token-secret", "0123456789abcdef");
+        let tokens = [
+            token(&[("token-id", "abcdef"), secret, ("role", "any"), ("description", "a\nb")]),
+            token(&[("token-id", "ghijkl"), secret, ("expiration", "2030-01-01T01:30:00Z")]),
+            token(&[("token-id", "mnopqr"), secret, ("expiration", "2029-01-01T00:00:00Z")]),
+        ];
+        let shown = table(&tokens, "2030-01-01T00:00:00Z".parse().unwrap());
+        let lines: Vec<&str> = shown.lines().collect();
+        assert_eq!(lines[1], "abcdef  any   -     <forever>  -                     a b");
+        assert_eq!(lines[2], "ghijkl  node  -     90m        2030-01-01T01:30:00Z  -");
+        assert!(lines[3].contains("<expired>") && !shown.contains(secret.1), "{shown}");
+    }
+
+    #[test]
+    fn a_token_is_known_by_its_id() {
+        assert_eq!(id_of("abcdef.0123456789abcdef:sha256:00").unwrap(), "abcdef");
+        assert_eq!(id_of("abcdef").unwrap(), "abcdef");
+        for bad in ["", "ABCDEF", "abc", "0123456789abcdef", "../etc"] {
+            assert!(!id_of(bad).unwrap_err().to_string().contains("0123"), "{bad}");
+        }
+    }
+}

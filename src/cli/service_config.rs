@@ -1,0 +1,170 @@
+//! The service's configuration file: every flag with its help, and a value for those that were given.
+
+use super::{Cli, Command};
+use anyhow::{Context, Result, bail};
+use clap::parser::ValueSource;
+use clap::{Arg, ArgAction, ArgMatches, CommandFactory, FromArgMatches};
+use rkube_install::args::Role;
+use rkube_install::{Server, Service};
+use serde_json::{Value, json};
+use std::fmt::Write;
+
+const WIDTH: usize = 100;
+
+/// The installer's [`rkube_install::ParseService`].
+pub fn parse(role: Role, file: &str, typed: &[String]) -> Result<Service> {
+    let config = Config::new(role, file, typed)?;
+    let (data, node, server) = match config.cli()?.command {
+        Command::Server(args) => {
+            let (secure_port, no_agent) = (args.secure_port, args.no_agent);
+            let server = Server { secure_port, joins: args.peers.join.is_some(), no_agent };
+            (args.data, args.node, Some(server))
+        }
+        Command::Agent(args) => (args.data, args.node, None),
+        _ => bail!("a service is a server or an agent"),
+    };
+    Ok(Service { role, config: config.text()?, data, node, server })
+}
+
+/// A role's flags as the service would take them, which has nothing of the caller's environment.
+struct Config {
+    command: clap::Command,
+    matches: ArgMatches,
+}
+
+impl Config {
+    /// What a file says, and then what was typed: that replaces the file's value, be it a list.
+    fn new(role: Role, file: &str, typed: &[String]) -> Result<Self> {
+        let name = |flag: &str| flag.split('=').next().map(String::from);
+        let mut flags = rkube_admin::config_file::flags(file, |_| false)?;
+        flags.retain(|flag| typed.iter().all(|other| name(other) != name(flag)));
+        let without_environment = |command: clap::Command| command.mut_args(|arg| arg.env(None));
+        let mut all =
+            without_environment(Cli::command()).mut_subcommand(role.name(), without_environment);
+        let matches = all.try_get_matches_from_mut(
+            [&["rkube".into(), role.name().into()], &*flags, typed].concat(),
+        )?;
+        let command = all.find_subcommand(role.name()).context("no such role")?.clone();
+        Ok(Config { command, matches })
+    }
+
+    fn cli(&self) -> Result<Cli> {
+        Ok(Cli::from_arg_matches(&self.matches)?)
+    }
+
+    /// The file; what is set stands first.
+    fn text(&self) -> Result<String> {
+        let (role, matches) = self.matches.subcommand().context("no such role")?;
+        let mut set =
+            format!("# The flags of `rkube {role}`. After a change: systemctl restart rkube\n");
+        let mut others = String::new();
+        for arg in self.command.get_arguments() {
+            let Some(key) =
+                arg.get_long().filter(|key| !["help", "version", "config"].contains(key))
+            else {
+                continue;
+            };
+            let help = comment(&arg.get_help().map(ToString::to_string).unwrap_or_default());
+            if matches.value_source(arg.get_id().as_str()) == Some(ValueSource::CommandLine) {
+                writeln!(set, "\n{help}\n{key}: {}", value(arg, matches)?)?;
+            } else if !arg.is_hide_set() {
+                writeln!(others, "\n{help}\n#{key}: {}", value(arg, matches)?)?;
+            }
+        }
+        Ok(set + &others)
+    }
+}
+
+/// As JSON, which is YAML. Paths become absolute: the service runs elsewhere.
+fn value(arg: &Arg, matches: &ArgMatches) -> Result<Value> {
+    let is_path = arg.get_value_hint() == clap::ValueHint::AnyPath;
+    let mut values = Vec::new();
+    for raw in matches.get_raw(arg.get_id().as_str()).into_iter().flatten() {
+        let text = raw.to_string_lossy();
+        values.push(match text.parse::<u64>() {
+            _ if is_path && text != "-" && !text.contains("://") => {
+                json!(std::path::absolute(raw)?)
+            }
+            _ if !arg.get_action().takes_values() => json!(text == "true"),
+            Ok(number) if number.to_string() == text => json!(number),
+            _ => json!(text),
+        });
+    }
+    Ok(match arg.get_action() {
+        ArgAction::Append => values.into(),
+        _ => values.pop().unwrap_or_default(),
+    })
+}
+
+fn comment(text: &str) -> String {
+    let mut lines: Vec<String> = Vec::new();
+    for word in text.split_whitespace() {
+        match lines.last_mut().filter(|line| line.len() + word.len() < WIDTH) {
+            Some(line) => line.extend([" ", word]),
+            None => lines.push(format!("# {word}")),
+        }
+    }
+    lines.join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn config(role: Role, file: &str, typed: &str) -> Config {
+        Config::new(role, file, &Vec::from_iter(typed.split_whitespace().map(String::from)))
+            .unwrap()
+    }
+
+    fn set(text: &str) -> Vec<&str> {
+        let mut lines =
+            Vec::from_iter(text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')));
+        lines.sort_unstable();
+        lines
+    }
+
+    #[test]
+    fn what_is_typed_is_added_to_the_file() {
+        let typed = "--tls-san a,b --no-agent --node-name 007 --data-dir here --log=debug";
+        let first = config(Role::Server, "", typed).text().unwrap();
+        assert!(first.contains("# The port of the API\n#secure-port: 6443\n"), "{first}");
+        assert_eq!(config(Role::Server, &first, "").text().unwrap(), first);
+        let second = config(Role::Server, &first, "--tls-san c --secure-port 7").text().unwrap();
+        let dir = format!("data-dir: {:?}", std::env::current_dir().unwrap().join("here"));
+        let expected = [
+            &dir,
+            r#"log: "debug""#,
+            "no-agent: true",
+            r#"node-name: "007""#,
+            "secure-port: 7",
+            r#"tls-san: ["c"]"#,
+        ];
+        assert_eq!(set(&second), expected);
+    }
+
+    #[test]
+    fn each_commented_line_says_what_holds_without_it() {
+        for (role, typed) in [(Role::Server, ""), (Role::Agent, "--server https://a:6443")] {
+            let usual = config(role, "", typed);
+            let text = usual.text().unwrap();
+            for line in text
+                .lines()
+                .filter_map(|line| line.strip_prefix('#'))
+                .filter(|line| !line.starts_with(' '))
+            {
+                let said = config(role, line, typed).cli().unwrap();
+                assert_eq!(format!("{said:?}"), format!("{:?}", usual.cli().unwrap()), "{line}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_folder_for_backups_is_a_path_and_a_bucket_is_none() {
+        let here = std::env::current_dir().unwrap().join("here").display().to_string();
+        for (place, kept) in [("here", &*here), ("https://s3.example/b", "https://s3.example/b")] {
+            let typed = format!("--backup-passphrase-file /p --backup-to {place}");
+            let text = config(Role::Server, "", &typed).text().unwrap();
+            assert_eq!(set(&text)[1], format!("backup-to: {kept:?}"));
+        }
+    }
+}
