@@ -1,5 +1,7 @@
 //! URLs: absolute ones and absolute paths, as Go's `url.ParseRequestURI` takes them.
 
+use percent_encoding::percent_decode_str;
+
 /// A URL in its parts.
 #[derive(Clone, Debug)]
 pub struct Url {
@@ -105,20 +107,8 @@ pub fn port_of(host: &str) -> Option<&str> {
     }
 }
 
-/// A query's key or value.
+/// Decodes a query's key or value. As in Go, an incomplete escape is an error.
 fn decode(text: &str) -> Option<String> {
-    let mut out = Vec::with_capacity(text.len());
-    let mut bytes = text.bytes();
-    while let Some(byte) = bytes.next() {
-        out.push(match byte {
-            b'+' => b' ',
-            b'%' => {
-                let pair = [bytes.next()?, bytes.next()?];
-                let pair = std::str::from_utf8(&pair).ok()?;
-                u8::from_str_radix(pair, 16).ok()?
-            }
-            other => other,
-        });
-    }
-    String::from_utf8(out).ok()
+    let text = escapes_are_whole(text).then(|| text.replace('+', " "))?;
+    Some(percent_decode_str(&text).decode_utf8().ok()?.into_owned())
 }

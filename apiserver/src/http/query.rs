@@ -1,6 +1,8 @@
 //! Query strings.
 
+use percent_encoding::percent_decode_str;
 use rkube_api::ApiError;
+use std::borrow::Cow;
 
 /// The parameters of a query string, in order.
 #[derive(Clone, Debug, Default)]
@@ -55,31 +57,9 @@ impl Query {
 
 /// Undoes percent encoding (and `+` for a space in a query); None if the result is not UTF-8.
 pub fn percent_decode(text: &str, plus: bool) -> Option<String> {
-    let bytes = text.as_bytes();
-    let mut out = Vec::with_capacity(bytes.len());
-    let mut i = 0;
-    while i < bytes.len() {
-        let hex = || {
-            let pair = text.get(i + 1..i + 3)?;
-            if !pair.bytes().all(|b| b.is_ascii_hexdigit()) {
-                return None;
-            }
-            u8::from_str_radix(pair, 16).ok()
-        };
-        match bytes[i] {
-            b'%' => match hex() {
-                Some(byte) => {
-                    out.push(byte);
-                    i += 2;
-                }
-                None => out.push(b'%'),
-            },
-            b'+' if plus => out.push(b' '),
-            byte => out.push(byte),
-        }
-        i += 1;
-    }
-    String::from_utf8(out).ok()
+    let text: Cow<'_, str> =
+        if plus && text.contains('+') { text.replace('+', " ").into() } else { text.into() };
+    percent_decode_str(&text).decode_utf8().ok().map(Cow::into_owned)
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use kube::client::Body;
+use percent_encoding::percent_decode_str;
 use regex::Regex;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
@@ -244,22 +245,7 @@ impl Proxy {
 
 /// Decodes a path's `%XX`; returns it unchanged if the result is not UTF-8.
 fn unescaped(path: &str) -> String {
-    let mut bytes = Vec::with_capacity(path.len());
-    let mut rest = path.as_bytes();
-    while let Some((first, after)) = rest.split_first() {
-        let hex = after.get(..2).and_then(|two| std::str::from_utf8(two).ok());
-        match hex.filter(|_| *first == b'%').and_then(|two| u8::from_str_radix(two, 16).ok()) {
-            Some(byte) => {
-                bytes.push(byte);
-                rest = &after[2..];
-            }
-            None => {
-                bytes.push(*first);
-                rest = after;
-            }
-        }
-    }
-    String::from_utf8(bytes).unwrap_or_else(|_| path.to_owned())
+    percent_decode_str(path).decode_utf8().unwrap_or(path.into()).into_owned()
 }
 
 /// Removes the headers that apply to the server's connection only.
