@@ -4,6 +4,7 @@
 //! ([`resource`], [`manifest`]), talk to the server ([`client`]), print ([`printers`]). Objects stay
 //! `serde_json::Value` all the way, so nothing that this program doesn't know is lost.
 
+mod archive;
 pub mod cli;
 pub mod client;
 mod cmd;
@@ -23,7 +24,6 @@ mod printers;
 mod progress;
 mod resource;
 mod stream;
-mod tar;
 mod terminal;
 mod threeway;
 mod why;

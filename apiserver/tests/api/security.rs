@@ -5,7 +5,7 @@
 //!
 //! | Class | Guard | Test |
 //! |---|---|---|
-//! | Archives that leave their folder (CVE-2018-1002100, 2019-11249) | kubectl/src/tar.rs | tar::no_way_out, cp::hostile_archives_stay_inside |
+//! | Archives that leave their folder (CVE-2018-1002100, 2019-11249) | kubectl/src/archive.rs | archive::no_way_out, archive::hostile_archives_stay_inside |
 //! | Symlinks in sub paths, logs (2017-1002101, 2021-25741) | kubelet/src/pod/volumes/subpath.rs, server/logs.rs | subpath's own, e2e a_sub_path_does_not_leave_its_volume |
 //! | Redirects and other places (2018-1002102, 2022-3172) | src/http/forward.rs `refused_redirect`, src/outbound/kubelets.rs `check_peer` | backends_do_not_send_clients_elsewhere, proxy.rs only_the_node_itself_is_talked_to |
 //! | Endpoints at this machine (2020-8555) | api/src/registry/endpoint*.rs | endpoints_are_elsewhere |

@@ -1,15 +1,18 @@
 //! `cp`: runs tar in the container through exec. Files are only unpacked below the destination, and
 //! links are skipped, since they could lead out of it.
 
+use crate::archive;
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::pods;
 use crate::resource::Info;
 use crate::stream::{self, Streams};
-use crate::tar::{self, Entry, Kind};
 use rkube_streaming::spdy::Process;
 use std::path::{Path, PathBuf};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, DuplexStream};
+use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
+use tokio_util::io::SyncIoBridge;
 
 /// Copy files and folders to and from containers.
 #[derive(clap::Args, Debug)]
@@ -113,18 +116,17 @@ async fn upload(ctx: &Context, args: &CpArgs, from: &Path, pod: &Info, to: &str)
     }
     let (folder, name) = target(ctx, args, from, pod, to).await?;
     let mut process = start(ctx, args, pod, &["tar", "-xmf", "-", "-C", &folder], true).await?;
-    let Some(mut stdin) = process.stdin.take() else {
+    let Some(stdin) = process.stdin.take() else {
         return Err(Error::msg("the container takes no input"));
     };
-    let send = async {
-        let packed = tar::pack(from, &name, &mut stdin).await;
-        let flushed = stdin.shutdown().await;
-        packed.and(flushed)
-    };
+    let (mut stdin, source) = (SyncIoBridge::new(stdin), from.to_owned());
+    let send =
+        spawn_blocking(move || archive::pack(&source, &name, &mut stdin).and(stdin.shutdown()));
     let (stdout, stderr) = (process.stdout.take(), process.stderr.take());
     let (sent, _, stderr) = tokio::join!(send, text_of(stdout), text_of(stderr));
     ended(process, &stderr).await?;
-    sent.map_err(|e| Error::msg(format!("copying {}: {e}", from.display())))
+    sent.map_err(std::io::Error::from)?
+        .map_err(|e| Error::msg(format!("copying {}: {e}", from.display())))
 }
 
 /// The remote folder to unpack in, and the name there.
@@ -162,7 +164,7 @@ async fn download(ctx: &Context, args: &CpArgs, pod: &Info, from: &str, to: &Pat
     let (stdout, stderr) = (process.stdout.take(), process.stderr.take());
     let unpack = async {
         match stdout {
-            Some(mut archive) => unpack(ctx, &mut archive, name, &to).await,
+            Some(archive) => unpack(ctx, archive, name, &to).await,
             None => Err(Error::msg("the container gives no output")),
         }
     };
@@ -199,72 +201,16 @@ async fn ended(mut process: Process, stderr: &str) -> Result<()> {
     }))
 }
 
-/// Unpacks what is called `name` or lies below it to `to`; gives the number of entries.
-async fn unpack(
-    ctx: &Context,
-    archive: &mut (impl AsyncRead + Unpin),
-    name: &str,
-    to: &Path,
-) -> Result<usize> {
-    let mut count = 0;
-    while let Some(entry) = tar::next(archive).await? {
-        let rest =
-            entry.name.trim_end_matches('/').strip_prefix(name).map(|r| r.trim_start_matches('/'));
-        let path = rest.and_then(|rest| tar::destination(to, rest));
-        match (entry.kind, path) {
-            (Kind::File | Kind::Folder, Some(path)) if !leads_through_link(to, &path) => {
-                write(archive, &entry, &path)
-                    .await
-                    .map_err(|e| Error::msg(format!("writing {}: {e}", path.display())))?;
-                count += 1;
-                continue;
-            }
-            (Kind::Other, _) => {
-                ctx.io.note(format!("warning: skipping {:?}: it is a link or a device", entry.name))
-            }
-            _ => ctx.io.note(format!(
-                "warning: skipping {:?}: it leads out of the destination",
-                entry.name
-            )),
-        }
-        skip(archive, entry.size).await?;
+/// Unpacks on a thread that may block, and prints the warnings.
+async fn unpack(ctx: &Context, from: DuplexStream, name: &str, to: &Path) -> Result<usize> {
+    let (from, name, to) = (SyncIoBridge::new(from), name.to_owned(), to.to_owned());
+    let (sender, mut warnings) = mpsc::channel(1);
+    let warn = move |warning: String| _ = sender.blocking_send(warning);
+    let unpacked = spawn_blocking(move || archive::unpack(from, &name, &to, warn));
+    while let Some(warning) = warnings.recv().await {
+        ctx.io.note(format!("warning: {warning}"));
     }
-    Ok(count)
-}
-
-/// Whether a link that lies in the destination already would lead out of it.
-fn leads_through_link(root: &Path, path: &Path) -> bool {
-    path.ancestors().take_while(|p| p.starts_with(root) && *p != root).any(Path::is_symlink)
-}
-
-async fn write(
-    archive: &mut (impl AsyncRead + Unpin),
-    entry: &Entry,
-    path: &Path,
-) -> std::io::Result<()> {
-    use std::os::unix::fs::PermissionsExt;
-    if entry.kind == Kind::Folder {
-        return tokio::fs::create_dir_all(path).await;
-    }
-    if let Some(parent) = path.parent().filter(|p| !p.as_os_str().is_empty()) {
-        tokio::fs::create_dir_all(parent).await?;
-    }
-    let mut file = tokio::fs::File::create(path).await?;
-    let copied = tokio::io::copy(&mut archive.take(entry.size), &mut file).await?;
-    file.flush().await?;
-    if copied < entry.size {
-        return Err(std::io::ErrorKind::UnexpectedEof.into());
-    }
-    file.set_permissions(std::fs::Permissions::from_mode(entry.mode & 0o777)).await?;
-    skip_exact(archive, tar::padding(entry.size) as u64).await
-}
-
-async fn skip(archive: &mut (impl AsyncRead + Unpin), size: u64) -> Result<()> {
-    Ok(skip_exact(archive, size + tar::padding(size) as u64).await?)
-}
-
-async fn skip_exact(archive: &mut (impl AsyncRead + Unpin), bytes: u64) -> std::io::Result<()> {
-    tokio::io::copy(&mut archive.take(bytes), &mut tokio::io::sink()).await.map(|_| ())
+    Ok(unpacked.await.map_err(std::io::Error::from)??)
 }
 
 #[cfg(test)]
@@ -282,24 +228,5 @@ mod tests {
         assert_eq!(Side::parse("ns/a:x:y").unwrap(), remote(Some("ns"), "a", "x:y"));
         assert_eq!(Side::parse("./a:b").unwrap(), Side::Local("./a:b".into()));
         assert!(Side::parse("a:").is_err());
-    }
-
-    #[tokio::test]
-    async fn hostile_archives_stay_inside() {
-        let dir = tempfile::tempdir().unwrap();
-        let out = dir.path().join("out");
-        std::fs::create_dir(&out).unwrap();
-        std::os::unix::fs::symlink(dir.path(), out.join("link")).unwrap();
-        let mut archive = Vec::new();
-        for name in ["f/good", "f/../../evil", "f/link/evil", "/evil"] {
-            archive.extend(tar::header(name, Kind::File, 2, 0o644));
-            archive.extend(b"hi");
-            archive.extend(vec![0; tar::padding(2)]);
-        }
-        let (io, ..) = crate::io::Io::memory("");
-        let ctx = Context::new(Default::default(), io);
-        assert_eq!(unpack(&ctx, &mut archive.as_slice(), "f", &out).await.unwrap(), 1);
-        assert_eq!(std::fs::read(out.join("good")).unwrap(), b"hi");
-        assert!(!dir.path().join("evil").exists());
     }
 }

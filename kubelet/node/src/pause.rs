@@ -123,33 +123,17 @@ fn digest(content: &[u8]) -> String {
 
 /// A ustar archive of these files (name, mode, content).
 fn tar(files: &[(&str, u32, &[u8])]) -> Vec<u8> {
-    let mut archive = Vec::new();
+    let mut archive = tar::Builder::new(Vec::new());
     for (name, mode, content) in files {
-        archive.extend(tar_header(name, *mode, content.len()));
-        archive.extend(*content);
-        archive.resize(archive.len().next_multiple_of(512), 0);
+        let mut header = tar::Header::new_ustar();
+        header.set_mode(*mode);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_size(content.len() as u64);
+        header.set_entry_type(tar::EntryType::Regular);
+        archive.append_data(&mut header, name, *content).expect("a short, relative name");
     }
-    archive.resize(archive.len() + 1024, 0);
-    archive
-}
-
-fn tar_header(name: &str, mode: u32, size: usize) -> [u8; 512] {
-    let mut header = [0u8; 512];
-    let mut put =
-        |at: usize, text: &str| header[at..at + text.len()].copy_from_slice(text.as_bytes());
-    put(0, name);
-    put(100, &format!("{mode:07o}"));
-    put(108, "0000000");
-    put(116, "0000000");
-    put(124, &format!("{size:011o}"));
-    put(136, "00000000000");
-    put(148, "        ");
-    put(156, "0");
-    put(257, "ustar");
-    put(263, "00");
-    let sum: u32 = header.iter().map(|b| u32::from(*b)).sum();
-    header[148..155].copy_from_slice(format!("{sum:06o}\0").as_bytes());
-    header
+    archive.into_inner().expect("writing to memory cannot fail")
 }
 
 #[cfg(test)]

@@ -1,0 +1,202 @@
+//! The tar archives of `cp`. An archive from a container is untrusted: only files and directories are
+//! unpacked, and only below the destination.
+
+use std::cell::Cell;
+use std::fs::{self, File, Permissions};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Component, Path, PathBuf};
+use tar::{Archive, Builder, Entry, EntryType, Header};
+
+/// The limit for the headers of one entry, with its long name. The tar crate holds them in memory.
+const MAX_HEADER_BYTES: u64 = 128 << 10;
+
+/// Packs a file or directory under `name`, and follows symbolic links. Modes are kept, owners and
+/// times are not.
+pub fn pack(path: &Path, name: &str, out: impl Write) -> io::Result<()> {
+    let mut archive = Builder::new(out);
+    let mut stack = vec![(path.to_owned(), name.to_owned())];
+    while let Some((path, name)) = stack.pop() {
+        let metadata = fs::metadata(&path)?;
+        let mut header = Header::new_gnu();
+        header.set_mode(metadata.permissions().mode() & 0o7777);
+        header.set_uid(0);
+        header.set_gid(0);
+        if metadata.is_dir() {
+            header.set_entry_type(EntryType::Directory);
+            header.set_size(0);
+            archive.append_data(&mut header, format!("{name}/"), io::empty())?;
+            for entry in fs::read_dir(&path)? {
+                let entry = entry?;
+                stack.push((entry.path(), format!("{name}/{}", entry.file_name().display())));
+            }
+            continue;
+        }
+        header.set_entry_type(EntryType::Regular);
+        header.set_size(metadata.len());
+        let mut file = File::open(&path)?.take(metadata.len());
+        archive.append_data(&mut header, name, &mut file)?;
+        if file.limit() > 0 {
+            let message = format!("{} became shorter while it was read", path.display());
+            return Err(io::Error::other(message));
+        }
+    }
+    archive.into_inner()?.flush()
+}
+
+/// Unpacks the entry called `name`, and those below it, to `to`. Returns the number of entries that it
+/// wrote, and calls `warn` for each that it skips.
+pub fn unpack(
+    from: impl Read,
+    name: &str,
+    to: &Path,
+    mut warn: impl FnMut(String),
+) -> io::Result<usize> {
+    let remaining = Cell::new(MAX_HEADER_BYTES);
+    let mut archive = Archive::new(Limited { from, remaining: &remaining });
+    let mut count = 0;
+    for entry in archive.entries()? {
+        let mut entry = entry?;
+        let entry_name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
+        let rest = entry_name.trim_end_matches('/').strip_prefix(name);
+        let path = rest.and_then(|rest| destination(to, rest.trim_start_matches('/')));
+        let kind = entry.header().entry_type();
+        // For a sparse file, `size` includes the holes, which are not in the archive.
+        let stored = if kind.is_gnu_sparse() { entry.header().entry_size()? } else { entry.size() };
+        remaining.set(stored.saturating_add(MAX_HEADER_BYTES));
+        match (kind, path) {
+            (EntryType::XGlobalHeader, _) => {}
+            (EntryType::Regular | EntryType::Continuous | EntryType::Directory, path) => {
+                let Some(path) = path else {
+                    warn(format!("skipping {entry_name:?}: it leads out of the destination"));
+                    continue;
+                };
+                write(&mut entry, &path).map_err(|e| {
+                    io::Error::new(e.kind(), format!("writing {}: {e}", path.display()))
+                })?;
+                count += 1;
+            }
+            _ => warn(format!("skipping {entry_name:?}: it is a link or a device")),
+        }
+    }
+    Ok(count)
+}
+
+/// The path of an entry below `root`. `None` if its name, or a link that is already there, leads elsewhere.
+fn destination(root: &Path, name: &str) -> Option<PathBuf> {
+    let mut path = root.to_owned();
+    for part in Path::new(name).components() {
+        match part {
+            Component::Normal(part) => path.push(part),
+            Component::CurDir => continue,
+            Component::ParentDir | Component::RootDir | Component::Prefix(_) => return None,
+        }
+        if path.is_symlink() {
+            return None;
+        }
+    }
+    Some(path)
+}
+
+fn write(entry: &mut Entry<'_, impl Read>, path: &Path) -> io::Result<()> {
+    if entry.header().entry_type().is_dir() {
+        return fs::create_dir_all(path);
+    }
+    if let Some(parent) = path.parent() {
+        fs::create_dir_all(parent)?;
+    }
+    let mut file = File::create(path)?;
+    if io::copy(entry, &mut file)? < entry.size() {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    file.set_permissions(Permissions::from_mode(entry.header().mode().unwrap_or(0o644) & 0o777))
+}
+
+/// A reader that fails once it has used up `remaining`.
+struct Limited<'a, R> {
+    from: R,
+    remaining: &'a Cell<u64>,
+}
+
+impl<R: Read> Read for Limited<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = self.from.read(buffer)?;
+        let remaining = self.remaining.get().checked_sub(length as u64).ok_or_else(|| {
+            io::Error::other(format!("a header of the archive exceeds {MAX_HEADER_BYTES} bytes"))
+        })?;
+        self.remaining.set(remaining);
+        Ok(length)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// An archive of two-byte files, whose names are not validated.
+    fn archive_of(names: &[&str]) -> Vec<u8> {
+        let mut archive = Builder::new(Vec::new());
+        for name in names {
+            let mut header = Header::new_gnu();
+            header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
+            header.set_size(2);
+            header.set_cksum();
+            archive.append(&header, b"hi".as_slice()).unwrap();
+        }
+        archive.into_inner().unwrap()
+    }
+
+    #[test]
+    fn a_round_trip_keeps_long_names_contents_and_modes() {
+        let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let (name, content) = (format!("sub/{}", "n".repeat(150)), vec![7; 1 << 20]);
+        fs::create_dir(from.path().join("sub")).unwrap();
+        fs::write(from.path().join(&name), &content).unwrap();
+        fs::set_permissions(from.path().join(&name), Permissions::from_mode(0o640)).unwrap();
+        let mut archive = Vec::new();
+        pack(from.path(), "top", &mut archive).unwrap();
+        let count = unpack(archive.as_slice(), "top", to.path(), |warning| panic!("{warning}"));
+        assert_eq!(count.unwrap(), 3);
+        let copy = to.path().join(&name);
+        assert_eq!(fs::read(&copy).unwrap(), content);
+        assert_eq!(fs::metadata(&copy).unwrap().permissions().mode() & 0o777, 0o640);
+    }
+
+    #[test]
+    fn no_way_out() {
+        let root = Path::new("/r");
+        assert_eq!(destination(root, "a/./b"), Some("/r/a/b".into()));
+        for name in ["../x", "/etc/passwd", "a/../../x"] {
+            assert_eq!(destination(root, name), None, "{name}");
+        }
+    }
+
+    #[test]
+    fn hostile_archives_stay_inside() {
+        let dir = tempfile::tempdir().unwrap();
+        let out = dir.path().join("out");
+        fs::create_dir(&out).unwrap();
+        std::os::unix::fs::symlink(dir.path(), out.join("link")).unwrap();
+        let archive = archive_of(&["f/good", "f/../../evil", "f/link/evil", "/evil"]);
+        let mut warnings = 0;
+        assert_eq!(unpack(archive.as_slice(), "f", &out, |_| warnings += 1).unwrap(), 1);
+        assert_eq!(warnings, 3);
+        assert_eq!(fs::read(out.join("good")).unwrap(), b"hi");
+        assert!(!dir.path().join("evil").exists());
+    }
+
+    #[test]
+    fn garbage_truncated_files_and_endless_names_are_errors() {
+        let out = tempfile::tempdir().unwrap();
+        let error_of = |from: &mut dyn Read| unpack(from, "f", out.path(), drop).unwrap_err();
+        error_of(&mut [b'x'; 1024].as_slice());
+        let truncated = error_of(&mut &archive_of(&["f/short"])[..513]);
+        assert_eq!(truncated.kind(), io::ErrorKind::UnexpectedEof);
+        let mut header = Header::new_gnu();
+        header.set_entry_type(EntryType::GNULongName);
+        header.set_size(1 << 24);
+        header.set_cksum();
+        let endless = error_of(&mut header.as_bytes().chain(io::repeat(b'n').take(1 << 24)));
+        assert!(endless.to_string().contains("exceeds"), "{endless}");
+    }
+}
