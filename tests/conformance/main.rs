@@ -67,7 +67,7 @@ mod taints;
 mod volumes;
 mod watchers;
 mod webhook;
-mod webhook_more;
+mod webhook_matching;
 mod wire;
 mod workloads;
 mod world;
@@ -125,7 +125,7 @@ const GROUPS: &[&[Test]] = &[
     taints::TESTS,
     watchers::TESTS,
     webhook::TESTS,
-    webhook_more::TESTS,
+    webhook_matching::TESTS,
     workloads::TESTS,
 ];
 

@@ -11,6 +11,7 @@ mod cleanup;
 mod clients;
 #[path = "../common/cluster.rs"]
 mod cluster;
+mod containers;
 mod control_plane;
 mod csi;
 mod custom;
@@ -32,7 +33,6 @@ mod kubectls;
 mod lost_nodes;
 mod machine;
 mod node;
-mod node_more;
 mod operations;
 mod pod_fields;
 mod pod_network;
@@ -106,7 +106,7 @@ fn trials(cluster: Option<Arc<Cluster>>) -> Vec<Trial> {
         ("workloads", workloads::TESTS),
         ("kinds", kinds::TESTS),
         ("node", node::TESTS),
-        ("node_more", node_more::TESTS),
+        ("containers", containers::TESTS),
         ("pod_fields", pod_fields::TESTS),
         ("pod_network", pod_network::TESTS),
         ("policies", policies::TESTS),

@@ -2,7 +2,9 @@
 
 use crate::client::escape;
 use crate::context::Context;
-use crate::describe::{Page, autoscaler, generic, more, node, pod, simple, storage, workload};
+use crate::describe::{
+    Page, autoscaler, deployment, generic, node, pod, simple, storage, workload,
+};
 use crate::error::{Error, Result};
 use crate::manifest::FileFlags;
 use crate::resource::{self, Info, SelectFlags, Selection};
@@ -117,11 +119,11 @@ async fn describe(ctx: &Context, info: &Info, show_events: bool) -> Result<Strin
         ("", "Pod") => pod::pod(&mut page, object, events),
         ("apps", "Deployment") => {
             let sets = owned(ctx, info, "/apis/apps/v1", "replicasets").await?;
-            workload::deployment(&mut page, object, &sets, events);
+            deployment::deployment(&mut page, object, &sets, events);
         }
         ("apps", "ReplicaSet") => {
             let pods = owned(ctx, info, "/api/v1", "pods").await?;
-            workload::replica_set(&mut page, object, &pods, events);
+            deployment::replica_set(&mut page, object, &pods, events);
         }
         ("", "Node") => {
             let pods = format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{}", escape(&info.name));
@@ -164,11 +166,11 @@ async fn other_kinds(
     match (group, info.resource.kind.as_str()) {
         ("apps", "StatefulSet") => {
             let pods = owned(ctx, info, "/api/v1", "pods").await?;
-            more::stateful_set(&mut page, object, &pods, events);
+            workload::stateful_set(&mut page, object, &pods, events);
         }
         ("apps", "DaemonSet") => {
             let pods = owned(ctx, info, "/api/v1", "pods").await?;
-            more::daemon_set(&mut page, object, &pods, events);
+            workload::daemon_set(&mut page, object, &pods, events);
         }
         ("", "ReplicationController") => {
             let all = pods_in(ctx, info).await;
@@ -179,11 +181,11 @@ async fn other_kinds(
                     .any(|r| r["uid"] == *uid)
             };
             let pods: Vec<Value> = all.into_iter().filter(ours).collect();
-            more::replication_controller(&mut page, object, &pods, events);
+            workload::replication_controller(&mut page, object, &pods, events);
         }
-        ("batch", "Job") => more::job(&mut page, object, events),
-        ("batch", "CronJob") => more::cron_job(&mut page, object, events),
-        ("policy", "PodDisruptionBudget") => more::budget(&mut page, object, events),
+        ("batch", "Job") => workload::job(&mut page, object, events),
+        ("batch", "CronJob") => workload::cron_job(&mut page, object, events),
+        ("policy", "PodDisruptionBudget") => workload::budget(&mut page, object, events),
         ("autoscaling", "HorizontalPodAutoscaler") if info.resource.version == "v2" => {
             autoscaler::describe(&mut page, object, events);
         }

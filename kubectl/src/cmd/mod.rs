@@ -44,7 +44,7 @@ pub mod scale;
 pub mod set;
 mod set_common;
 pub mod set_env;
-pub mod set_more;
+pub mod set_references;
 pub mod taint;
 pub mod top;
 mod values;

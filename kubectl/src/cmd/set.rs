@@ -1,6 +1,6 @@
-//! `set image`, `set env`, `set resources`; the rest is in `set_more`.
+//! `set image`, `set env`, `set resources`; the rest is in `set_references`.
 
-use super::{set_env, set_more};
+use super::{set_env, set_references};
 use crate::cmd::set_common::{Common, objects, pod_spec, send};
 use crate::cmd::values::{entry, key_value};
 use crate::context::Context;
@@ -20,7 +20,7 @@ enum Sub {
     #[command(flatten)]
     Containers(OfContainers),
     #[command(flatten)]
-    Other(set_more::Other),
+    Other(set_references::Other),
 }
 
 /// What is set on containers.
@@ -60,14 +60,14 @@ enum OfContainers {
 impl SetArgs {
     /// Whether `--user` names who is bound.
     pub fn binds_users(&self) -> bool {
-        matches!(self.sub, Sub::Other(set_more::Other::Subject(_)))
+        matches!(self.sub, Sub::Other(set_references::Other::Subject(_)))
     }
 }
 
 pub async fn run(ctx: &Context, args: &SetArgs) -> Result<()> {
     let sub = match &args.sub {
         Sub::Containers(sub) => sub,
-        Sub::Other(other) => return set_more::run(ctx, other).await,
+        Sub::Other(other) => return set_references::run(ctx, other).await,
     };
     let common = match sub {
         OfContainers::Image(common)

@@ -2,8 +2,8 @@
 //! pods) is handed in.
 
 pub mod autoscaler;
+pub mod deployment;
 pub mod generic;
-pub mod more;
 pub mod node;
 pub mod pod;
 pub mod rules;

@@ -1,4 +1,4 @@
-//! `set selector`, `set serviceaccount`, `set subject`: what is set besides pods' containers.
+//! `set selector`, `set serviceaccount`, `set subject`: the fields that refer to other objects.
 
 use super::create::policy::selector_value;
 use super::create::rbac::{named_subjects, service_account_subject};

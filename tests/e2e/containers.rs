@@ -1,5 +1,5 @@
-//! What a node does for a container, continued: terminals, security, networks, registries, and a
-//! container runtime that dies.
+//! Containers on a node: terminals, security contexts, networks, registries, and a container runtime
+//! that dies.
 
 use crate::Test;
 use crate::cluster::{Cluster, run_at_a_terminal};
