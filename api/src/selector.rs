@@ -680,5 +680,4 @@ fn escape(value: &str) -> String {
 }
 
 #[cfg(test)]
-#[path = "selector_tests.rs"]
 mod tests;

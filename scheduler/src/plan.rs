@@ -245,5 +245,4 @@ fn best(candidates: &[Candidate], profile: &Profile) -> Option<usize> {
 }
 
 #[cfg(test)]
-#[path = "plan_tests.rs"]
 mod tests;

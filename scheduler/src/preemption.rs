@@ -185,5 +185,4 @@ impl<'a> Trial<'a> {
 }
 
 #[cfg(test)]
-#[path = "preemption_tests.rs"]
 mod tests;

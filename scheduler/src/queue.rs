@@ -313,5 +313,4 @@ fn differs(old: &PodInfo, new: &PodInfo) -> bool {
 }
 
 #[cfg(test)]
-#[path = "queue_tests.rs"]
 mod tests;

@@ -696,5 +696,4 @@ fn reference(pod: &PodInfo) -> ObjectReference {
 }
 
 #[cfg(test)]
-#[path = "shell_tests.rs"]
 mod tests;

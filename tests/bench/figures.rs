@@ -17,8 +17,6 @@ mod large;
 mod load;
 mod node;
 mod policies;
-#[path = "../common/ports.rs"]
-mod ports;
 mod process;
 mod requests;
 mod scale;
@@ -28,6 +26,7 @@ mod up;
 mod workloads;
 mod yardstick;
 
+use rkube_testing::ports;
 use std::process::ExitCode;
 
 /// That of rkube, for the members of the store that run in this program.

@@ -8,7 +8,13 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 /// The scheduler's profiles: the default one, and `packed`.
-const SCHEDULER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/manifests/scheduler.yaml");
+const SCHEDULER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../manifests/scheduler.yaml");
+
+/// The path of a binary that Cargo built for this test, which is itself in `deps` beside it.
+fn program(name: &str) -> String {
+    let test = std::env::current_exe().expect("the path of this test");
+    test.parent().expect("the deps directory").with_file_name(name).display().to_string()
+}
 
 /// Runs a shell's line at a terminal of its own, whose keyboard nobody touches.
 ///
@@ -22,7 +28,8 @@ pub fn run_at_a_terminal(line: &str) -> Ran {
 
 /// Where the demo's images lie.
 pub fn demo_images() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("target/images")
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the repository");
+    root.join("target/images")
 }
 
 /// The cluster that all tests share.
@@ -64,7 +71,7 @@ impl Cluster {
     pub fn up(&self) {
         let log = std::fs::File::create(self.dir.path().join("up.log")).expect("a log");
         let mut child = Command::new("setpriv")
-            .args(["--pdeathsig", "TERM", env!("CARGO_BIN_EXE_rkube"), "up"])
+            .args(["--pdeathsig", "TERM", &program("rkube"), "up"])
             .args(["--nodes", &self.nodes.to_string()])
             .arg("--data-dir")
             .arg(self.data_dir())
@@ -121,7 +128,7 @@ impl Cluster {
 
     /// Runs rkubectl.
     pub fn rkubectl(&self, args: &[&str]) -> Ran {
-        self.kubectl(env!("CARGO_BIN_EXE_rkubectl"), args)
+        self.kubectl(&program("rkubectl"), args)
     }
 
     /// Runs a kubectl, whichever.
@@ -145,7 +152,7 @@ impl Cluster {
     /// Applies a manifest.
     #[track_caller]
     pub fn apply(&self, manifest: &str) -> String {
-        self.kubectl_with(env!("CARGO_BIN_EXE_rkubectl"), &["apply", "-f", "-"], manifest).ok()
+        self.kubectl_with(&program("rkubectl"), &["apply", "-f", "-"], manifest).ok()
     }
 
     /// The value that a jsonpath finds, empty if the object is not there.
@@ -161,7 +168,7 @@ impl Cluster {
     #[track_caller]
     pub fn node(&self, verb: &str, name: &str) -> String {
         let dir = self.data_dir().display().to_string();
-        run(env!("CARGO_BIN_EXE_rkube"), &["node", verb, "--data-dir", &dir, name]).ok()
+        run(&program("rkube"), &["node", verb, "--data-dir", &dir, name]).ok()
     }
 
     /// A namespace of the test's own, removed when it is dropped.

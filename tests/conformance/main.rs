@@ -9,9 +9,6 @@ mod accounts;
 mod aggregator;
 mod chunking;
 mod cli;
-#[path = "../common/cluster.rs"]
-#[allow(dead_code, reason = "the end-to-end tests use more of it")]
-mod cluster;
 mod commands;
 mod containers;
 mod conversion_webhook;
@@ -27,15 +24,10 @@ mod field_validation;
 mod fixtures;
 mod flow;
 mod garbage;
-#[path = "../../apiserver/tests/api/common/hooks.rs"]
-#[allow(dead_code, reason = "the API server's tests use more of it")]
-mod hooks;
 mod image;
 mod image_volumes;
 mod jobs;
 mod kubectl_proxy;
-#[path = "../common/kubectls.rs"]
-mod kubectls;
 mod lifecycles;
 mod namespaces;
 mod operations;
@@ -50,9 +42,6 @@ mod reach;
 mod replicas;
 mod resize;
 mod rest;
-#[path = "../common/run.rs"]
-#[allow(dead_code, reason = "the end-to-end tests use more of it")]
-mod run;
 mod scheduling;
 mod schemas;
 mod scratch;
@@ -74,6 +63,7 @@ mod world;
 
 use cluster::Cluster;
 use libtest_mimic::Arguments;
+use rkube_testing::{cluster, hooks, kubectls, run};
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::sync::Arc;

@@ -1,13 +1,11 @@
 //! The Gateway API, installed while the cluster runs and asked from outside of the nodes.
 
-#[path = "../common/gateway.rs"]
-mod kinds;
-
 use crate::Test;
 use crate::cluster::Cluster;
 use crate::ingress::{Authority, DEMO, curl, nodes};
 use crate::run::eventually;
 use rkube_api::gateway::Kind;
+use rkube_testing::gateway as kinds;
 
 pub const TESTS: &[Test] = &[
     ("every_node_and_localhost_serve_the_demo", demo),

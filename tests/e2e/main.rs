@@ -9,13 +9,10 @@ mod browser;
 mod claims;
 mod cleanup;
 mod clients;
-#[path = "../common/cluster.rs"]
-mod cluster;
 mod containers;
 mod control_plane;
 mod csi;
 mod custom;
-#[path = "../common/definitions.rs"]
 mod definitions;
 mod devices;
 mod dns;
@@ -28,8 +25,6 @@ mod ingress;
 mod ingress_load;
 mod kinds;
 mod kubectl;
-#[path = "../common/kubectls.rs"]
-mod kubectls;
 mod lost_nodes;
 mod machine;
 mod node;
@@ -39,8 +34,6 @@ mod pod_network;
 mod policies;
 mod pool;
 mod prober;
-#[path = "../common/run.rs"]
-mod run;
 mod runtime;
 mod shop;
 mod subnets;
@@ -49,6 +42,7 @@ mod workloads;
 
 use cluster::Cluster;
 use libtest_mimic::{Arguments, Failed, Trial};
+use rkube_testing::{cluster, kubectls, run};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 use std::sync::{Arc, Mutex};

@@ -20,11 +20,10 @@ mod net;
 mod quorum;
 mod recovery;
 mod rotation;
-#[path = "../common/run.rs"]
-mod run;
 mod slow_places;
 
 use libtest_mimic::{Arguments, Trial};
+use rkube_testing::run;
 use std::process::ExitCode;
 use std::time::Instant;
 

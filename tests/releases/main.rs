@@ -1,15 +1,9 @@
 //! What earlier releases stored opens whole. Each `<commit>.tar.gz` here was written by that
 //! commit's binaries through `write.sh`: the data directory of a `rkube up`, and a saved snapshot.
 
-#[path = "../common/cluster.rs"]
-#[allow(dead_code, reason = "the end-to-end tests use more of it")]
-mod cluster;
-#[path = "../common/run.rs"]
-#[allow(dead_code, reason = "the end-to-end tests use more of it")]
-mod run;
-
 use cluster::{Cluster, demo_images};
 use libtest_mimic::{Arguments, Trial};
+use rkube_testing::{cluster, run};
 use run::run;
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -12,11 +12,6 @@ mod completion;
 mod curl;
 mod matrix;
 mod pattern;
-#[path = "../common/ports.rs"]
-mod ports;
-#[allow(dead_code, reason = "the end-to-end tests use more of it")]
-#[path = "../common/run.rs"]
-mod run;
 mod script;
 mod secrets;
 mod server;
@@ -24,6 +19,7 @@ mod transport;
 mod wire;
 
 use libtest_mimic::{Arguments, Failed, Trial};
+use rkube_testing::{ports, run};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 

@@ -6,19 +6,14 @@
 //! `make soak-nodes` does so for as long as one likes (ROUNDS or MINUTES, and the SEED that an earlier
 //! run has printed).
 
-#[path = "../common/cluster.rs"]
-#[allow(dead_code, reason = "the end-to-end tests use more of it")]
-mod cluster;
 mod deaths;
 mod inventory;
 mod rounds;
-#[path = "../common/run.rs"]
-#[allow(dead_code, reason = "the end-to-end tests use more of it")]
-mod run;
 mod starts;
 
 use cluster::Cluster;
 use libtest_mimic::{Arguments, Trial};
+use rkube_testing::{cluster, run};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 

@@ -19,6 +19,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     ("rkube-proto", &[]),
     ("rkube-etcd-api", &[]),
     ("rkube-sim", &[]),
+    ("rkube-testing", &["rkube-api"]),
     ("rkube-tidy", &[]),
     ("rkube-transport", &[]),
     ("rkube-upstream", &[]),

@@ -615,5 +615,4 @@ fn conflict_error(conflicts: &[(String, FieldSet)]) -> ApiError {
 }
 
 #[cfg(test)]
-#[path = "apply_tests.rs"]
 mod tests;

@@ -755,5 +755,4 @@ impl<'de> Visitor<'de> for Node<'_, '_> {
 }
 
 #[cfg(test)]
-#[path = "decode_tests.rs"]
 mod tests;

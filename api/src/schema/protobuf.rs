@@ -651,5 +651,4 @@ fn read_int_or_string(message: &[u8]) -> Result<Value, WireError> {
 }
 
 #[cfg(test)]
-#[path = "protobuf_tests.rs"]
 mod tests;

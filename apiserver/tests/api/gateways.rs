@@ -1,10 +1,8 @@
 //! The Gateway API: kinds that come late, and what nodes may read for it.
 
-#[path = "../../../tests/common/gateway.rs"]
-mod kinds;
-
 use crate::common::{Client, Harness, node};
 use rkube_api::gateway::{GROUP, Kind, list};
+use rkube_testing::gateway as kinds;
 use serde_json::{Value, json};
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";

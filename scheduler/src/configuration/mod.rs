@@ -214,5 +214,4 @@ fn pack(field: &Field<'_>, profile: &mut Profile, configured: &[&str]) -> Result
 }
 
 #[cfg(test)]
-#[path = "tests.rs"]
 mod tests;

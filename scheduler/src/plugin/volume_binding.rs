@@ -55,5 +55,4 @@ fn check(needs: &Result<Needs, NoVolume>, node: &NodeState) -> Result<(), NoVolu
 }
 
 #[cfg(test)]
-#[path = "volume_binding_tests.rs"]
 mod tests;

@@ -1,9 +1,8 @@
 //! A server on a free port with a directory of its own, and a client that speaks to it over TLS.
 
-pub mod hooks;
 pub mod kubelet;
 
-pub use hooks::roots;
+pub use rkube_testing::hooks::{self, roots};
 
 use bytes::Bytes;
 use http::{HeaderMap, Method, Request, StatusCode};

@@ -1,8 +1,6 @@
 //! Tests of the shell against an API server of a few lines.
 
-#[path = "shell/claiming_tests.rs"]
 mod claiming;
-#[path = "shell/reserving_tests.rs"]
 mod reserving;
 
 use super::*;

@@ -1,0 +1,8 @@
+//! Code that several test suites share.
+
+pub mod cluster;
+pub mod gateway;
+pub mod hooks;
+pub mod kubectls;
+pub mod ports;
+pub mod run;
