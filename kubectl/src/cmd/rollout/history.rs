@@ -4,7 +4,7 @@
 use crate::client::escape;
 use crate::cmd::describe::owned;
 use crate::context::Context;
-use crate::describe::workload::revision;
+use crate::describe::deployment::revision;
 use crate::describe::{Page, list, number, or_none, pod, selector_text, text};
 use crate::error::{Error, Result};
 use crate::printers::{Format, OutputFlags, tabwriter};

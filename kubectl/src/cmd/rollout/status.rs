@@ -2,7 +2,7 @@
 
 use crate::client::JSON;
 use crate::context::Context;
-use crate::describe::workload::revision;
+use crate::describe::deployment::revision;
 use crate::describe::{list, number, text};
 use crate::error::{Error, Result};
 use crate::resource::Info;
