@@ -6,7 +6,7 @@ use anyhow::Result;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::api::{Api, ApiResource, DeleteParams, DynamicObject};
 use kube::core::GroupVersionKind;
-use kube::runtime::{conditions::is_crd_established, wait::await_condition};
+use kube_runtime::{conditions::is_crd_established, wait::await_condition};
 use serde_json::{Value, json};
 
 /// A kind of a group of the trial's own, namespaced and served in versions v1 and v2.

@@ -15,8 +15,8 @@ use k8s_openapi::api::core::v1::{ConfigMap, Namespace as NamespaceObject, Secret
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::rbac::v1::RoleBinding;
 use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams, PostParams};
-use kube::runtime::wait::await_condition;
 use kube::{Client, Resource};
+use kube_runtime::wait::await_condition;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer};
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -10,8 +10,8 @@ use http_body_util::BodyExt;
 use k8s_openapi::api::core::v1::{Pod, ReplicationController, Service};
 use kube::api::{Api, ListParams};
 use kube::client::Body;
-use kube::runtime::conditions::is_pod_running;
-use kube::runtime::wait::await_condition;
+use kube_runtime::conditions::is_pod_running;
+use kube_runtime::wait::await_condition;
 use serde_json::{Value, json};
 
 pub const TESTS: &[Test] = &[

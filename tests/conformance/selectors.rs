@@ -11,7 +11,7 @@ use futures::{Stream, StreamExt, TryStreamExt};
 use kube::Api;
 use kube::api::{DeleteParams, ListParams, PostParams, WatchEvent, WatchParams};
 use kube::core::DynamicObject;
-use kube::runtime::watcher::{self, Event, watcher};
+use kube_runtime::watcher::{self, Event, watcher};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::pin::Pin;

@@ -6,8 +6,8 @@ use crate::world::{Scene, Test};
 use anyhow::{Result, ensure};
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams, PostParams};
-use kube::runtime::conditions::is_pod_running;
-use kube::runtime::wait::await_condition;
+use kube_runtime::conditions::is_pod_running;
+use kube_runtime::wait::await_condition;
 use serde_json::{Value, json};
 
 pub const TESTS: &[Test] = &[

@@ -164,9 +164,14 @@ fn crates_know_only_whom_they_may() {
 fn every_library_is_in_the_workspace_hack() {
     let dependencies = dependencies();
     let known = &dependencies["rkube-workspace-hack"];
+    // Linux builds of the programs do not contain these.
+    let exempt = ["crossterm_winapi", "kube-runtime"];
     for (name, has) in &dependencies {
         for library in has.iter().filter(|d| !d.starts_with("rkube-")) {
-            assert!(known.contains(library), "{library} of {name} belongs in workspace-hack");
+            assert!(
+                known.contains(library) || exempt.contains(&library.as_str()),
+                "{library} of {name} belongs in workspace-hack"
+            );
         }
     }
 }

@@ -3,7 +3,8 @@
 use crate::common::{self, Client, Harness};
 use http::Method;
 use kube::api::{Api, ListParams, Patch, PatchParams, PostParams};
-use kube::{CustomResource, CustomResourceExt, ResourceExt};
+use kube::{CustomResourceExt, ResourceExt};
+use kube_derive::CustomResource;
 use rkube_api::GroupVersionKind;
 use rkube_api::schema::{self, protobuf};
 use rkube_apiserver::Identity;

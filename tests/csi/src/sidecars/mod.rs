@@ -14,9 +14,9 @@ use futures::stream::{BoxStream, select_all};
 use futures::{FutureExt, StreamExt};
 use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, Secret, SecretReference};
 use kube::api::Api;
-use kube::runtime::events::{Event, EventType, Recorder, Reporter};
-use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Client, Resource};
+use kube_runtime::events::{Event, EventType, Recorder, Reporter};
+use kube_runtime::{WatchStreamExt, watcher};
 use rkube_proto::csi::controller_client::ControllerClient;
 use rkube_proto::csi::volume_capability::{
     AccessMode, AccessType, BlockVolume, MountVolume, access_mode::Mode,

@@ -11,8 +11,8 @@ use kube::api::{
     ApiResource, DeleteParams, DynamicObject, ListParams, Patch, PatchParams, PostParams,
 };
 use kube::core::GroupVersionKind;
-use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Api, Client, ResourceExt};
+use kube_runtime::{WatchStreamExt, watcher};
 use rkube_api::claims::volume_name;
 use rkube_proto::csi::{CreateSnapshotRequest, DeleteSnapshotRequest};
 use serde_json::{Value, json};
