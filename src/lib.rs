@@ -1,4 +1,5 @@
 //! The `rkube` binary as a library: it reads the command line and wires the parts together.
+#![cfg(target_os = "linux")]
 
 mod agent;
 mod api_address;

@@ -1,10 +1,10 @@
 //! The tar archives of `cp`. An archive from a container is untrusted: only files and directories are
 //! unpacked, and only below the destination.
 
+use crate::platform;
 use std::cell::Cell;
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
 use tar::{Archive, Builder, Entry, EntryType, Header};
 
@@ -19,7 +19,7 @@ pub fn pack(path: &Path, name: &str, out: impl Write) -> io::Result<()> {
     while let Some((path, name)) = stack.pop() {
         let metadata = fs::metadata(&path)?;
         let mut header = Header::new_gnu();
-        header.set_mode(metadata.permissions().mode() & 0o7777);
+        header.set_mode(platform::mode(&metadata));
         header.set_uid(0);
         header.set_gid(0);
         if metadata.is_dir() {
@@ -87,6 +87,10 @@ fn destination(root: &Path, name: &str) -> Option<PathBuf> {
     let mut path = root.to_owned();
     for part in Path::new(name).components() {
         match part {
+            // On Windows, a part such as `C:x` would replace the whole path.
+            Component::Normal(part) if cfg!(windows) && part.as_encoded_bytes().contains(&b':') => {
+                return None;
+            }
             Component::Normal(part) => path.push(part),
             Component::CurDir => continue,
             Component::ParentDir | Component::RootDir | Component::Prefix(_) => return None,
@@ -109,7 +113,7 @@ fn write(entry: &mut Entry<'_, impl Read>, path: &Path) -> io::Result<()> {
     if io::copy(entry, &mut file)? < entry.size() {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
-    file.set_permissions(Permissions::from_mode(entry.header().mode().unwrap_or(0o644) & 0o777))
+    platform::set_mode(&file, entry.header().mode().unwrap_or(0o644) & 0o777)
 }
 
 /// A reader that fails once it has used up `remaining`.
@@ -132,6 +136,8 @@ impl<R: Read> Read for Limited<'_, R> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::fs::Permissions;
+    use std::os::unix::fs::PermissionsExt;
 
     /// An archive of two-byte files, whose names are not validated.
     fn archive_of(names: &[&str]) -> Vec<u8> {

@@ -109,7 +109,8 @@ impl Io {
         if !self.err_is_terminal {
             return;
         }
-        let width = crate::terminal::size().map_or(80, |(columns, _)| usize::from(columns));
+        let width =
+            crate::platform::terminal_size().map_or(80, |(columns, _)| usize::from(columns));
         let line: String =
             text.lines().next().unwrap_or("").chars().take(width.saturating_sub(1)).collect();
         self.waiting.store(true, Ordering::Relaxed);

@@ -221,7 +221,8 @@ fn is_empty(value: &Value) -> bool {
 }
 
 fn home_file() -> PathBuf {
-    let home = std::env::var_os("HOME").map(PathBuf::from).unwrap_or_default();
+    let variable = |name: &str| std::env::var_os(name).map(PathBuf::from);
+    let home = variable("HOME").or_else(|| variable("USERPROFILE")).unwrap_or_default();
     home.join(".kube/config")
 }
 

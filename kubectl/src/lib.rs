@@ -19,12 +19,12 @@ pub mod io;
 mod kubeconfig;
 mod kustomize;
 mod manifest;
+mod platform;
 mod pods;
 mod printers;
 mod progress;
 mod resource;
 mod stream;
-mod terminal;
 mod threeway;
 mod why;
 

@@ -3,8 +3,9 @@
 use crate::context::Context;
 use crate::describe::{list, text};
 use crate::error::{Error, Result};
+use crate::platform::{self, RawTerminal};
 use crate::resource::Info;
-use crate::terminal::{self, RawTerminal};
+use futures::StreamExt;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
 use rkube_streaming::spdy::{self, Process, Wanted};
@@ -92,15 +93,16 @@ async fn copy_out(from: Option<impl AsyncRead + Unpin>, to: impl Fn(&[u8])) {
 }
 
 async fn follow_size(sizes: mpsc::Sender<(u16, u16)>) {
-    use tokio::signal::unix::{SignalKind, signal};
-    let Ok(mut changed) = signal(SignalKind::window_change()) else { return };
+    let Ok(mut resizes) = platform::resizes() else { return };
+    let mut sent = None;
     loop {
-        if let Some(size) = terminal::size()
+        if let Some(size) = platform::terminal_size()
+            && sent.replace(size) != Some(size)
             && sizes.send(size).await.is_err()
         {
             return;
         }
-        if changed.recv().await.is_none() {
+        if resizes.next().await.is_none() {
             return;
         }
     }

@@ -3,7 +3,6 @@
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
 use std::io::{Result, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 /// The mode of a file that only its owner may read.
@@ -22,12 +21,25 @@ pub fn write(path: &Path, content: &[u8], mode: u32) -> Result<()> {
     replacement.commit()
 }
 
+/// Creates a file for writing. On Windows it inherits the access rights of its directory instead of `mode`.
+///
+/// # Errors
+/// The file system's, also if the file exists.
+#[cfg_attr(windows, expect(unused_variables))]
+pub fn create_new(path: &Path, mode: u32) -> Result<File> {
+    let mut options = OpenOptions::new();
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, mode);
+    options.write(true).create_new(true).open(path)
+}
+
 /// Makes the entries of a directory durable.
 ///
 /// # Errors
 /// The file system's.
 pub fn sync_directory(directory: &Path) -> Result<()> {
-    File::open(directory)?.sync_all()
+    // Windows cannot open a directory as a file.
+    if cfg!(windows) { Ok(()) } else { File::open(directory)?.sync_all() }
 }
 
 /// Makes the name of a file or directory durable.
@@ -63,7 +75,7 @@ impl Replacement {
     fn at(target: &Path, temporary: PathBuf, mode: u32) -> Result<Self> {
         // A file from an earlier attempt would keep its mode.
         let _ = fs::remove_file(&temporary);
-        let file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
+        let file = create_new(&temporary, mode)?;
         Ok(Replacement { file, temporary: Some(temporary), target: target.into() })
     }
 

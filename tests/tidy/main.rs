@@ -5,7 +5,7 @@ mod imports;
 mod layers;
 
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -134,11 +134,15 @@ fn metadata() -> Value {
 
 /// The normal dependencies of each crate.
 fn dependencies() -> BTreeMap<String, Vec<String>> {
+    dependencies_where(|_| true)
+}
+
+fn dependencies_where(include: fn(&Value) -> bool) -> BTreeMap<String, Vec<String>> {
     let metadata = metadata();
     let packages = metadata["packages"].as_array().expect("packages");
     let normal = |package: &Value| {
         let all = package["dependencies"].as_array().expect("dependencies").iter();
-        let normal = all.filter(|d| d["kind"].is_null());
+        let normal = all.filter(|d| d["kind"].is_null() && include(d));
         normal.map(|d| d["name"].as_str().unwrap().to_string()).collect()
     };
     packages.iter().map(|p| (p["name"].as_str().unwrap().to_string(), normal(p))).collect()
@@ -173,6 +177,22 @@ fn every_library_is_in_the_workspace_hack() {
                 "{library} of {name} belongs in workspace-hack"
             );
         }
+    }
+}
+
+/// What the root package needs on every system is all that `cargo build --bin rkubectl` builds on macOS and Windows.
+#[test]
+fn rkubectl_needs_no_crate_of_linux() {
+    let dependencies = dependencies_where(|dependency| dependency["target"].is_null());
+    let mut pending = vec!["rkube"];
+    let mut needed = BTreeSet::new();
+    while let Some(name) = pending.pop() {
+        let direct = dependencies.get(name).into_iter().flatten().map(String::as_str);
+        pending.extend(direct.filter(|name| needed.insert(*name)));
+    }
+    assert!(needed.contains("rkube-process"), "{needed:?}");
+    for name in ["nix", "netlink-sys", "rkube-net", "rkube-store", "rkube-workspace-hack"] {
+        assert!(!needed.contains(name), "rkubectl depends on {name}");
     }
 }
 

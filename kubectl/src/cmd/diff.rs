@@ -8,6 +8,7 @@ use crate::cmd::error_places::with_places;
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::manifest::FileFlags;
+use crate::platform::create_private_dir;
 use crate::printers::yaml;
 use crate::resource::{self, Info};
 use futures::StreamExt;
@@ -67,9 +68,9 @@ async fn differences(ctx: &Context, args: &DiffArgs) -> Result<u8> {
     let root = std::env::temp_dir().join(format!("rkubectl-diff-{}", std::process::id()));
     let (live, merged) = (root.join("LIVE"), root.join("MERGED"));
     let result = async {
-        private_folder(&root)?;
-        private_folder(&live)?;
-        private_folder(&merged)?;
+        create_private_dir(&root)?;
+        create_private_dir(&live)?;
+        create_private_dir(&merged)?;
         let infos = resource::from_files(ctx, &args.files).await?;
         let infos = resource::only_selected(infos, args.selector.as_deref())?;
         let looks = infos.into_iter().map(|info| async {
@@ -99,11 +100,6 @@ async fn differences(ctx: &Context, args: &DiffArgs) -> Result<u8> {
     // The files may contain secrets. If the removal fails, only this user can read them.
     let _ = std::fs::remove_dir_all(&root);
     result
-}
-
-fn private_folder(path: &Path) -> Result<()> {
-    use std::os::unix::fs::DirBuilderExt;
-    Ok(std::fs::DirBuilder::new().mode(0o700).create(path)?)
 }
 
 /// The live object, if there is one, and what it would become.

@@ -6,14 +6,15 @@ use crate::cmd::change::{ChangeFlags, ValidateFlag};
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::manifest::FileFlags;
+use crate::platform;
 use crate::printers::{json, yaml};
 use crate::resource::{self, Info, SelectFlags, Wanted};
 use crate::threeway;
+use rkube_process::file::{PRIVATE, create_new};
 use serde_json::Value;
 use std::fs::File;
 use std::io::Write;
 use std::path::PathBuf;
-use std::process::Command;
 
 /// Edit a resource on the server.
 #[derive(clap::Args, Debug)]
@@ -175,16 +176,17 @@ fn stored(info: &Info, text: &str, as_json: bool) -> Result<PathBuf> {
 
 /// A new file that only this user can read: the object may be a secret.
 fn new_file(info: &Info, as_json: bool) -> Result<(PathBuf, File)> {
-    use std::os::unix::fs::OpenOptionsExt;
     let suffix = if as_json { "json" } else { "yaml" };
-    let stem = format!("rkubectl-edit-{}-{}", std::process::id(), info.name.replace('/', "_"));
-    let mut options = std::fs::OpenOptions::new();
-    options.write(true).create_new(true).mode(0o600);
+    let stem = format!(
+        "rkubectl-edit-{}-{}",
+        std::process::id(),
+        info.name.replace(['/', '\\', ':'], "_")
+    );
     // There may be saved texts of earlier edits.
     let mut number = 1;
     loop {
         let path = std::env::temp_dir().join(format!("{stem}-{number}.{suffix}"));
-        match options.open(&path) {
+        match create_new(&path, PRIVATE) {
             Err(e) if e.kind() == std::io::ErrorKind::AlreadyExists => number += 1,
             opened => return Ok((path, opened?)),
         }
@@ -205,11 +207,8 @@ fn run_editor(path: &std::path::Path) -> Result<()> {
     let editor = ["KUBE_EDITOR", "EDITOR", "VISUAL"]
         .iter()
         .find_map(|name| std::env::var(name).ok().filter(|e| !e.is_empty()))
-        .unwrap_or_else(|| "vi".into());
-    // The variable may hold options: the shell takes it apart.
-    let status = Command::new("sh")
-        .args(["-c", &format!("{editor} \"$1\""), "sh"])
-        .arg(path)
+        .unwrap_or_else(|| platform::DEFAULT_EDITOR.into());
+    let status = platform::shell_command(&editor, path)
         .status()
         .map_err(|e| Error::msg(format!("there was a problem with the editor {editor:?}: {e}")))?;
     match status.success() {

@@ -2,10 +2,10 @@
 
 use crate::context::Context;
 use crate::error::{Error, Result};
+use crate::platform::{exec, is_executable};
+use std::env::consts::EXE_SUFFIX;
 use std::ffi::OsString;
-use std::os::unix::fs::PermissionsExt;
-use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
+use std::path::{PathBuf, is_separator};
 
 /// What plugins' names begin with.
 const PREFIXES: [&str; 2] = ["rkubectl-", "kubectl-"];
@@ -36,10 +36,6 @@ fn folders() -> Vec<PathBuf> {
         }
     }
     folders
-}
-
-fn is_executable(path: &Path) -> bool {
-    std::fs::metadata(path).is_ok_and(|m| m.is_file() && m.permissions().mode() & 0o111 != 0)
 }
 
 pub fn run(ctx: &Context, args: &PluginArgs) -> Result<()> {
@@ -90,18 +86,18 @@ pub fn become_plugin(args: &[OsString]) -> Option<std::io::Error> {
         .take_while(|a| !a.starts_with('-'))
         .collect();
     let (program, used) = find(&words, &folders())?;
-    Some(std::process::Command::new(program).args(&args[1 + used..]).exec())
+    Some(exec(std::process::Command::new(program).args(&args[1 + used..])))
 }
 
 fn find(words: &[String], folders: &[PathBuf]) -> Option<(PathBuf, usize)> {
     for used in (1..=words.len()).rev() {
         // A slash could lead out of the folder.
-        if words[..used].iter().any(|w| w.is_empty() || w.contains('/')) {
+        if words[..used].iter().any(|w| w.is_empty() || w.contains(is_separator)) {
             continue;
         }
         let name = words[..used].iter().map(|w| w.replace('-', "_")).collect::<Vec<_>>().join("-");
         for prefix in PREFIXES {
-            let file = format!("{prefix}{name}");
+            let file = format!("{prefix}{name}{EXE_SUFFIX}");
             if let Some(path) = folders.iter().map(|f| f.join(&file)).find(|p| is_executable(p)) {
                 return Some((path, used));
             }
@@ -113,6 +109,7 @@ fn find(words: &[String], folders: &[PathBuf]) -> Option<(PathBuf, usize)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::os::unix::fs::PermissionsExt;
 
     #[test]
     fn the_longest_name_wins() {

@@ -1,0 +1,74 @@
+//! Linux and macOS.
+
+use futures::Stream;
+use nix::sys::termios::{SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
+use std::fs::{DirBuilder, File, Metadata, Permissions};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::Command;
+use tokio::signal::unix::{SignalKind, signal};
+
+/// The editor of a user who has not chosen one.
+pub const DEFAULT_EDITOR: &str = "vi";
+
+/// Keeps stdin in raw mode until it is dropped.
+pub struct RawTerminal {
+    before: Termios,
+}
+
+impl RawTerminal {
+    /// `None` if stdin is not a terminal.
+    pub fn enter() -> Option<Self> {
+        let stdin = io::stdin();
+        let before = tcgetattr(&stdin).ok()?;
+        let mut raw = before.clone();
+        cfmakeraw(&mut raw);
+        tcsetattr(&stdin, SetArg::TCSANOW, &raw).ok()?;
+        Some(RawTerminal { before })
+    }
+}
+
+impl Drop for RawTerminal {
+    fn drop(&mut self) {
+        // This fails if the terminal is gone, which needs no report.
+        let _ = tcsetattr(io::stdin(), SetArg::TCSANOW, &self.before);
+    }
+}
+
+/// Yields whenever the terminal's size may have changed.
+pub fn resizes() -> io::Result<impl Stream<Item = ()> + Unpin> {
+    let mut signals = signal(SignalKind::window_change())?;
+    Ok(futures::stream::poll_fn(move |context| signals.poll_recv(context)))
+}
+
+/// A file's permission bits.
+pub fn mode(metadata: &Metadata) -> u32 {
+    metadata.permissions().mode() & 0o7777
+}
+
+pub fn set_mode(file: &File, mode: u32) -> io::Result<()> {
+    file.set_permissions(Permissions::from_mode(mode))
+}
+
+pub fn is_executable(path: &Path) -> bool {
+    path.metadata().is_ok_and(|metadata| metadata.is_file() && mode(&metadata) & 0o111 != 0)
+}
+
+/// Creates a directory that only this user can read.
+pub fn create_private_dir(path: &Path) -> io::Result<()> {
+    DirBuilder::new().mode(0o700).create(path)
+}
+
+/// Replaces this process with `command`. Returns only if that cannot start.
+pub fn exec(command: &mut Command) -> io::Error {
+    command.exec()
+}
+
+/// Lets the shell run `line`, which may have options, with `file` as the last argument.
+pub fn shell_command(line: &str, file: &Path) -> Command {
+    let mut command = Command::new("sh");
+    command.args(["-c", &format!("{line} \"$1\""), "sh"]).arg(file);
+    command
+}
