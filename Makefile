@@ -210,7 +210,7 @@ cargo-mutants:
 
 ## Fuzz every parser that takes bytes from outside, each for SECONDS (default 60); TARGET for one
 # The stable compiler will do: there is no unsafe code to put a sanitizer on.
-FUZZ_TARGETS := accept apply cel continue_token json jsonpath patches protobuf quantity selectors url yaml
+FUZZ_TARGETS := $(notdir $(wildcard fuzz/seeds/*))
 fuzz:
 	command -v cargo-fuzz > /dev/null || cargo install --locked cargo-fuzz
 	for target in $(or $(TARGET),$(FUZZ_TARGETS)); do mkdir -p fuzz/corpus/$$target; \

@@ -2,10 +2,12 @@
 //! whatever the bytes are. The targets in `fuzz/` call them, and a test here does so with the seeds
 //! that lie there. None of them may panic, hang, or grow beyond a small multiple of its input.
 
+use crate::authn::users::jwt::Jwt;
 use crate::http::negotiate;
 use crate::http::query::Query;
 use crate::http::{gzip, request_info};
 use crate::rest;
+use crate::service_account::{TokenKey, claims::Claims};
 use http::Method;
 use rkube_api::jsonpath::Template;
 use rkube_api::patch::{json, managed, merge, strategic};
@@ -14,25 +16,7 @@ use rkube_api::schema::{self, FieldValidation, TypeId, protobuf};
 use rkube_api::selector::{FieldSelector, LabelSelector};
 use rkube_store::Scope;
 use serde_json::{Value, json};
-
-/// A parser and its name in `fuzz/`.
-pub type Target = (&'static str, fn(&[u8]));
-
-/// All of them.
-pub const TARGETS: &[Target] = &[
-    ("json", decode_json),
-    ("yaml", decode_yaml),
-    ("protobuf", decode_protobuf),
-    ("patches", patches),
-    ("apply", apply),
-    ("selectors", selectors),
-    ("quantity", quantity),
-    ("jsonpath", jsonpath),
-    ("url", url),
-    ("continue_token", continue_token),
-    ("accept", accept),
-    ("cel", cel),
-];
+use std::sync::LazyLock;
 
 fn pod() -> TypeId {
     schema::builtin().id("core.v1.Pod").expect("the table has pods")
@@ -225,109 +209,43 @@ pub fn accept(bytes: &[u8]) {
     let _ = gzip::is_accepted(text);
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::path::{Path, PathBuf};
-
-    fn root() -> PathBuf {
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz")
+/// Tokens of an OIDC issuer and of service accounts: only content that a known key has signed is accepted.
+pub fn jwt(bytes: &[u8]) {
+    static SAMPLES: LazyLock<Value> = LazyLock::new(|| {
+        serde_json::from_str(include_str!("authn/users/signed.json")).expect("valid JSON")
+    });
+    static KEY: LazyLock<TokenKey> = LazyLock::new(|| {
+        let pem = rcgen::KeyPair::generate().expect("a key").serialize_pem();
+        TokenKey::new(&pem, "cluster.local").expect("a key on P-256")
+    });
+    let Ok(token) = std::str::from_utf8(bytes) else { return };
+    assert!(KEY.verify(token).is_none(), "this key has signed nothing");
+    let Some(jwt) = Jwt::parse(token) else { return };
+    let _ = Claims::parse(&jwt.claims);
+    let _ = jwt.check(&["rkube".into()], 1e9);
+    let [keys, tokens] = ["keys", "tokens"].map(|list| SAMPLES[list].as_array().expect("a list"));
+    if jwt.algorithm().is_ok_and(|algorithm| jwt.is_signed(algorithm, keys)) {
+        let content = |token: &str| token.rsplit_once('.').map(|(signed, _)| signed.to_owned());
+        let mut signed = tokens.iter().filter_map(Value::as_str);
+        assert!(signed.any(|known| content(known) == content(token)), "a forged token is accepted");
     }
+}
 
-    fn seeds(name: &str) -> Vec<Vec<u8>> {
-        let folder = std::fs::read_dir(root().join("seeds").join(name)).expect("its seeds");
-        let mut files: Vec<_> = folder.flatten().map(|file| file.path()).collect();
-        files.sort();
-        assert!(!files.is_empty(), "{name} has no seeds");
-        files.iter().map(|file| std::fs::read(file).expect("a seed")).collect()
-    }
-
-    #[test]
-    fn the_seeds_keep_the_laws() {
-        for (name, run) in TARGETS {
-            seeds(name).iter().for_each(|seed| run(seed));
-            let target = root().join(format!("targets/{name}.rs"));
-            assert!(target.exists(), "{} is missing", target.display());
-        }
-    }
-
-    /// What a fuzzer without eyes does; how often is `RKUBE_MUTATIONS`.
-    #[test]
-    fn damaged_seeds_keep_the_laws() {
-        let rounds = std::env::var("RKUBE_MUTATIONS").ok().and_then(|n| n.parse().ok());
-        let rounds: u64 = rounds.unwrap_or(200);
-        for (name, run) in TARGETS {
-            let seeds = seeds(name);
-            for round in 1..=rounds {
-                let mut random = Random(round.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-                let mut bytes = seeds[random.below(seeds.len())].clone();
-                for _ in 0..=random.below(6) {
-                    damage(&mut bytes, &seeds, &mut random);
-                }
-                let shown = String::from_utf8_lossy(&bytes).into_owned();
-                let outcome = std::panic::catch_unwind(|| run(&bytes));
-                assert!(outcome.is_ok(), "{name}, round {round}: {shown:?}");
-            }
-        }
-    }
-
-    struct Random(u64);
-
-    impl Random {
-        fn below(&mut self, n: usize) -> usize {
-            self.0 ^= self.0 << 13;
-            self.0 ^= self.0 >> 7;
-            self.0 ^= self.0 << 17;
-            (self.0 >> 16) as usize % n.max(1)
-        }
-    }
-
-    fn damage(bytes: &mut Vec<u8>, seeds: &[Vec<u8>], random: &mut Random) {
-        const WORDS: &[&str] = &[
-            "null",
-            "{}",
-            "[]",
-            "\"\"",
-            "0",
-            "-1",
-            "1e9",
-            "true",
-            "\u{0}",
-            "\n",
-            "  ",
-            ":",
-            "-",
-            "*a",
-            "&a",
-            "$patch",
-            "metadata",
-            "9223372036854775808",
-            "\u{fffd}",
-            "é",
-            "%2f",
-            "..",
-            "/",
-            ",",
-        ];
-        let at = random.below(bytes.len() + 1);
-        let end = (at + random.below(8)).min(bytes.len());
-        match random.below(5) {
-            0 if at < bytes.len() => bytes[at] ^= 1 << random.below(8),
-            1 => drop(bytes.drain(at..end)),
-            2 => {
-                let word = WORDS[random.below(WORDS.len())].bytes();
-                drop(bytes.splice(at..end, word));
-            }
-            3 => {
-                let again: Vec<u8> = bytes[at..end].repeat(random.below(4) + 1);
-                drop(bytes.splice(at..at, again));
-            }
-            _ => {
-                let other = &seeds[random.below(seeds.len())];
-                let from = random.below(other.len());
-                let to = (from + random.below(40)).min(other.len());
-                drop(bytes.splice(at..end, other[from..to].iter().copied()));
-            }
-        }
-    }
+#[test]
+fn seeds_and_their_mutations_pass() {
+    rkube_testing::seeds::check(&[
+        ("json", decode_json),
+        ("yaml", decode_yaml),
+        ("protobuf", decode_protobuf),
+        ("patches", patches),
+        ("apply", apply),
+        ("selectors", selectors),
+        ("quantity", quantity),
+        ("jsonpath", jsonpath),
+        ("url", url),
+        ("continue_token", continue_token),
+        ("accept", accept),
+        ("cel", cel),
+        ("jwt", jwt),
+    ]);
 }

@@ -6,3 +6,4 @@ pub mod hooks;
 pub mod kubectls;
 pub mod ports;
 pub mod run;
+pub mod seeds;

@@ -19,6 +19,7 @@ pub mod dns;
 pub mod family;
 pub mod firewall;
 pub mod forwarding;
+pub mod fuzzing;
 pub mod links;
 pub mod listeners;
 pub mod loopback;

@@ -6,6 +6,7 @@
 //! What it said last must arrive all the same, so the way to the runtime may break without ending
 //! the way back; `tokio::io::copy_bidirectional` would give both up.
 
+pub mod fuzzing;
 pub mod spdy;
 pub mod websocket;
 

@@ -3,7 +3,7 @@
 mod configuration;
 mod expression;
 mod issuer;
-mod jwt;
+pub(crate) mod jwt;
 mod mapping;
 mod token_webhook;
 

@@ -4,12 +4,12 @@
 //! stay where they are while an agent is restarted. One that is to go with its process is answered for by that
 //! ([`Addresses::of_process`]), and has a [`Redirect`].
 
-mod arp;
+pub(crate) mod arp;
 mod claims;
 mod kernel;
 mod link;
-mod message;
-mod ndp;
+pub(crate) mod message;
+pub(crate) mod ndp;
 mod redirect;
 
 pub use claims::News;

@@ -198,7 +198,8 @@ impl Question {
     /// What two questions with the same answer have in common: all but the id and the case of the name.
     pub fn essence(&self, message: &[u8]) -> Vec<u8> {
         let mut essence = message[2..].to_vec();
-        essence[HEADER - 2..self.place.end - 2].make_ascii_lowercase();
+        // The name is followed by type and class, whose bytes may look like letters.
+        essence[HEADER - 2..self.place.end - 2 - 4].make_ascii_lowercase();
         essence
     }
 

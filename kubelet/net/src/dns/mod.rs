@@ -5,7 +5,7 @@
 
 pub mod answer;
 mod cache;
-mod message;
+pub(crate) mod message;
 mod names;
 pub mod others;
 pub mod server;

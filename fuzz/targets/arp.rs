@@ -1,0 +1,4 @@
+//! See `rkube_net::fuzzing::arp`.
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| rkube_net::fuzzing::arp(bytes));

@@ -1,0 +1,24 @@
+//! The fuzz target for what a container runtime or a node sends over SPDY.
+
+use crate::spdy::{self, Wanted};
+use std::io::Cursor;
+use tokio::io::{copy, join, sink};
+
+/// The process ends with its connection, and prints no more than was received.
+pub fn spdy(bytes: &[u8]) {
+    let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+    runtime.block_on(async {
+        let wanted = Wanted { stdin: true, stdout: true, stderr: true, tty: false };
+        let mut process = spdy::open(join(Cursor::new(bytes.to_vec()), sink()), wanted);
+        let [stdout, stderr] = [process.stdout.take(), process.stderr.take()].map(|stream| async {
+            copy(&mut stream.expect("a wanted stream"), &mut sink()).await.expect("its end")
+        });
+        let (stdout, stderr, _) = tokio::join!(stdout, stderr, process.status());
+        assert!(stdout + stderr <= bytes.len() as u64);
+    });
+}
+
+#[test]
+fn seeds_and_their_mutations_pass() {
+    rkube_testing::seeds::check(&[("spdy", spdy)]);
+}
