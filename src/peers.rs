@@ -3,17 +3,13 @@
 use anyhow::{Context, Result};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use rkube_apiserver::membership::requests::MemberRequest;
-use rkube_apiserver::membership::store_setup::{Identity, Member, Store};
-use rkube_apiserver::pki;
-use rkube_apiserver::pki::member_file::Former;
-use rkube_apiserver::{ApiServer, ApiServerConfig, PeerStatus, PeerStatuses};
-use rkube_peer::{PeerConfig, PeerTls, Peers, peer_name};
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
+use rkube_admin::peer_config;
+use rkube_apiserver::membership::store_setup::{Member, Store};
+use rkube_apiserver::{ApiServer, PeerStatus, PeerStatuses};
+use rkube_peer::{PeerConfig, PeerTls, Peers};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
@@ -82,7 +78,7 @@ pub async fn start(
     let peers = match &listener {
         Some(_) => {
             let tasks = server.diagnostics().tasks().clone();
-            let config = PeerConfig { tasks, ..config(own, store.identity())? };
+            let config = PeerConfig { tasks, ..peer_config::load(own, store.identity())? };
             let tls = config.tls.clone();
             let peers = Peers::new(config, store.clone(), store.runtime().clone());
             store.connect(Box::new(peers.transport()));
@@ -107,7 +103,7 @@ pub async fn start(
 async fn follow_keys(server: &ApiServer, tls: &PeerTls) {
     loop {
         let changed = server.authority().changed();
-        match rkube_admin::peer_config::load(server.config(), server.store().identity()) {
+        match peer_config::load(server.config(), server.store().identity()) {
             Ok(next) => {
                 tls.replace(&next.tls);
                 changed.await;
