@@ -221,8 +221,8 @@ pub(crate) fn random_bytes() -> [u8; 48] {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use super::*;
     use crate::disk::sim::SimDisk;
-    use crate::*;
 
     /// A source whose key and nonces follow from a number.
     pub(crate) fn source(number: u8) -> KeySource {

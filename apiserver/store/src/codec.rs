@@ -480,7 +480,7 @@ pub(crate) fn read_entry(data: &[u8], names: &mut Interner, newest: u8) -> Read<
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use crate::*;
+    use super::*;
     use proptest::prelude::*;
 
     /// An entry's data with these commands, whose sender had applied what `since` says.
