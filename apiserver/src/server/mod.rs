@@ -8,7 +8,7 @@ mod background;
 #[cfg(test)]
 mod cluster_tests;
 mod connection;
-mod filters;
+pub(crate) mod filters;
 mod issuer_discovery;
 pub mod local;
 mod routes;
