@@ -215,7 +215,9 @@ pub fn jwt(bytes: &[u8]) {
         serde_json::from_str(include_str!("authn/users/signed.json")).expect("valid JSON")
     });
     static KEY: LazyLock<TokenKey> = LazyLock::new(|| {
-        let pem = rcgen::KeyPair::generate().expect("a key").serialize_pem();
+        let pem = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .expect("a key")
+            .serialize_pem();
         TokenKey::new(&pem, "cluster.local").expect("a key on P-256")
     });
     let Ok(token) = std::str::from_utf8(bytes) else { return };
