@@ -13,7 +13,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{Api, DeleteParams, EvictParams, Patch, PatchParams, PostParams};
-use kube::{Client, ResourceExt, runtime::watcher};
+use kube::{Client, ResourceExt};
+use kube_runtime::watcher;
 use serde_json::{Value, json};
 use std::pin::pin;
 
