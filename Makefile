@@ -114,8 +114,10 @@ suite-libraries: SELECTION = $(LIBRARIES)
 suite-unit: SELECTION = --lib
 $(addprefix suite-,readme $(SEPARATE)): SELECTION = --test e2e -- $*::
 suite-e2e: SELECTION = --test e2e -- $(patsubst %,--skip %::,readme $(SEPARATE))
+# These suites run API servers inside the test process.
+suite-libraries suite-unit: WRAPPER = tests/private-tmp.sh
 suite-%:
-	$(TIMED) $* cargo test $(or $(SELECTION),--test $*)
+	$(TIMED) $* $(WRAPPER) cargo test $(or $(SELECTION),--test $*)
 
 ## The libraries' tests with CASES random cases for each property, others each time
 properties:
