@@ -10,6 +10,7 @@ use std::process::{Child, Command, Stdio};
 
 pub const TESTS: &[Test] = &[
     ("a_terminal_has_a_size_and_an_exit_code", terminal),
+    ("exec_specs_are_written_to_the_data_directory", exec_specs),
     ("run_gives_its_input_to_the_container", run_with_input),
     ("security_contexts_and_volumes_of_all_kinds", security_and_volumes),
     ("a_sub_path_does_not_leave_its_volume", sub_path),
@@ -75,6 +76,19 @@ fn terminal(cluster: &Cluster) {
         let ran = run_at_a_terminal(&line);
         assert!(ran.code == 5 && ran.stdout.contains("/dev/pts/"), "{program}: {ran:?}");
     }
+}
+
+/// The shim deletes the spec once the process has started, so only the directory's time shows that it was there.
+fn exec_specs(cluster: &Cluster) {
+    let namespace = cluster.namespace("exec-specs");
+    let ns = namespace.name.as_str();
+    simple(cluster, ns, "p", "", "nodeName: node-1");
+    wait_ready(cluster, ns, "p");
+    let dir = cluster.data_dir().join("nodes/node-1/agent/containerd");
+    let modified = || std::fs::metadata(&dir).unwrap().modified().unwrap();
+    let before = modified();
+    exec(cluster, ns, "p", "true");
+    assert!(modified() > before, "no file was created in {}", dir.display());
 }
 
 fn run_with_input(cluster: &Cluster) {

@@ -118,6 +118,10 @@ impl Containerd {
             .arg("--config")
             .arg(self.config_file())
             .env("NO_PROXY", rkube_transport::proxy::no_proxy_with(&self.direct))
+            // Shims write the spec of each exec there, including the container's environment. The default is
+            // /tmp, and an inherited directory disappears at logout. A longer path could exceed the limit
+            // for terminal sockets.
+            .env("XDG_RUNTIME_DIR", &self.dir)
             .stdin(Stdio::null())
             .stdout(out.try_clone()?)
             .stderr(out)
