@@ -18,7 +18,7 @@ use tokio::net::{TcpListener, TcpStream};
 pub const TESTS: &[Test] = &[
     ("every_node_serves_the_demo", demo),
     ("certificates_of_a_ca_and_http2", certificates),
-    ("unsupported_access_control_blocks_its_ingress", unsupported_annotations),
+    ("access_control_is_enforced_or_blocks_its_ingress", annotations),
     ("websockets_and_grpc", streams),
     ("a_port_that_is_taken_is_told_and_used_once_it_is_free", taken_port),
     ("an_older_load_balancer_keeps_its_port", older_balancer),
@@ -74,8 +74,9 @@ fn demo(cluster: &Cluster) {
     until_closed(&nodes);
 }
 
-fn unsupported_annotations(cluster: &Cluster) {
+fn annotations(cluster: &Cluster) {
     const AUTH: &str = "nginx.ingress.kubernetes.io/auth-type";
+    const USERS: &str = "nginx.ingress.kubernetes.io/auth-secret";
     const BUFFERS: &str = "nginx.ingress.kubernetes.io/proxy-buffering";
     let namespace = cluster.namespace("ingress-annotations");
     let rkubectl = |line: &str| {
@@ -92,9 +93,10 @@ fn unsupported_annotations(cluster: &Cluster) {
         eventually(expected, 60, || nodes.iter().all(has_status).then_some(()));
     };
 
-    let create =
-        format!("create ingress web --rule=a.example/*=web:http --annotation={BUFFERS}=off");
-    let ignored = format!("rkube does not support and ignores {BUFFERS}");
+    let create = format!(
+        "create ingress web --class=nginx --rule=a.example/*=web:http --annotation={BUFFERS}=on"
+    );
+    let ignored = format!("rkube does not support and ignores {BUFFERS} (rkube supports only off)");
     assert_eq!(rkubectl(&create).stderr, format!("Warning: {ignored}\n"));
     until_status("200");
 
@@ -108,7 +110,22 @@ fn unsupported_annotations(cluster: &Cluster) {
     });
     assert_eq!(rkubectl("why ingress/web").ok().matches(&blocked).count(), 1);
 
-    rkubectl(&format!("annotate ingress web {AUTH}-")).ok();
+    rkubectl(&format!("annotate ingress web {USERS}=users")).ok();
+    assert!(
+        rkubectl("why ingress/web").ok().contains("secret/users does not exist: requests get 503")
+    );
+    rkubectl(
+        "create secret generic users --from-literal=auth=ann:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=",
+    )
+    .ok();
+    until_status("401");
+    let page =
+        curl(&["-u", "ann:secret", "-H", "host: a.example", &format!("http://{}/", nodes[0])]);
+    assert!(page.ok().contains("Hello from rkube"));
+    rkubectl("delete secret users").ok();
+    until_status("503");
+
+    rkubectl(&format!("annotate ingress web {AUTH}- {USERS}-")).ok();
     until_status("200");
     assert!(!rkubectl("why ingress/web").ok().contains(AUTH));
 

@@ -188,6 +188,31 @@ impl ClientCertVerifier for Verifier {
     verify_handshake_signatures!();
 }
 
+/// Requests a client certificate and checks only that the client has its key. The caller must verify the chain.
+#[derive(Debug)]
+pub struct AnyClient;
+
+impl ClientCertVerifier for AnyClient {
+    fn client_auth_mandatory(&self) -> bool {
+        false
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        _leaf: &CertificateDer<'_>,
+        _intermediates: &[CertificateDer<'_>],
+        _now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        Ok(ClientCertVerified::assertion())
+    }
+
+    verify_handshake_signatures!();
+}
+
 /// Accepts any server, for `insecureSkipTLSVerify` and for pods, whose certificates have no known name.
 /// Handshake signatures are not checked either: they would only prove possession of an unverified key.
 #[derive(Debug)]

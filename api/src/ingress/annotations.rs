@@ -1,10 +1,15 @@
-//! Annotations of other ingress controllers, which the built-in proxy does not implement.
+//! Classifies the annotations of ingress controllers: implemented, ignored with a warning, or blocking.
 //!
-//! Ignoring an annotation that restricts access would expose the application, so such an annotation blocks its
-//! Ingress. Every other annotation of these controllers is ignored with a warning. The proxy, admission, events,
-//! `rkubectl why` and docs/ingress-annotations.md all follow [`ACCESS_CONTROL`].
+//! Ignoring an annotation that restricts access would expose the application. Such an annotation blocks its Ingress
+//! if its value is invalid, or if it is not in [`SUPPORTED`] and matches [`ACCESS_CONTROL`]. The proxy, admission,
+//! events, `rkubectl why` and docs/ingress-annotations.md all follow these two tables.
 
+use super::nginx::{Options, PREFIX, SUPPORTED};
+use super::{Pattern, rules};
+use k8s_openapi::api::networking::v1::Ingress;
 use regex::Regex;
+use serde::Deserialize;
+use serde_json::Value;
 use std::sync::LazyLock;
 
 /// The reason of the event about annotations that block an Ingress.
@@ -54,7 +59,7 @@ struct AccessControl {
     exempt: Exempt,
 }
 
-/// The first entry with a matching name applies. The names are patterns, so that variants between controllers
+/// Unsupported access control. The first entry with a matching name applies. The names are patterns, so that variants between controllers
 /// and misspellings also block.
 const ACCESS_CONTROL: [AccessControl; 9] = [
     AccessControl {
@@ -110,6 +115,16 @@ const ACCESS_CONTROL: [AccessControl; 9] = [
         scope: Scope::Paths,
         exempt: Exempt::HarmlessSnippet,
     },
+];
+
+/// Supported annotations that show the intent to restrict access, each with the annotation that it requires.
+const REQUIREMENTS: [(&str, &str, Scope); 6] = [
+    ("auth-type", "auth-secret", Scope::Paths),
+    ("auth-secret", "auth-type", Scope::Paths),
+    ("auth-signin", "auth-url", Scope::Paths),
+    ("auth-response-headers", "auth-url", Scope::Paths),
+    ("auth-tls-verify-client", "auth-tls-secret", Scope::Hosts),
+    ("auth-tls-match-cn", "auth-tls-secret", Scope::Hosts),
 ];
 
 /// The nginx directives that cannot deny a request. `*` stands for any text.
@@ -173,31 +188,81 @@ pub(super) fn controller_name(key: &str) -> Option<String> {
     DOMAINS.iter().any(is_below).then(|| name.to_owned())
 }
 
-/// The unsupported annotations of one Ingress.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Unsupported<'a> {
+/// The annotations of one Ingress.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Annotations {
+    /// The result of the supported annotations.
+    pub options: Options,
     /// The requests that get 503, if any.
     pub blocked: Option<Scope>,
-    blocking: Vec<&'a str>,
-    ignored: Vec<&'a str>,
+    blocking: Vec<String>,
+    ignored: Vec<String>,
 }
 
-impl<'a> Unsupported<'a> {
-    /// Classifies annotations, which are given as keys and values.
-    pub fn among(annotations: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
-        let mut found = Unsupported::default();
-        for (key, value) in annotations {
+impl Annotations {
+    /// Reads the annotations of an Ingress.
+    pub fn of(ingress: &Ingress) -> Self {
+        let mut found = Annotations::default();
+        let Some(all) = &ingress.metadata.annotations else { return found };
+        let namespace = ingress.metadata.namespace.as_deref().unwrap_or("");
+        let get = |name: &str| all.get(&format!("{PREFIX}{name}"));
+        for (key, value) in all {
             let Some(name) = controller_name(key) else { continue };
-            let group = ACCESS_CONTROL.iter().find(|g| g.names.iter().any(|n| matches(n, &name)));
-            match group.filter(|group| !group.exempt.covers(value)) {
-                Some(group) => {
-                    found.blocked = found.blocked.max(Some(group.scope));
-                    found.blocking.push(key);
+            let supported = SUPPORTED.iter().find_map(|feature| {
+                let (_, apply) = feature.annotations.iter().find(|(known, _)| *known == name)?;
+                Some((feature.scope, apply))
+            });
+            match supported {
+                Some((scope, apply)) if key.strip_prefix(PREFIX) == Some(&name) => {
+                    // Charts render an unset value as empty text.
+                    let is_unset = scope.is_none() && value.trim().is_empty();
+                    if !is_unset
+                        && let Err(why) = apply(&mut found.options, value.trim(), namespace)
+                    {
+                        found.report(scope, format!("{key} ({why})"));
+                    }
                 }
-                None => found.ignored.push(key),
+                // Many charts repeat an annotation for several controllers.
+                Some(_) if get(&name) == Some(value) => {}
+                _ => {
+                    let mut groups = ACCESS_CONTROL.iter();
+                    let group = groups.find(|g| g.names.iter().any(|n| matches(n, &name)));
+                    let group = group.filter(|group| !group.exempt.covers(value));
+                    found.report(group.map(|group| group.scope), key.clone());
+                }
             }
         }
+        for (name, required, scope) in REQUIREMENTS {
+            if get(name).is_some_and(|value| value != "off") && get(required).is_none() {
+                found.report(Some(scope), format!("{PREFIX}{name} (it requires {required})"));
+            }
+        }
+        let (new, old) = ("allowlist-source-range", "whitelist-source-range");
+        if get(new).zip(get(old)).is_some_and(|(new, old)| new != old) {
+            found.report(Some(Scope::Paths), format!("{PREFIX}{new} (it differs from {old})"));
+        }
+        found.check_expressions(ingress);
         found
+    }
+
+    /// Reads the annotations of an Ingress in JSON. None if the value is not an Ingress.
+    pub fn of_json(ingress: &Value) -> Option<Self> {
+        Ingress::deserialize(ingress).ok().as_ref().map(Self::of)
+    }
+
+    fn check_expressions(&mut self, ingress: &Ingress) {
+        let scope = self.options.access.restricts().then_some(Scope::Paths);
+        for path in rules(ingress).iter().filter_map(|rule| rule.source?.path.as_deref()) {
+            if self.options.is_regex(path) && Pattern::new(path).is_none() {
+                let why = "it must be a regular expression without lookaround or backreferences";
+                self.report(scope, format!("the path {path:.100} ({why})"));
+            }
+        }
+    }
+
+    fn report(&mut self, scope: Option<Scope>, subject: String) {
+        self.blocked = self.blocked.max(scope);
+        if scope.is_some() { &mut self.blocking } else { &mut self.ignored }.push(subject);
     }
 
     /// The warnings for the Ingress's owner, each with its event reason. Those about blocking come first.
@@ -220,15 +285,65 @@ impl<'a> Unsupported<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     const NGINX: &str = "nginx.ingress.kubernetes.io";
     const TRAEFIK: &str = "traefik.ingress.kubernetes.io";
 
+    fn read(annotations: &[(String, &str)], path: &str) -> Annotations {
+        let annotations =
+            serde_json::Map::from_iter(annotations.iter().map(|(k, v)| (k.clone(), json!(v))));
+        let path = json!({"path": path, "pathType": "Prefix", "backend": {}});
+        let ingress = json!({"metadata": {"namespace": "shop", "annotations": annotations},
+            "spec": {"rules": [{"http": {"paths": [path]}}]}});
+        Annotations::of_json(&ingress).unwrap()
+    }
+
+    fn nginx(annotations: &[(&str, &str)], path: &str) -> Annotations {
+        read(
+            &Vec::from_iter(
+                annotations.iter().map(|(name, value)| (format!("{PREFIX}{name}"), *value)),
+            ),
+            path,
+        )
+    }
+
     fn blocked(prefix: &str, name: &str, value: &str) -> Option<Scope> {
         let key = format!("{prefix}/{name}");
-        let found = Unsupported::among([(key.as_str(), value)]);
-        assert_eq!(found.warnings().len(), 1, "{key}");
+        let found = read(&[(key.clone(), value)], "/");
+        let warnings = found.warnings();
+        assert!(matches!(&warnings[..], [(_, text)] if text.contains(&key)), "{key}: {warnings:?}");
         found.blocked
+    }
+
+    #[test]
+    fn inconsistent_access_control_blocks() {
+        let (basic, range) = (("auth-type", "basic"), ("whitelist-source-range", "192.0.2.1"));
+        for (annotations, path, is_blocked) in [
+            (&[basic, ("auth-secret", "shop/users")][..], "/", false),
+            (&[basic, ("auth-secret", "kube-system/users")], "/", true),
+            (&[("auth-type", "digest"), ("auth-secret", "users")], "/", true),
+            (&[range, ("allowlist-source-range", "192.0.2.1")], "/", false),
+            (&[range, ("allowlist-source-range", "0.0.0.0/0")], "/", true),
+            (&[range, ("use-regex", "true")], "/(?!open)", true),
+            (&[("auth-tls-verify-client", "off")], "/", false),
+        ] {
+            let found = nginx(annotations, path);
+            assert_eq!(found.blocked.is_some(), is_blocked, "{annotations:?}");
+            assert_eq!(found.warnings().len(), usize::from(is_blocked), "{annotations:?}");
+        }
+        let found = nginx(&[("use-regex", "true")], "/(?!open)");
+        assert!(found.blocked.is_none() && found.warnings()[0].1.contains("the path /(?!open)"));
+    }
+
+    #[test]
+    fn a_copy_for_another_controller_gets_no_warning() {
+        let both = |other| {
+            let keys = [NGINX, "ingress.kubernetes.io"].map(|p| format!("{p}/proxy-body-size"));
+            read(&Vec::from_iter(keys.into_iter().zip(["8m", other])), "/")
+        };
+        assert_eq!((both("8m").warnings().len(), both("1m").warnings().len()), (0, 1));
+        assert_eq!(both("1m").options.max_body_size, Some(8 << 20));
     }
 
     #[test]
@@ -236,13 +351,17 @@ mod tests {
         let (paths, hosts) = (Some(Scope::Paths), Some(Scope::Hosts));
         for (prefix, name, value, expected) in [
             (NGINX, "auth-type", "basic", paths),
-            (NGINX, "auth-type", "", paths),
-            (NGINX, "auth-url", "http://auth.example/verify", paths),
-            (NGINX, "whitelist-source-range", "192.0.2.0/24", paths),
+            (NGINX, "auth-secret", "users", paths),
+            (NGINX, "auth-url", "http://$http_x_auth/verify", paths),
+            (NGINX, "auth-signin", "https://auth.example", paths),
+            (NGINX, "Auth-URL", "http://auth.example/verify", paths),
+            (NGINX, "auth-snippet", "proxy_set_header Group admins;", paths),
+            (NGINX, "whitelist-source-range", "192.0.2.0/24, office", paths),
             (NGINX, "whitelist-source-range", "", paths),
             (NGINX, "Whitelist-Source-Ranges", "192.0.2.0/24", paths),
-            (NGINX, "denylist-source-range", "192.0.2.0/24", paths),
-            (NGINX, "auth-tls-secret", "shop/ca", hosts),
+            (NGINX, "denylist-source-range", "192.0.2.0/33", paths),
+            (NGINX, "auth-tls-secret", "other/ca", hosts),
+            (NGINX, "auth-tls-verify-client", "on", hosts),
             (NGINX, "server-snippet", "deny all;", hosts),
             (NGINX, "enable-modsecurity", "true", paths),
             (NGINX, "modsecurity-snippet", "SecRuleEngine On", paths),
@@ -255,8 +374,9 @@ mod tests {
             ("konghq.com", "plugins", "key-auth", paths),
             ("alb.ingress.kubernetes.io", "auth-type", "none", None),
             (NGINX, "enable-modsecurity", "False", None),
-            (NGINX, "limit-whitelist", "192.0.2.0/24", None),
-            (NGINX, "proxy-body-size", "8m", None),
+            (NGINX, "limit-rate", "100", None),
+            (NGINX, "proxy-body-size", "8Mi", None),
+            (NGINX, "backend-protocol", "FCGI", None),
             (NGINX, "no-such-annotation", "x", None),
             (TRAEFIK, "router.middlewares", " ", None),
             (TRAEFIK, "router.entrypoints", "web, websecure", None),
@@ -270,7 +390,7 @@ mod tests {
     fn annotations_of_other_software_get_no_warning() {
         let keys =
             ["kubernetes.io/ingress.class", "cert-manager.io/issuer", "mynginx.org/auth-url"];
-        assert_eq!(Unsupported::among(keys.map(|key| (key, "x"))), Unsupported::default());
+        assert_eq!(read(&keys.map(|key| (key.to_owned(), "x")), "/"), Annotations::default());
     }
 
     #[test]

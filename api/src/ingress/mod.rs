@@ -2,15 +2,18 @@
 //! asks for, and who wins when several ask for the same.
 
 pub mod annotations;
-mod blocked;
+pub mod htpasswd;
+pub mod nginx;
 mod path;
+mod pattern;
 
-pub use blocked::{BlockedPaths, blocked_paths};
+pub use annotations::Annotations;
 pub(crate) use path::{below, percent_decoded};
-pub use path::{canonical, normalized};
+pub use path::{canonical, has_dot_segment, normalized};
+pub use pattern::Pattern;
 
-use annotations::{Unsupported, controller_name};
-use k8s_openapi::api::networking::v1::{Ingress, IngressBackend, IngressClass};
+use annotations::controller_name;
+use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend, IngressClass};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use std::collections::{BTreeMap, HashMap};
 
@@ -32,29 +35,40 @@ pub fn class_of(ingress: &Ingress) -> Option<&str> {
     old.or(new).map(String::as_str)
 }
 
-/// Whether the nodes serve Ingresses of a class.
-pub fn is_ours(class: &IngressClass) -> bool {
-    class.spec.as_ref().and_then(|spec| spec.controller.as_deref()) == Some(CONTROLLER)
-}
+/// The classes that the nodes serve as long as no IngressClass has that name.
+pub const IMPLICIT_CLASSES: [&str; 2] = ["nginx", "traefik"];
 
-/// The annotations of an Ingress that the proxy does not implement.
-pub fn unsupported(ingress: &Ingress) -> Unsupported<'_> {
-    Unsupported::among(all_annotations(ingress))
-}
+/// All IngressClasses, by name, with whether the nodes serve them.
+#[derive(Clone, Debug, Default)]
+pub struct Classes(pub BTreeMap<String, bool>);
 
-fn all_annotations(ingress: &Ingress) -> impl Iterator<Item = (&str, &str)> {
-    ingress.metadata.annotations.iter().flatten().map(|(key, value)| (&**key, &**value))
+impl Classes {
+    /// Whether the nodes serve an Ingress.
+    pub fn serve(&self, ingress: &Ingress) -> bool {
+        class_of(ingress).is_some_and(|class| {
+            self.0.get(class).copied().unwrap_or_else(|| IMPLICIT_CLASSES.contains(&class))
+        })
+    }
+
+    /// Adds or replaces a class.
+    pub fn insert(&mut self, class: &IngressClass) {
+        let controller = class.spec.as_ref().and_then(|spec| spec.controller.as_deref());
+        let name = class.metadata.name.clone().unwrap_or_default();
+        self.0.insert(name, controller == Some(CONTROLLER));
+    }
 }
 
 /// The value of an annotation under the prefix of any ingress controller.
-fn annotation<'a>(ingress: &'a Ingress, name: &str) -> Option<&'a str> {
+pub fn annotation<'a>(ingress: &'a Ingress, name: &str) -> Option<&'a str> {
     let has_name = |key: &str| controller_name(key).is_some_and(|own| own == name);
-    all_annotations(ingress).find_map(|(key, value)| has_name(key).then_some(value))
+    let mut all = ingress.metadata.annotations.iter().flatten();
+    all.find_map(|(key, value)| has_name(key).then_some(value.as_str()))
 }
 
 /// Whether the Ingress is meant to get a share of another Ingress's requests, under that one's access control.
-fn is_canary(ingress: &Ingress) -> bool {
-    let is_true = |value: &str| ["true", "t", "1"].iter().any(|t| t.eq_ignore_ascii_case(value));
+pub fn is_canary(ingress: &Ingress) -> bool {
+    let is_true =
+        |value: &str| ["true", "t", "1"].iter().any(|t| t.eq_ignore_ascii_case(value.trim()));
     annotation(ingress, "canary").is_some_and(is_true)
 }
 
@@ -98,6 +112,8 @@ pub struct Rule<'a> {
     pub path: Path,
     /// Where to.
     pub backend: &'a IngressBackend,
+    /// The path as the Ingress specifies it; None for the default backend.
+    pub source: Option<&'a HTTPIngressPath>,
 }
 
 /// All that an Ingress asks for.
@@ -108,7 +124,7 @@ pub fn rules(ingress: &Ingress) -> Vec<Rule<'_>> {
         let host = rule.host.as_deref().unwrap_or("");
         for path in rule.http.iter().flat_map(|http| &http.paths) {
             let wanted = path_of(&path.path_type, path.path.as_deref().unwrap_or("/"));
-            rules.push(Rule { host, path: wanted, backend: &path.backend });
+            rules.push(Rule { host, path: wanted, backend: &path.backend, source: Some(path) });
         }
     }
     if let Some(backend) = &spec.default_backend {
@@ -116,7 +132,12 @@ pub fn rules(ingress: &Ingress) -> Vec<Rule<'_>> {
         let mut hosts: Vec<&str> = hosts.chain([""]).collect();
         hosts.sort_unstable();
         hosts.dedup();
-        rules.extend(hosts.into_iter().map(|host| Rule { host, path: Path::Rest, backend }));
+        rules.extend(hosts.into_iter().map(|host| Rule {
+            host,
+            path: Path::Rest,
+            backend,
+            source: None,
+        }));
     }
     rules
 }
@@ -158,7 +179,7 @@ pub struct Lost {
 }
 
 /// What Ingresses lose to others, by namespace and name. `all` are those that are served, in any order.
-/// Canaries are left out: they share paths by design, and get a warning about their annotation.
+/// Canaries are left out: they share paths by design.
 pub fn lost<'a>(
     all: impl IntoIterator<Item = &'a Ingress>,
 ) -> BTreeMap<(String, String), Vec<Lost>> {

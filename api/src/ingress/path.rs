@@ -5,7 +5,7 @@ use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_enco
 use std::borrow::Cow;
 
 /// The characters that RFC 3986 does not allow in a path.
-const NOT_IN_PATH: &AsciiSet = &CONTROLS
+pub(super) const NOT_IN_PATH: &AsciiSet = &CONTROLS
     .add(b' ')
     .add(b'"')
     .add(b'#')
@@ -46,8 +46,12 @@ pub fn normalized(path: &str, rule_len: usize) -> Option<String> {
     let encode = |text: &str| utf8_percent_encode(text, NOT_IN_PATH).to_string();
     let matched = canonical(path);
     let rule = encode(matched.get(..rule_len).unwrap_or(&matched).trim_end_matches('/'));
-    let has_dot_segment = percent_decoded(path).split('/').any(|s| s == "." || s == "..");
-    (has_dot_segment || below(path, &rule).is_none()).then(|| encode(&matched))
+    (has_dot_segment(path) || below(path, &rule).is_none()).then(|| encode(&matched))
+}
+
+/// Whether a path has a `.` or `..` segment once it is decoded.
+pub fn has_dot_segment(path: &str) -> bool {
+    percent_decoded(path).split('/').any(|segment| segment == "." || segment == "..")
 }
 
 /// The rest of a path after a prefix of whole segments.

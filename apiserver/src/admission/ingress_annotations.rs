@@ -4,7 +4,7 @@ use super::PluginContext;
 use super::attributes::{Attributes, Operation};
 use super::chain::Plugin;
 use rkube_api::ApiError;
-use rkube_api::ingress::annotations::Unsupported;
+use rkube_api::ingress::Annotations;
 
 /// Warns about an Ingress that the nodes serve. It rejects nothing, so that a chart with such an Ingress installs.
 pub struct IngressAnnotations;
@@ -21,9 +21,8 @@ impl Plugin for IngressAnnotations {
 
     fn validate_now(&self, context: &PluginContext, a: &Attributes<'_>) -> Result<(), ApiError> {
         if context.storage.graph().serves_class(&a.object) {
-            let all = a.object["metadata"]["annotations"].as_object().into_iter().flatten();
-            let all = all.map(|(key, value)| (key.as_str(), value.as_str().unwrap_or("")));
-            a.cx.warn(Unsupported::among(all).warnings().into_iter().map(|(_, text)| text));
+            let warnings = Annotations::of_json(&a.object).unwrap_or_default().warnings();
+            a.cx.warn(warnings.into_iter().map(|(_, text)| text));
         }
         Ok(())
     }

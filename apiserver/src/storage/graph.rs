@@ -1,8 +1,8 @@
 //! Which pods are bound to which node and what they refer to: what a node may read. To it belong the
-//! certificates of the Ingresses and Gateways that nodes serve.
+//! Secrets of the Ingresses and Gateways that nodes serve.
 
 use rkube_api::gateway::{Gateway, Kind, Object, gateways};
-use rkube_api::ingress::{CONTROLLER, EXCLUDED, OLD_CLASS};
+use rkube_api::ingress::{Annotations, CONTROLLER, EXCLUDED, IMPLICIT_CLASSES, OLD_CLASS};
 use rkube_api::meta::metadata_str;
 use rkube_store::{Key, Scope, View};
 use serde_json::Value;
@@ -14,7 +14,7 @@ pub trait NodeGraph {
 
     /// Whether a pod bound to the node refers to this object (`secrets`, `configmaps`,
     /// `serviceaccounts`, `resourceclaims`, `persistentvolumeclaims`; `persistentvolumes` by their claims), or an attachment
-    /// is to it (`volumeattachments`), or the node serves an Ingress or a Gateway with this certificate (`secrets`).
+    /// is to it (`volumeattachments`), or the node serves an Ingress or a Gateway that names this Secret (`secrets`).
     fn is_referenced(&self, node: &str, resource: &str, namespace: &str, name: &str) -> bool;
 }
 
@@ -98,19 +98,20 @@ impl Graph {
     }
 
     fn is_of_ingress(&self, namespace: &str, secret: &str) -> bool {
-        let quoted = format!("\"{secret}\"");
         let all = Scope::namespace("ingresses.networking.k8s.io", namespace);
-        let near = self.0.range(&all, None).filter(|o| contains(&o.json(), quoted.as_bytes()));
+        let near = self.0.range(&all, None).filter(|o| contains(&o.json(), secret.as_bytes()));
         let mut near = near.filter_map(|o| serde_json::from_slice::<Value>(&o.json()).ok());
-        near.any(|ingress| names_certificate(&ingress, secret) && self.serves_class(&ingress))
+        near.any(|ingress| names_secret(&ingress, secret) && self.serves_class(&ingress))
     }
 
     /// Whether an Ingress is of a class that nodes serve.
     pub fn serves_class(&self, ingress: &Value) -> bool {
         let old = ingress["metadata"]["annotations"][OLD_CLASS].as_str();
         let class = old.or(ingress["spec"]["ingressClassName"].as_str());
-        let class = class.and_then(|name| self.get("ingressclasses.networking.k8s.io", "", name));
-        class.is_some_and(|class| class["spec"]["controller"] == CONTROLLER)
+        class.is_some_and(|name| match self.get("ingressclasses.networking.k8s.io", "", name) {
+            Some(class) => class["spec"]["controller"] == CONTROLLER,
+            None => IMPLICIT_CLASSES.contains(&name),
+        })
     }
 
     /// The volumes that a pod's claims have.
@@ -185,8 +186,11 @@ fn has_resource_claim(pod: &Value, claim: &str) -> bool {
     lists.into_iter().filter_map(Value::as_array).flatten().any(|e| e["resourceClaimName"] == claim)
 }
 
-fn names_certificate(ingress: &Value, secret: &str) -> bool {
+/// Whether an Ingress needs the Secret for TLS or for access control.
+fn names_secret(ingress: &Value, secret: &str) -> bool {
     ingress["spec"]["tls"].as_array().into_iter().flatten().any(|tls| tls["secretName"] == secret)
+        || Annotations::of_json(ingress)
+            .is_some_and(|all| all.options.secrets().any(|name| name == secret))
 }
 
 /// Whether a volume's driver needs the secret on nodes.

@@ -112,7 +112,7 @@ async fn a_node_reads_the_certificates_of_ingresses_that_it_serves() {
         json!({"metadata": {"name": "nginx"}, "spec": {"controller": "k8s.io/ingress-nginx"}});
     admin.post(&classes, &foreign).await.expect(201);
     admin.post("/api/v1/nodes", &node("n1")).await.expect(201);
-    for name in ["web", "old", "theirs", "other"] {
+    for name in ["web", "old", "theirs", "other", "implicit", "users"] {
         admin.post(secrets, &json!({"metadata": {"name": name}})).await.expect(201);
     }
     let ingress = |name: &str, class: Option<&str>| {
@@ -124,11 +124,18 @@ async fn a_node_reads_the_certificates_of_ingresses_that_it_serves() {
     old["metadata"]["annotations"] = json!({"kubernetes.io/ingress.class": "rkube"});
     let made = admin.post(&ingresses, &ingress("web", None)).await.expect(201);
     assert_eq!(made["spec"]["ingressClassName"], "rkube", "it is the default");
-    for ingress in [old, ingress("theirs", Some("nginx"))] {
+    let mut implicit = ingress("implicit", Some("traefik"));
+    implicit["metadata"]["annotations"] =
+        json!({"nginx.ingress.kubernetes.io/auth-secret": "default/users"});
+    for ingress in [old, implicit, ingress("theirs", Some("nginx"))] {
         admin.post(&ingresses, &ingress).await.expect(201);
     }
     let watch = format!("{secrets}?fieldSelector=metadata.name%3Dweb");
-    for path in [format!("{secrets}/web"), format!("{secrets}/old"), watch] {
+    for path in ["web", "old", "implicit", "users"]
+        .map(|name| format!("{secrets}/{name}"))
+        .into_iter()
+        .chain([watch])
+    {
         n1.get(&path).await.expect(200);
     }
     for name in ["theirs", "other", "none", ""] {

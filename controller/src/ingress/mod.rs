@@ -10,7 +10,7 @@ pub(crate) use shell::start;
 use crate::common::{namespace, uid};
 use jiff::Timestamp;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
-use rkube_api::ingress::{Lost, class_of, is_ours, lost, name_of, unsupported};
+use rkube_api::ingress::{Annotations, Classes, Lost, lost, name_of};
 use rkube_runtime::{Plan, Reconcile};
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -46,15 +46,10 @@ impl Reconcile for Rule {
     type Action = Action;
 
     fn reconcile(&self, view: &View, _now: Timestamp) -> Plan<Action> {
-        let classes: HashSet<&str> = view
-            .classes
-            .iter()
-            .filter(|class| is_ours(class))
-            .filter_map(|class| class.metadata.name.as_deref())
-            .collect();
+        let mut classes = Classes::default();
+        view.classes.iter().for_each(|class| classes.insert(class));
         let is_served = |ingress: &&Arc<Ingress>| {
-            let class = class_of(ingress).is_some_and(|class| classes.contains(class));
-            class && ingress.metadata.deletion_timestamp.is_none()
+            classes.serve(ingress) && ingress.metadata.deletion_timestamp.is_none()
         };
         let mut served: Vec<&Arc<Ingress>> = view.ingresses.iter().filter(is_served).collect();
         served.sort_by_key(|ingress| name_of(ingress));
@@ -66,7 +61,7 @@ impl Reconcile for Rule {
             }
             let lost = lost.get(&name_of(ingress));
             let conflict = lost.map(|lost| ("Conflict", text(lost, namespace(&ingress.metadata))));
-            for (reason, text) in unsupported(ingress).warnings().into_iter().chain(conflict) {
+            for (reason, text) in Annotations::of(ingress).warnings().into_iter().chain(conflict) {
                 if !view.told.contains(&(uid(&ingress.metadata).to_owned(), text.clone())) {
                     plan.push(Action::Warn(ingress.clone(), reason, text));
                 }

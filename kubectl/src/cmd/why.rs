@@ -8,6 +8,7 @@ use crate::resource::{self, Info, TargetFlags};
 use crate::why::ingress::Entrance;
 use crate::why::{Evidence, chain, gateway, pod};
 use rkube_api::gateway::{GROUP, parent_gateway};
+use rkube_api::ingress::Annotations;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -106,7 +107,8 @@ async fn entrance(ctx: &Context, object: &Value) -> Result<Entrance> {
     };
     let mut secrets = BTreeMap::new();
     let names = list(&object["spec"]["tls"]).iter().map(|tls| text(&tls["secretName"]));
-    for name in names.filter(|name| !name.is_empty()) {
+    let options = Annotations::of_json(object).unwrap_or_default().options;
+    for name in names.filter(|name| !name.is_empty()).chain(options.secrets()) {
         let path = format!("/api/v1/namespaces/{namespace}/secrets/{}", escape(name));
         secrets.extend(named(ctx, &path).await?.map(|secret| (name.to_owned(), secret)));
     }

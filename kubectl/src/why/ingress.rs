@@ -5,9 +5,13 @@ use super::{Evidence, Finding, chain, counted, shown, warnings};
 use crate::describe::{list, text};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::api::networking::v1::{Ingress, IngressBackend, IngressClass};
 use rkube_api::ingress::annotations::{BLOCKED_REASON, IGNORED_REASON, Scope};
-use rkube_api::ingress::{CONTROLLER, class_of, is_ours, lost, name_of, rules, unsupported};
+use rkube_api::ingress::{
+    Annotations, CONTROLLER, Classes, IMPLICIT_CLASSES, class_of, htpasswd, is_canary, lost,
+    name_of, rules,
+};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use x509_parser::pem::Pem;
@@ -48,7 +52,11 @@ pub fn explain(object: &Value, evidence: &Evidence) -> Finding {
     let served = served(entrance);
     match class(&ingress, entrance) {
         Some(other_class) => finding.below.push(other_class),
-        None => finding.below.extend(annotations(&ingress, &served)),
+        None => {
+            finding.below.extend(annotations(&ingress, &served));
+            finding.below.extend(credentials(&ingress, entrance));
+            finding.below.extend(lone_canary(&ingress, &served));
+        }
     }
     finding.below.extend(backends(&ingress, evidence));
     finding.below.extend(certificates(&ingress, entrance));
@@ -63,6 +71,7 @@ fn class(ingress: &Ingress, entrance: &Entrance) -> Option<Finding> {
     let named = |name: &str| classes.iter().find(|class| class["metadata"]["name"] == name);
     let text = match class_of(ingress).map(|name| (name, named(name))) {
         None => "it names no class, so nobody serves it: set spec.ingressClassName".to_owned(),
+        Some((name, None)) if IMPLICIT_CLASSES.contains(&name) => return None,
         Some((name, None)) => format!("its class {name} does not exist, so nobody serves it"),
         Some((_, Some(class))) if class["spec"]["controller"] == CONTROLLER => return None,
         Some((name, Some(class))) => {
@@ -212,10 +221,9 @@ fn served(entrance: &Entrance) -> Vec<Ingress> {
     let read = |object: &Value| serde_json::from_value::<Ingress>(object.clone()).ok();
     let classes = entrance.classes.iter().flatten();
     let classes = classes.filter_map(|c| serde_json::from_value::<IngressClass>(c.clone()).ok());
-    let ours: BTreeSet<String> =
-        classes.filter(is_ours).filter_map(|class| class.metadata.name).collect();
-    let served = |i: &Ingress| class_of(i).is_some_and(|class| ours.contains(class));
-    entrance.ingresses.iter().filter_map(read).filter(served).collect()
+    let mut known = Classes::default();
+    classes.for_each(|class| known.insert(&class));
+    entrance.ingresses.iter().filter_map(read).filter(|ingress| known.serve(ingress)).collect()
 }
 
 /// Whether an event repeats what [`annotations`] reports. The event would outlive the annotation.
@@ -225,13 +233,13 @@ pub fn is_about_annotations(event: &Value) -> bool {
 
 /// The Ingress's unsupported annotations, and other Ingresses that block one of its hosts.
 fn annotations(ingress: &Ingress, served: &[Ingress]) -> Vec<Finding> {
-    let own = unsupported(ingress).warnings().into_iter().map(|(_, text)| text);
+    let own = Annotations::of(ingress).warnings().into_iter().map(|(_, text)| text);
     let hosts = |ingress: &Ingress| -> BTreeSet<Option<String>> {
         let rules = ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
         rules.map(|rule| rule.host.clone()).collect()
     };
     let blocks_host = |other: &&Ingress| {
-        unsupported(other).blocked == Some(Scope::Hosts)
+        Annotations::of(other).blocked == Some(Scope::Hosts)
             && name_of(other) != name_of(ingress)
             && !hosts(other).is_disjoint(&hosts(ingress))
     };
@@ -239,6 +247,55 @@ fn annotations(ingress: &Ingress, served: &[Ingress]) -> Vec<Finding> {
         format!("requests get 503, because an annotation of ingress {namespace}/{name} blocks the same host")
     });
     own.chain(others).map(Finding::new).collect()
+}
+
+/// The problems of the Secrets that access control needs.
+fn credentials(ingress: &Ingress, entrance: &Entrance) -> Vec<Finding> {
+    let (options, mut findings) = (Annotations::of(ingress).options, Vec::new());
+    let basic = &options.access.basic;
+    for name in BTreeSet::from_iter(options.secrets()) {
+        let Some(object) = entrance.secrets.get(name) else { continue };
+        let mut report = |why: &str, effect: &str| {
+            findings.push(Finding::new(format!("secret/{name} {why}: {effect}")))
+        };
+        let Ok(secret) = serde_json::from_value::<Secret>(object.clone()) else {
+            report("does not exist", "requests get 503");
+            continue;
+        };
+        if basic.secret.as_deref() == Some(name) {
+            let users = htpasswd::users(&secret, basic.is_map)
+                .inspect_err(|why| report(why, "requests get 503"));
+            for (user, _) in
+                users.iter().flatten().filter(|(_, hash)| htpasswd::scheme(hash).is_none())
+            {
+                report(
+                    &format!("has an unsupported hash for the user {user:?}"),
+                    "create one with `htpasswd -B`",
+                );
+            }
+        }
+        if options.client_auth.secret.as_deref() == Some(name) {
+            let bundle = secret.data.as_ref().and_then(|data| data.get("ca.crt"));
+            if !bundle.is_some_and(|bundle| {
+                matches!(Pem::iter_from_buffer(&bundle.0).next(), Some(Ok(_)))
+            }) {
+                report("has no certificate in ca.crt", "requests get 503");
+            } else if object["data"]["ca.crl"].is_string() {
+                report("has a revocation list, which rkube does not support", "requests get 503");
+            }
+        }
+    }
+    findings
+}
+
+/// The paths of a canary that no other Ingress has.
+fn lone_canary(ingress: &Ingress, served: &[Ingress]) -> Vec<Finding> {
+    let main = Vec::from_iter(served.iter().filter(|other| !is_canary(other)).flat_map(rules));
+    let own = rules(ingress).into_iter().filter(|_| is_canary(ingress));
+    let lone =
+        own.filter(|own| !main.iter().any(|rule| (rule.host, &rule.path) == (own.host, &own.path)));
+    let why = "is not served: a canary needs another Ingress with the same host and path";
+    lone.map(|rule| Finding::new(format!("{}{} {why}", rule.host, rule.path))).collect()
 }
 
 /// What older Ingresses have.
@@ -350,14 +407,37 @@ ingress.networking.k8s.io/i: reached at 10.0.0.1
         let mut evidence = evidence("2026-01-01T00:00:00Z");
         let key = "nginx.ingress.kubernetes.io/auth-tls-secret";
         let mut blocked = ingress("mtls", "2026-01-03T00:00:00Z");
-        blocked["metadata"]["annotations"] = json!({key: "shop/ca"});
+        blocked["metadata"]["annotations"] = json!({key: "other/ca"});
         evidence.entrance.ingresses.push(blocked.clone());
         let first_reason = |object: &Value| explain(object, &evidence).lines()[1].clone();
-        assert!(first_reason(&blocked).ends_with(&format!("the access control of {key}")));
+        assert!(first_reason(&blocked).contains(&format!("the access control of {key}")));
         let neighbour = first_reason(&ingress("i", "2026-01-02T00:00:00Z"));
         assert!(neighbour.ends_with("ingress shop/mtls blocks the same host"), "{neighbour}");
         blocked["spec"]["ingressClassName"] = "other".into();
         assert!(!explain(&blocked, &evidence).lines().concat().contains("503"));
+    }
+
+    #[test]
+    fn unusable_credentials_and_lone_canaries_are_reported() {
+        let mut evidence = evidence("2026-06-01T00:00:00Z");
+        let data = json!({"auth": STANDARD.encode("ann:$6$salt$x\nbob:{PLAIN}x")});
+        evidence.entrance.secrets.insert("users".into(), json!({"data": data}));
+        let mut object = ingress("i", "2026-01-02T00:00:00Z");
+        object["spec"]["rules"][0]["host"] = "new.example".into();
+        for (name, value) in
+            [("auth-secret", "users"), ("auth-tls-secret", "users"), ("canary", "true")]
+        {
+            object["metadata"]["annotations"][format!("nginx.ingress.kubernetes.io/{name}")] =
+                value.into();
+        }
+        let text = explain(&object, &evidence).lines().join("\n");
+        for expected in [
+            "hash for the user \"ann\"",
+            "has no certificate in ca.crt",
+            "new.example/a/ is not served",
+        ] {
+            assert!(text.contains(expected) && !text.contains("bob"), "{expected}: {text}");
+        }
     }
 
     #[test]

@@ -4,7 +4,10 @@ use crate::pool::Lease;
 use crate::tee::tee;
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
-use http_body_util::{BodyExt, Either, combinators::BoxBody};
+use http_body_util::{
+    BodyExt, Either,
+    combinators::{BoxBody, UnsyncBoxBody},
+};
 use hyper::body::Incoming;
 use std::error::Error;
 use std::future::Future;
@@ -17,11 +20,11 @@ use tokio::time::{Instant, Sleep};
 /// they take no connection for themselves.
 const SILENCE: Duration = Duration::from_secs(60);
 
-type AnyError = Box<dyn Error + Send + Sync>;
+pub type AnyError = Box<dyn Error + Send + Sync>;
 
 /// What a client sends; nothing if there is no body.
 pub struct Upload {
-    /// Boxed only where there is a mirror.
+    /// Boxed only for mirrors and annotations.
     body: Option<Either<Incoming, BoxBody<Bytes, AnyError>>>,
     is_timed: bool,
     silence: Option<Pin<Box<Sleep>>>,
@@ -38,6 +41,12 @@ impl Upload {
         let (original, copy) = self.body.take().map(tee).unzip();
         self.body = original.map(|body| Either::Right(body.boxed()));
         Upload { body: copy.map(|body| Either::Right(body.boxed())), ..Upload::none() }
+    }
+
+    /// Replaces the body with one that reads from it.
+    pub fn wrap(&mut self, wrapper: impl FnOnce(Self) -> BoxBody<Bytes, AnyError>) {
+        let inner = std::mem::replace(self, Upload::none());
+        self.body = Some(Either::Right(wrapper(inner)));
     }
 
     pub fn none() -> Self {
@@ -87,6 +96,8 @@ pub enum Answer {
         has_ended: bool,
         deadline: Option<Pin<Box<Sleep>>>,
     },
+    /// Another answer within the limits of annotations.
+    Boxed(UnsyncBoxBody<Bytes, AnyError>),
 }
 
 impl Answer {
@@ -109,6 +120,7 @@ impl Body for Answer {
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         match &mut *self {
             Answer::Whole(text) => Poll::Ready(text.take().map(|text| Ok(Frame::data(text)))),
+            Answer::Boxed(body) => Pin::new(body).poll_frame(cx),
             Answer::Passed { body, has_ended, deadline, .. } => {
                 if deadline.as_mut().is_some_and(|end| end.as_mut().poll(cx).is_ready()) {
                     return Poll::Ready(Some(Err("the answer takes too long".into())));
@@ -124,6 +136,7 @@ impl Body for Answer {
         match self {
             Answer::Whole(text) => text.is_none(),
             Answer::Passed { body, .. } => body.is_end_stream(),
+            Answer::Boxed(body) => body.is_end_stream(),
         }
     }
 
@@ -133,6 +146,7 @@ impl Body for Answer {
                 SizeHint::with_exact(text.as_ref().map_or(0, |t| t.len() as u64))
             }
             Answer::Passed { body, .. } => body.size_hint(),
+            Answer::Boxed(body) => body.size_hint(),
         }
     }
 }

@@ -1,15 +1,17 @@
 //! The certificates of hosts, chosen by the name that a client asks for (SNI).
 
+use crate::annotated::Credentials;
 use crate::listeners::Socket;
 use crate::routing::Shared;
 use k8s_openapi::api::core::v1::Secret;
 use rkube_api::gateway::{Name, hostname::Specificity};
 use rkube_api::tls_secret;
-use rkube_transport::tls::{self, Insecure};
+use rkube_transport::tls::{self, AnyClient, Insecure};
 use rustls::client::verify_server_name;
 use rustls::crypto::ring;
 use rustls::pki_types::ServerName;
-use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{ClientHello, NoClientAuth, ParsedCertificate, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, Error, ServerConfig};
 use std::collections::HashMap;
@@ -59,6 +61,8 @@ pub struct Certificates {
     pub hosts: HashMap<String, Certificate>,
     /// By Secret, as listeners name them.
     pub secrets: HashMap<Name, Certificate>,
+    /// The Secrets for access control.
+    pub credentials: HashMap<Name, Arc<Credentials>>,
 }
 
 impl Certificates {
@@ -98,25 +102,31 @@ impl ResolvesServerCert for Newest {
     }
 }
 
-/// How clients are greeted.
-///
-/// # Errors
-/// If TLS can't be set up at all.
-pub fn for_clients(routing: Shared, socket: Socket) -> Result<Arc<ServerConfig>, Error> {
-    let provider = Arc::new(ring::default_provider());
-    let mut config = ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?
-        .with_no_client_auth()
-        .with_cert_resolver(Arc::new(Newest(routing, socket)));
-    config.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).to_vec();
-    config.ticketer = ring::Ticketer::new()?;
-    Ok(Arc::new(config))
+/// The TLS configurations of a port. Each has its own session tickets, so a session without a client certificate
+/// cannot be resumed for a host that requests one.
+pub struct ServerConfigs {
+    pub plain: Arc<ServerConfig>,
+    pub with_client_auth: Arc<ServerConfig>,
+}
+
+impl ServerConfigs {
+    pub fn new(routing: &Shared, socket: Socket) -> Result<Self, Error> {
+        let build = |verifier: Arc<dyn ClientCertVerifier>| -> Result<_, Error> {
+            let mut config =
+                tls::server(verifier).with_cert_resolver(Arc::new(Newest(routing.clone(), socket)));
+            config.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).to_vec();
+            config.ticketer = ring::Ticketer::new()?;
+            Ok(Arc::new(config))
+        };
+        Ok(ServerConfigs {
+            plain: build(Arc::new(NoClientAuth))?,
+            with_client_auth: build(Arc::new(AnyClient))?,
+        })
+    }
 }
 
 /// How endpoints are greeted that speak TLS. Their certificates are not looked at: pods have addresses and no
 /// names, and the cluster's network says who they are.
 pub fn for_endpoints() -> Arc<ClientConfig> {
-    let mut config = tls::client(Arc::new(Insecure)).with_no_client_auth();
-    config.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).to_vec();
-    Arc::new(config)
+    Arc::new(tls::client(Arc::new(Insecure)).with_no_client_auth())
 }

@@ -3,27 +3,28 @@
 use crate::body::Upload;
 use crate::headers::{for_http1, for_http2};
 use crate::pool::Place;
+use crate::upstream::is_elsewhere;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::client::conn::{TrySendError, http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use nix::sys::socket::{setsockopt, sockopt};
 use rkube_net::services::Speech;
 use rkube_process::tcp;
+use rkube_transport::tls::{self, Verifier};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use std::io::{Error, Result};
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-/// How long an endpoint may take to answer a connection: the kernel asks a second time after one second.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// How long the kernel tries to send to an endpoint, in milliseconds.
-const GIVE_UP_AFTER: u32 = 10_000;
+/// The default time for a connection with its TLS handshake. The kernel repeats a SYN after one second.
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The maximum number of headers in a response over HTTP/1.
+const MAX_RESPONSE_HEADERS: usize = 1000;
 
 /// The way to send requests on a connection.
 pub enum Sender {
@@ -58,29 +59,53 @@ impl Sender {
 }
 
 /// Connects to an endpoint.
-pub async fn connect((address, speech): Place, tls: &Arc<ClientConfig>) -> Result<Sender> {
-    let greet = async {
-        let stream = open(address).await?;
-        let _ = setsockopt(&stream, sockopt::TcpUserTimeout, &GIVE_UP_AFTER);
-        match speech {
-            Speech::Plain => one_by_one(stream).await,
-            Speech::Http2 => many(stream).await,
-            Speech::Tls => {
-                let name = ServerName::from(address.ip());
-                let stream = TlsConnector::from(tls.clone()).connect(name, stream).await?;
-                match stream.get_ref().1.alpn_protocol() {
-                    Some(b"h2") => many(stream).await,
-                    _ => one_by_one(stream).await,
-                }
-            }
+pub async fn connect(
+    (address, speech): Place,
+    tls: &Arc<ClientConfig>,
+    timeout: Duration,
+) -> Result<Sender> {
+    let handshake = async {
+        let stream = open(address, timeout).await?;
+        let protocols: &[&str] = match speech {
+            Speech::Plain => return one_by_one(stream).await,
+            Speech::Http2 => return many(stream).await,
+            Speech::Tls => &["h2", "http/1.1"],
+            Speech::TlsHttp1 => &["http/1.1"],
+        };
+        let protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
+        let (connector, name) = (TlsConnector::from(tls.clone()), ServerName::from(address.ip()));
+        let stream = connector.with_alpn(protocols).connect(name, stream).await?;
+        match stream.get_ref().1.alpn_protocol() {
+            Some(b"h2") => many(stream).await,
+            _ => one_by_one(stream).await,
         }
     };
-    tokio::time::timeout(PATIENCE, greet).await?
+    tokio::time::timeout(timeout, handshake).await?
 }
 
-/// A connection to an endpoint on which nothing is said yet.
-pub async fn open(address: SocketAddr) -> Result<TcpStream> {
-    let stream = tokio::time::timeout(PATIENCE, TcpStream::connect(address)).await??;
+/// Connects to a server outside the cluster, with the node's resolver and trusted certificates.
+pub async fn connect_by_name(host: &str, port: u16, is_secure: bool) -> Result<Sender> {
+    static TLS: LazyLock<Arc<ClientConfig>> =
+        LazyLock::new(|| Arc::new(tls::client(Verifier::system()).with_no_client_auth()));
+    let host = host.trim_matches(['[', ']']);
+    let mut stream = Err(Error::other(format!("{host} has only loopback or link-local addresses")));
+    for address in tokio::net::lookup_host((host, port)).await?.filter(|a| is_elsewhere(a.ip())) {
+        stream = open(address, CONNECT_TIMEOUT).await;
+        if stream.is_ok() {
+            break;
+        }
+    }
+    if !is_secure {
+        return one_by_one(stream?).await;
+    }
+    let name = ServerName::try_from(host.to_owned()).map_err(Error::other)?;
+    one_by_one(TlsConnector::from(TLS.clone()).connect(name, stream?).await?).await
+}
+
+/// Opens a TCP connection. It has no `TCP_USER_TIMEOUT`, which would also close the connection to a live
+/// application that does not read.
+pub async fn open(address: SocketAddr, timeout: Duration) -> Result<TcpStream> {
+    let stream = tokio::time::timeout(timeout, TcpStream::connect(address)).await??;
     tcp::configure(&stream, tcp::OUTBOUND_IDLE_SECONDS);
     Ok(stream)
 }
@@ -89,7 +114,10 @@ async fn one_by_one<S>(stream: S) -> Result<Sender>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let handshake = http1::Builder::new().handshake(TokioIo::new(stream)).await;
+    let handshake = http1::Builder::new()
+        .max_headers(MAX_RESPONSE_HEADERS)
+        .handshake(TokioIo::new(stream))
+        .await;
     let (sender, connection) = handshake.map_err(Error::other)?;
     // Its end is told to whoever waits for an answer.
     tokio::spawn(connection.with_upgrades());

@@ -1,21 +1,24 @@
 //! The way of one request to an endpoint, and to another one if the first can't have heard of it.
 
 use crate::body::{Answer, Upload};
-use crate::connect::{connect, open};
+use crate::connect::{CONNECT_TIMEOUT, connect, open};
 use crate::headers::is_idempotent;
 use crate::pool::{Lease, Pool};
 use crate::routing::Running;
 use http::Request;
+use http::header::UPGRADE;
 use http::response::Response;
 use http_body::Body;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
+use rkube_net::services::Speech;
 use std::collections::hash_map::DefaultHasher;
 use std::hash::{Hash, Hasher};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 use tokio::net::TcpStream;
 
 /// How often a request is sent at most.
@@ -35,33 +38,58 @@ pub enum Failure {
     Broken(String),
 }
 
+/// How one request reaches an endpoint.
+pub struct Delivery {
+    pub client: IpAddr,
+    /// The endpoint to try first. [`forward`] replaces it with the endpoint that responded, if any.
+    pub endpoint: Option<SocketAddr>,
+    pub connect_timeout: Option<Duration>,
+}
+
+impl Delivery {
+    pub fn new(client: IpAddr) -> Self {
+        Delivery { client, endpoint: None, connect_timeout: None }
+    }
+}
+
 /// Sends a request to one of the endpoints. It is sent again if nothing of it has reached anybody, or if it does
 /// no harm twice and the client has nothing of the answer yet.
 pub async fn forward(
     pool: &Arc<Pool>,
     running: &Running,
-    client: IpAddr,
+    delivery: &mut Delivery,
     mut request: Request<Upload>,
 ) -> Result<Response<Answer>, Failure> {
     let mut failed: Vec<SocketAddr> = Vec::new();
     let mut why = Failure::Nobody;
+    let preferred = delivery.endpoint.take().filter(|endpoint| !pool.avoids(endpoint));
+    let speech = match running.upstream.speech {
+        // HTTP/2 has no `Upgrade`.
+        Speech::Tls if request.headers().contains_key(UPGRADE) => Speech::TlsHttp1,
+        speech => speech,
+    };
     for _ in 0..TRIES {
-        let Some(endpoint) = choose(running, client, &failed, |e| pool.avoids(e)) else { break };
-        let place = (endpoint, running.upstream.speech);
+        let any = || choose(running, delivery.client, &failed, |e| pool.avoids(e));
+        let Some(endpoint) = preferred.filter(|e| !failed.contains(e)).or_else(any) else { break };
+        let place = (endpoint, speech);
         let kept = pool.take(place);
         let is_new = kept.is_none();
         let mut sender = match kept {
             Some(sender) => sender,
-            None => match connect(place, &pool.tls).await {
-                Ok(sender) => sender,
-                Err(error) => {
-                    // As in each rolling update.
-                    pool.avoid(endpoint);
-                    why = Failure::Unreachable(format!("{endpoint}: {error}"));
-                    failed.push(endpoint);
-                    continue;
+            None => {
+                match connect(place, &pool.tls, delivery.connect_timeout.unwrap_or(CONNECT_TIMEOUT))
+                    .await
+                {
+                    Ok(sender) => sender,
+                    Err(error) => {
+                        // As in each rolling update.
+                        pool.avoid(endpoint);
+                        why = Failure::Unreachable(format!("{endpoint}: {error}"));
+                        failed.push(endpoint);
+                        continue;
+                    }
                 }
-            },
+            }
         };
         if is_new {
             pool.share(place, &sender);
@@ -70,7 +98,10 @@ pub async fn forward(
         let (again, error) = match sender.send(request).await {
             Ok(response) => match answer(response, pool.lease(place, sender), copy.is_some()).await
             {
-                Ok(answer) => return Ok(answer),
+                Ok(answer) => {
+                    delivery.endpoint = Some(endpoint);
+                    return Ok(answer);
+                }
                 Err(error) => (copy, error.to_string()),
             },
             Err(mut error) => (error.take_message().or(copy), error.error().to_string()),
@@ -91,7 +122,7 @@ pub async fn dial(pool: &Pool, running: &Running, client: IpAddr) -> io::Result<
     let (mut failed, mut why) = (Vec::new(), io::Error::other("no endpoint is ready"));
     for _ in 0..TRIES {
         let Some(endpoint) = choose(running, client, &failed, |e| pool.avoids(e)) else { break };
-        match open(endpoint).await {
+        match open(endpoint, CONNECT_TIMEOUT).await {
             Ok(stream) => return Ok(stream),
             Err(error) => why = error,
         }

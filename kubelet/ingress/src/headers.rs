@@ -3,6 +3,7 @@
 //! What concerns one connection alone stays there. Who the client is, is said by the proxy and nobody else:
 //! what a client claims about itself is dropped.
 
+use crate::client::Client;
 use http::header::{self, HeaderName, HeaderValue};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, Method, Uri, Version, request, response};
@@ -21,9 +22,10 @@ const OF_CONNECTIONS: [HeaderName; 8] = [
     header::EXPECT,
 ];
 
-const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
-const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
-const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+pub const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+pub const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+pub const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+pub const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
 /// The host that a request names, as it stands there.
@@ -53,16 +55,6 @@ pub fn name(host: &str) -> Cow<'_, str> {
     }
 }
 
-/// Who asks, as applications are told.
-pub struct Client<'a> {
-    /// Its address.
-    pub address: &'a HeaderValue,
-    /// It came by TLS.
-    pub is_secure: bool,
-    /// The host that it named.
-    pub host: HeaderValue,
-}
-
 /// To what a client wants to change over, if that may go on. HTTP/2 begun this way would carry requests past
 /// all rules.
 pub fn upgrade(head: &request::Parts) -> Option<HeaderValue> {
@@ -80,7 +72,7 @@ fn names(headers: &HeaderMap, name: &str) -> bool {
 }
 
 /// Makes a client's request one to an application.
-pub fn send_on(head: &mut request::Parts, client: Client<'_>, upgrade: Option<HeaderValue>) {
+pub fn send_on(head: &mut request::Parts, client: &Client, upgrade: Option<HeaderValue>) {
     let has_length = head.headers.contains_key(header::CONTENT_LENGTH);
     let is_chunked = head.headers.contains_key(header::TRANSFER_ENCODING) && !has_length;
     let trailers = head.headers.remove(header::TE).filter(|te| te == "trailers");
@@ -98,13 +90,30 @@ pub fn send_on(head: &mut request::Parts, client: Client<'_>, upgrade: Option<He
         head.headers.insert(header::TE, trailers);
     }
     join_cookies(&mut head.headers);
-    let proto = if client.is_secure { "https" } else { "http" };
-    head.headers.insert(FORWARDED_FOR, client.address.clone());
-    head.headers.insert(REAL_IP, client.address.clone());
-    head.headers.insert(FORWARDED_PROTO, HeaderValue::from_static(proto));
-    head.headers.insert(FORWARDED_HOST, client.host.clone());
-    head.headers.insert(header::HOST, client.host);
+    let forwarded_host = client.forwarded_host.as_ref().unwrap_or(&client.host);
+    head.headers.insert(FORWARDED_FOR, client.forwarded_for.clone());
+    head.headers.insert(REAL_IP, client.real_ip.clone());
+    head.headers.insert(FORWARDED_PROTO, HeaderValue::from_static(client.scheme()));
+    head.headers.insert(FORWARDED_HOST, forwarded_host.clone());
+    head.headers.insert(FORWARDED_PORT, client.port());
+    head.headers.insert(header::HOST, client.host.clone());
     for_http1(head);
+}
+
+/// Removes the named headers, also where they are spelled with `_`, and then adds those that have a value.
+pub fn replace(headers: &mut HeaderMap, new: Vec<(HeaderName, Option<HeaderValue>)>) {
+    let is_named = |old: &&HeaderName| {
+        let letters = |name: &HeaderName| name.as_str().replace('_', "-");
+        new.iter().any(|(name, _)| {
+            name.as_str().len() == old.as_str().len() && letters(name) == letters(old)
+        })
+    };
+    for name in Vec::from_iter(headers.keys().filter(is_named).cloned()) {
+        headers.remove(name);
+    }
+    for (name, value) in new {
+        value.into_iter().for_each(|value| _ = headers.append(&name, value));
+    }
 }
 
 /// The form that applications expect who speak HTTP/1.1, once [`send_on`] was there.
@@ -203,9 +212,8 @@ mod tests {
     }
 
     fn sent(mut head: request::Parts) -> Vec<String> {
-        let address = HeaderValue::from_static("192.0.2.1");
         let (host, upgrade) = (host(&head).unwrap(), upgrade(&head));
-        send_on(&mut head, Client { address: &address, is_secure: true, host }, upgrade);
+        send_on(&mut head, &Client { host, ..Client::peer([192, 0, 2, 1].into(), true) }, upgrade);
         let line = |(name, value): (&HeaderName, &HeaderValue)| {
             format!("{name}: {}", value.to_str().unwrap())
         };
@@ -245,6 +253,7 @@ mod tests {
             "te: trailers",
             "x-forwarded-for: 192.0.2.1",
             "x-forwarded-host: a.example:8080",
+            "x-forwarded-port: 8080",
             "x-forwarded-proto: https",
             "x-real-ip: 192.0.2.1",
         ];

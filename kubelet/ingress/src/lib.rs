@@ -11,8 +11,10 @@
 //! HTTP and TLS are hyper's and rustls'. Pingora would do what stands here, but it is a server of its own
 //! with another HTTP/1 beside hyper's, and its rustls is an experiment.
 
+mod annotated;
 mod body;
 mod certificates;
+mod client;
 mod connect;
 mod forward;
 mod headers;
@@ -24,6 +26,7 @@ mod pool;
 mod port;
 mod proxy;
 mod routing;
+mod rules;
 mod service;
 pub mod table;
 mod tee;
@@ -31,6 +34,7 @@ mod tunnel;
 pub mod upstream;
 mod workers;
 
+pub use annotated::Credentials;
 pub use certificates::{Certificate, Certificates};
 pub use listeners::Socket;
 pub use metrics::Metrics;

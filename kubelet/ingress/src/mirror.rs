@@ -2,7 +2,7 @@
 //! behind is broken off, and beyond a number of them none is made.
 
 use crate::body::Upload;
-use crate::forward::forward;
+use crate::forward::{Delivery, forward};
 use crate::listeners::Target;
 use crate::pool::Pool;
 use crate::routing::Routing;
@@ -49,7 +49,9 @@ impl Mirrors {
             let (pool, routing) = (self.pool.clone(), routing.clone());
             tokio::spawn(tokio::time::timeout(PATIENCE, async move {
                 let _place = place;
-                match forward(&pool, &routing.running[backend], client, request).await {
+                match forward(&pool, &routing.running[backend], &mut Delivery::new(client), request)
+                    .await
+                {
                     // Read to its end, so that the connection can be used again.
                     Ok(mut answer) => while let Some(Ok(_)) = answer.frame().await {},
                     Err(failure) => tracing::debug!(?failure, "a mirror"),

@@ -1,5 +1,7 @@
 //! A port of the node, and the connections that come in there.
 
+use crate::certificates::ServerConfigs;
+use crate::client::{is_in, read_proxy_header};
 use crate::listeners::Socket;
 use crate::passthrough;
 use crate::service::{Core, Visitor};
@@ -11,7 +13,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use nix::errno::Errno;
 use rkube_process::Tasks;
-use rustls::ServerConfig;
+use rustls::server::Acceptor;
 use std::convert::Infallible;
 use std::io::{Cursor, Error, Result};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener as PlainListener};
@@ -23,7 +25,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// How long a client may take to greet.
@@ -65,7 +67,7 @@ struct Door {
     listener: TcpListener,
     socket: Socket,
     workers: Arc<[Worker]>,
-    tls: Option<TlsAcceptor>,
+    tls: Option<ServerConfigs>,
     room: Arc<Semaphore>,
     end: CancellationToken,
 }
@@ -79,7 +81,7 @@ impl Port {
         listener: PlainListener,
         socket: Socket,
         workers: &Workers,
-        tls: Option<Arc<ServerConfig>>,
+        tls: Option<ServerConfigs>,
         tasks: &Tasks,
     ) -> Result<Self> {
         listener.set_nonblocking(true)?;
@@ -92,7 +94,7 @@ impl Port {
         let door = Door {
             listener,
             workers: workers.all.clone(),
-            tls: tls.map(TlsAcceptor::from),
+            tls,
             socket,
             room: workers.room.clone(),
             end: end.clone(),
@@ -149,10 +151,21 @@ impl Drop for Counted {
     }
 }
 
-async fn greet(core: Arc<Core>, stream: TcpStream, from: IpAddr, door: &Door) {
+async fn greet(core: Arc<Core>, mut stream: TcpStream, mut from: IpAddr, door: &Door) {
     rkube_process::tcp::configure(&stream, ASK_AFTER);
+    if core.settings.proxy_protocol && is_in(&core.settings.trusted_proxies, from) {
+        match timeout(HANDSHAKE, read_proxy_header(&mut stream))
+            .await
+            .unwrap_or_else(|late| Err(late.into()))
+        {
+            Ok(client) => from = client.unwrap_or(from),
+            Err(error) => {
+                return tracing::debug!(%error, %from, "failed to read the PROXY protocol header");
+            }
+        }
+    }
     let Some(tls) = &door.tls else {
-        return serve(Visitor::new(core, from, door.socket, None), stream, &door.end).await;
+        return serve(Visitor::new(core, from, door.socket), stream, &door.end).await;
     };
     if let Err(error) = greet_by_tls(core, stream, from, door, tls).await {
         tracing::debug!(%error, %from, "a TLS greeting");
@@ -164,7 +177,7 @@ async fn greet_by_tls(
     mut stream: TcpStream,
     from: IpAddr,
     door: &Door,
-    tls: &TlsAcceptor,
+    tls: &ServerConfigs,
 ) -> Result<()> {
     let may_pass = core.routing.read().has_passthrough(door.socket);
     let (hello, backend) = if may_pass {
@@ -179,9 +192,20 @@ async fn greet_by_tls(
     if let Some(backend) = backend {
         passthrough::join(stream, backend).await;
     } else {
-        let stream = timeout(HANDSHAKE, tls.accept(stream)).await??;
-        let server = stream.get_ref().1.server_name().unwrap_or_default().to_ascii_lowercase();
-        serve(Visitor::new(core, from, door.socket, Some(server)), stream, &door.end).await;
+        let mut visitor = Visitor::new(core, from, door.socket);
+        let handshake = async {
+            let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+            let server =
+                start.client_hello().server_name().unwrap_or_default().to_ascii_lowercase();
+            let has_client_auth = visitor.core.routing.read().has_client_auth(door.socket, &server);
+            let config = if has_client_auth { &tls.with_client_auth } else { &tls.plain };
+            let stream = start.into_stream(config.clone()).await?;
+            let chain = || stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+            (visitor.server, visitor.client_chain) = (Some(server), has_client_auth.then(chain));
+            Result::Ok(stream)
+        };
+        let stream = timeout(HANDSHAKE, handshake).await??;
+        serve(visitor, stream, &door.end).await;
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! The proxy as the agent sees it: what it is to know, and which ports are open.
 
-use crate::certificates::{Certificate, Certificates, for_clients};
+use crate::certificates::{Certificate, Certificates, ServerConfigs};
 use crate::listeners::Socket;
 use crate::metrics::Metrics;
 use crate::port::{Port, listen};
@@ -8,6 +8,7 @@ use crate::routing::{Routing, Shared};
 use crate::table::Table;
 use crate::upstream::Upstream;
 use crate::workers::Workers;
+use ipnet::IpNet;
 use parking_lot::RwLock;
 use rkube_process::Tasks;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +16,7 @@ use std::io::{Error, Result};
 use std::sync::Arc;
 
 /// What an administrator chooses.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
     /// The port of Ingresses for HTTP; 0 for none.
     pub http_port: u16,
@@ -23,6 +24,10 @@ pub struct Settings {
     pub https_port: u16,
     /// Each request is logged.
     pub access_log: bool,
+    /// The peers whose `X-Forwarded-*` headers are trusted.
+    pub trusted_proxies: Vec<IpNet>,
+    /// Connections from trusted proxies begin with a PROXY protocol header.
+    pub proxy_protocol: bool,
 }
 
 impl Settings {
@@ -49,11 +54,11 @@ impl Proxy {
     ///
     /// # Errors
     /// If there is no room for threads.
-    pub fn new(settings: Settings, metrics: Metrics, tasks: Tasks) -> Result<Self> {
+    pub fn new(settings: &Settings, metrics: Metrics, tasks: Tasks) -> Result<Self> {
         let own = Certificate::self_signed().map_err(Error::other)?;
         let first = Routing::none(settings.sockets(), own, &metrics);
         let routing = Arc::new(RwLock::new(Arc::new(first)));
-        let workers = Workers::start(&routing, settings.access_log)?;
+        let workers = Workers::start(&routing, settings)?;
         Ok(Proxy { metrics, tasks, routing, workers, ports: BTreeMap::new() })
     }
 
@@ -76,7 +81,7 @@ impl Proxy {
 
     /// Serves what comes in at a listener until the port is dropped.
     pub(crate) fn serve(&self, listener: std::net::TcpListener, socket: Socket) -> Result<Port> {
-        let tls = socket.is_secure.then(|| for_clients(self.routing.clone(), socket)).transpose();
+        let tls = socket.is_secure.then(|| ServerConfigs::new(&self.routing, socket)).transpose();
         Port::open(listener, socket, &self.workers, tls.map_err(Error::other)?, &self.tasks)
     }
 

@@ -35,7 +35,7 @@ pub struct Routing {
     pub running: Vec<Running>,
     /// As the table's owners, and one for requests that are for none.
     counts: Arc<[Counts]>,
-    certificates: Certificates,
+    pub certificates: Certificates,
     /// Where Ingresses are served.
     of_ingresses: Vec<Socket>,
     /// For their hosts that have none.
@@ -95,6 +95,16 @@ impl Routing {
         let first = self.of_ingresses.iter().filter(|socket| self.has_ingresses(**socket));
         let others = self.table.listeners.keys().filter(|socket| !self.has_ingresses(**socket));
         first.chain(others).copied().collect()
+    }
+
+    /// The port at which Ingresses are served over TLS.
+    pub fn https_port(&self) -> Option<u16> {
+        self.of_ingresses.iter().find(|socket| socket.is_secure).map(|socket| socket.port)
+    }
+
+    /// Whether a TLS client that sends this server name is asked for a certificate.
+    pub fn has_client_auth(&self, socket: Socket, server: &str) -> bool {
+        self.has_ingresses(socket) && self.table.has_client_auth(server)
     }
 
     fn has_ingresses(&self, socket: Socket) -> bool {

@@ -1,11 +1,14 @@
 //! What a client's connection answers.
 
+use crate::annotated::{self, Limiter};
 use crate::body::{Answer, Upload};
-use crate::forward::{Failure, forward};
-use crate::headers::{self, Client};
+use crate::client::Client;
+use crate::forward::{Delivery, Failure, forward};
+use crate::headers;
 use crate::listeners::{Entry, Misdirected, Socket};
 use crate::mirror::Mirrors;
 use crate::pool::Pool;
+use crate::proxy::Settings;
 use crate::routing::{Found, Routing, Running, Shared};
 use crate::tunnel;
 use bytes::Bytes;
@@ -15,58 +18,56 @@ use hyper::body::Incoming;
 use rkube_api::gateway::cors;
 use rkube_api::gateway::filter::{Origin, Redirect};
 use rkube_api::ingress::normalized;
+use rustls::pki_types::CertificateDer;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-
-/// The response for a blocked Ingress. Clients are unauthenticated, so it does not name the annotation.
-const BLOCKED: &str =
-    "the Ingress requires access control that this proxy does not support; see `rkubectl why`";
 
 /// What the connections of one thread share.
 pub struct Core {
     pub pool: Arc<Pool>,
     pub mirrors: Mirrors,
     pub routing: Shared,
-    /// Each request is logged.
-    pub has_log: bool,
+    pub limiter: Arc<Limiter>,
+    pub settings: Settings,
 }
 
 /// The other end of a connection.
 pub struct Visitor {
-    core: Arc<Core>,
-    address: IpAddr,
-    shown: HeaderValue,
-    socket: Socket,
+    pub core: Arc<Core>,
+    peer: Client,
+    pub socket: Socket,
     /// The name that it has greeted, if it came by TLS.
-    server: Option<String>,
+    pub server: Option<String>,
+    /// The client's unverified certificates; None if the TLS handshake did not request any.
+    pub client_chain: Option<Vec<CertificateDer<'static>>>,
 }
 
-type Reply = Response<Answer>;
+pub type Reply = Response<Answer>;
 
 impl Visitor {
-    pub fn new(core: Arc<Core>, address: IpAddr, socket: Socket, server: Option<String>) -> Self {
-        let address = address.to_canonical();
-        let shown = HeaderValue::from_str(&address.to_string());
-        let shown = shown.unwrap_or_else(|_| HeaderValue::from_static("unknown"));
-        Visitor { core, address, shown, socket, server }
+    pub fn new(core: Arc<Core>, address: IpAddr, socket: Socket) -> Self {
+        let peer = Client::peer(address, socket.is_secure);
+        Visitor { core, peer, socket, server: None, client_chain: None }
     }
 
     /// Answers a request, whatever comes.
     pub async fn answer(&self, request: Request<Incoming>) -> Reply {
         let began = Instant::now();
         let routing = self.core.routing.read().clone();
-        let asked = self.core.has_log.then(|| {
+        let asked = self.core.settings.access_log.then(|| {
             let host = request.headers().get("host").and_then(|host| host.to_str().ok());
             let host = request.uri().host().or(host).unwrap_or_default().to_owned();
             (request.method().clone(), host, request.uri().path().to_owned())
         });
-        let (owner, reply) = self.route(&routing, request).await;
+        let mut client =
+            self.peer.of_request(request.headers(), &self.core.settings.trusted_proxies);
+        let (owner, reply) = self.route(&routing, &mut client, request).await;
         routing.counts(owner).count(reply.status(), began.elapsed());
         if let Some((method, host, path)) = asked {
             let ingress = owner.and_then(|owner| routing.table.owners().nth(owner));
             let ingress = ingress.map(|(namespace, name)| format!("{namespace}/{name}"));
-            let (client, status) = (self.address, reply.status().as_u16());
+            let (client, status) = (client.ip, reply.status().as_u16());
             let seconds = began.elapsed().as_secs_f64();
             tracing::info!(target: "ingress", %client, %method, host, path, status, seconds, ingress);
         }
@@ -76,6 +77,7 @@ impl Visitor {
     async fn route(
         &self,
         routing: &Arc<Routing>,
+        client: &mut Client,
         request: Request<Incoming>,
     ) -> (Option<usize>, Reply) {
         let refused = |status, why| (None, own(status, why));
@@ -83,12 +85,12 @@ impl Visitor {
             return refused(StatusCode::METHOD_NOT_ALLOWED, "this is no proxy to elsewhere");
         }
         let (mut head, body) = request.into_parts();
-        let host = match headers::host(&head) {
+        client.host = match headers::host(&head) {
             Ok(host) => host,
             Err(why) => return refused(StatusCode::BAD_REQUEST, why),
         };
         let found = {
-            let name = headers::name(host.to_str().unwrap_or_default());
+            let name = headers::name(client.host.to_str().unwrap_or_default());
             routing.find(self.socket, self.server.as_deref(), &name, &head)
         };
         if normalize(&mut head.uri, found.as_ref().map_or(0, Found::path_len)).is_err() {
@@ -97,16 +99,27 @@ impl Visitor {
         match found {
             None => refused(StatusCode::NOT_FOUND, "nothing is served at this host and path"),
             Some(Found::Ingress(route)) => {
-                let Some(backend) = route.backend else {
-                    return (Some(route.ingress), own(StatusCode::SERVICE_UNAVAILABLE, BLOCKED));
+                let Some(backend) = route.backend else { return (Some(route.ingress), *blocked()) };
+                let request = Request::from_parts(head, body);
+                let reply = match route.annotated.map(|index| &routing.table.annotated[index]) {
+                    Some(rule) => {
+                        Box::pin(annotated::serve(self, routing, (route, rule), client, request))
+                            .await
+                    }
+                    None => {
+                        let (running, delivery) =
+                            (&routing.running[backend], &mut Delivery::new(client.ip));
+                        self.pass(running, client, delivery, request, |_, _| Ok(())).await
+                    }
                 };
-                let (running, request) =
-                    (&routing.running[backend], Request::from_parts(head, body));
-                (Some(route.ingress), self.pass(running, host, request, |_, _| Ok(())).await)
+                (Some(route.ingress), reply)
             }
             Some(Found::Gateway(Ok(entry))) => {
                 // Boxed, so that requests to Ingresses don't carry its size.
-                (Some(entry.1.owner), Box::pin(self.follow(routing, entry, host, head, body)).await)
+                (
+                    Some(entry.1.owner),
+                    Box::pin(self.follow(routing, entry, client, head, body)).await,
+                )
             }
             Some(Found::Gateway(Err(Misdirected))) => {
                 refused(StatusCode::MISDIRECTED_REQUEST, "this host needs a connection of its own")
@@ -119,7 +132,7 @@ impl Visitor {
         &self,
         routing: &Arc<Routing>,
         entry: &Entry,
-        host: HeaderValue,
+        client: &Client,
         head: Parts,
         body: Incoming,
     ) -> Reply {
@@ -129,9 +142,9 @@ impl Visitor {
         let mut reply = if grant.is_some() && cors::is_preflight(&head) {
             empty(StatusCode::NO_CONTENT)
         } else if let Some(redirect) = &filters.redirect {
-            self.redirect(redirect, &host, &head.uri, wanted.prefix())
+            self.redirect(redirect, &client.host, &head.uri, wanted.prefix())
         } else {
-            let answer = self.ask_backend(routing, entry, host, Request::from_parts(head, body));
+            let answer = self.ask_backend(routing, entry, client, Request::from_parts(head, body));
             within(target.action.timeout, answer).await
         };
         if let Some(grant) = grant {
@@ -154,7 +167,7 @@ impl Visitor {
         &self,
         routing: &Arc<Routing>,
         (wanted, target): &Entry,
-        host: HeaderValue,
+        client: &Client,
         request: Request<Incoming>,
     ) -> Reply {
         let Some((backend, running)) = routing.choose(target) else {
@@ -167,19 +180,21 @@ impl Visitor {
         };
         let edit = |head: &mut Parts, body: &mut Upload| {
             target.action.filters.edit_request(head, wanted.prefix())?;
-            self.core.mirrors.send(routing, target, self.address, head, body);
+            self.core.mirrors.send(routing, target, client.ip, head, body);
             backend.filters.edit_request(head, wanted.prefix())
         };
-        let mut reply = self.pass(running, host, request, edit).await;
+        let mut reply =
+            self.pass(running, client, &mut Delivery::new(client.ip), request, edit).await;
         backend.filters.edit_response(reply.headers_mut());
         reply
     }
 
     /// `edit` has the last word, so that a client can't undo it by what it names in `Connection`.
-    async fn pass(
+    pub async fn pass(
         &self,
         running: &Running,
-        host: HeaderValue,
+        client: &Client,
+        delivery: &mut Delivery,
         mut request: Request<Incoming>,
         edit: impl FnOnce(&mut Parts, &mut Upload) -> http::Result<()>,
     ) -> Reply {
@@ -189,13 +204,12 @@ impl Visitor {
         let (mut head, body) = request.into_parts();
         let mut upload = Upload::new(body, head.version < Version::HTTP_2);
         let upgrade = headers::upgrade(&head);
-        let client = Client { address: &self.shown, is_secure: self.socket.is_secure, host };
         headers::send_on(&mut head, client, upgrade.clone());
         if edit(&mut head, &mut upload).is_err() {
             return own(StatusCode::URI_TOO_LONG, "the path is too long once it is rewritten");
         }
         let request = Request::from_parts(head, upload);
-        let mut response = match forward(&self.core.pool, running, self.address, request).await {
+        let mut response = match forward(&self.core.pool, running, delivery, request).await {
             Ok(response) => response,
             Err(failure) => return failed(&failure),
         };
@@ -221,6 +235,11 @@ impl Visitor {
 fn normalize(uri: &mut Uri, rule_len: usize) -> http::Result<()> {
     let Some(mut target) = normalized(uri.path(), rule_len) else { return Ok(()) };
     target.extend(uri.query().into_iter().flat_map(|query| ["?", query]));
+    set_target(uri, target)
+}
+
+/// Replaces the path and query of a URI.
+pub fn set_target(uri: &mut Uri, target: String) -> http::Result<()> {
     let mut parts = uri.clone().into_parts();
     parts.path_and_query = Some(target.try_into()?);
     *uri = Uri::from_parts(parts)?;
@@ -238,7 +257,14 @@ async fn within(time: Option<Duration>, answer: impl Future<Output = Reply>) -> 
     }
 }
 
-fn empty(status: StatusCode) -> Reply {
+/// The response for a blocked Ingress. Clients are unauthenticated, so it does not name the annotation.
+pub fn blocked() -> Box<Reply> {
+    let text =
+        "the Ingress requires access control that this proxy does not support; see `rkubectl why`";
+    Box::new(own(StatusCode::SERVICE_UNAVAILABLE, text))
+}
+
+pub fn empty(status: StatusCode) -> Reply {
     let mut reply = Response::new(Answer::Whole(None));
     *reply.status_mut() = status;
     reply
@@ -262,7 +288,7 @@ fn failed(failure: &Failure) -> Reply {
 }
 
 /// A word of the proxy's own.
-fn own(status: StatusCode, text: &str) -> Reply {
+pub fn own(status: StatusCode, text: &str) -> Reply {
     let mut reply = Response::new(Answer::Whole(Some(Bytes::from(format!("{text}\n")))));
     *reply.status_mut() = status;
     let kind = HeaderValue::from_static("text/plain; charset=utf-8");

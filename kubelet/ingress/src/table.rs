@@ -1,14 +1,14 @@
 //! Which Ingress or route, and which Service, a request is for. Pure.
 
 use crate::listeners::{self, Entry, Listeners, Socket, Target};
-use k8s_openapi::api::networking::v1::{Ingress, IngressBackend};
+use crate::rules::AnnotatedRule;
+use k8s_openapi::api::networking::v1::Ingress;
 use rkube_api::gateway::hostname::Specificity;
 use rkube_api::gateway::{self, Gateway, Kind, Objects};
-use rkube_api::ingress::{
-    BlockedPaths, Path, blocked_paths, by_precedence, canonical, name_of, rules, unsupported,
-};
+use rkube_api::ingress::nginx::Options;
+use rkube_api::ingress::{Path, Pattern, canonical};
 use rkube_net::services::Name;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 /// Where requests go, by host and path.
@@ -23,6 +23,13 @@ pub struct Table {
     places: HashMap<Backend, usize>,
     /// Whose routes they are.
     pub ingresses: Vec<Name>,
+    /// The options from each Ingress's annotations.
+    pub(crate) options: Vec<Arc<Options>>,
+    pub(crate) annotated: Vec<AnnotatedRule>,
+    /// The backend that an Ingress's `auth-url` may name, by the index of the Ingress.
+    pub(crate) auth_backends: HashMap<usize, usize>,
+    /// The Secrets with users or with authorities for client certificates.
+    pub auth_secrets: BTreeSet<Name>,
     /// The Secrets with the hosts' certificates; the empty host is for those that are not named.
     pub certificates: BTreeMap<String, Name>,
     /// Those of Gateways.
@@ -40,6 +47,10 @@ pub enum Backend {
     Service(Name, Port),
     /// The same, where HTTP/2 is spoken though the port may not say so.
     Grpc(Name, Port),
+    /// A port of a Service with HTTP/1.1 over TLS.
+    Https(Name, Port),
+    /// A port of a Service with HTTP/2 over TLS.
+    Grpcs(Name, Port),
     /// An object of another kind, which nobody here knows.
     Other,
 }
@@ -62,41 +73,23 @@ pub struct Route {
     pub ingress: usize,
     /// The length of the rule's path in canonical form.
     pub path_len: usize,
+    /// The rule's index among the annotated ones; None if no annotation applies to it.
+    pub annotated: Option<usize>,
 }
 
 /// The paths of one host.
 #[derive(Clone, Debug, Default, PartialEq)]
-struct Paths {
+pub(crate) struct Paths {
     exact: HashMap<String, Route>,
     below: HashMap<String, Route>,
     rest: Option<Route>,
-    /// What blocked Ingresses cover beyond their rules, each with its place in [`Table::ingresses`].
-    blocked: Vec<(BlockedPaths, usize)>,
+    /// The rules that match as regular expressions, the longest first.
+    patterns: Vec<(Pattern, Route)>,
+    /// TLS clients are asked for a certificate.
+    pub has_client_auth: bool,
 }
 
 impl Table {
-    /// Of those Ingresses that are to be served. What two of them ask for, the older one gets.
-    pub fn new<'a>(ingresses: impl IntoIterator<Item = &'a Ingress>) -> Self {
-        let mut table = Table::default();
-        for ingress in by_precedence(ingresses) {
-            let (name, owner) = (name_of(ingress), table.ingresses.len());
-            table.add_certificates(ingress, &name.0);
-            let blocked = unsupported(ingress).blocked;
-            for rule in rules(ingress) {
-                let backend =
-                    blocked.is_none().then(|| table.place(backend(rule.backend, &name.0)));
-                let route = Route { backend, ingress: owner, path_len: rule.path.as_str().len() };
-                table.paths(rule.host).add(rule.path, route);
-            }
-            for (host, paths) in blocked.into_iter().flat_map(|scope| blocked_paths(ingress, scope))
-            {
-                table.paths(host).blocked.push((paths, owner));
-            }
-            table.ingresses.push(name);
-        }
-        table
-    }
-
     /// With the Gateways of our classes and their routes too.
     pub fn with_gateways(mut self, objects: &Objects) -> Self {
         let gateways = gateway::gateways(objects);
@@ -149,14 +142,14 @@ impl Table {
         self.ingresses.iter().chain(&self.routes)
     }
 
-    fn place(&mut self, backend: Backend) -> usize {
+    pub(crate) fn place(&mut self, backend: Backend) -> usize {
         *self.places.entry(backend).or_insert_with_key(|backend| {
             self.backends.push(backend.clone());
             self.backends.len() - 1
         })
     }
 
-    fn add_certificates(&mut self, ingress: &Ingress, namespace: &str) {
+    pub(crate) fn add_certificates(&mut self, ingress: &Ingress, namespace: &str) {
         for tls in ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten()) {
             let Some(secret) = tls.secret_name.as_ref().filter(|name| !name.is_empty()) else {
                 continue;
@@ -169,7 +162,7 @@ impl Table {
         }
     }
 
-    fn paths(&mut self, host: &str) -> &mut Paths {
+    pub(crate) fn paths(&mut self, host: &str) -> &mut Paths {
         match host.strip_prefix("*.") {
             _ if host.is_empty() => &mut self.any,
             Some(domain) => self.wildcards.entry(domain.to_owned()).or_default(),
@@ -191,6 +184,24 @@ impl Table {
         self.near(host).next().map_or(Specificity::Any, |(specificity, _)| specificity)
     }
 
+    /// Whether a rule lists the host by its exact name.
+    pub(crate) fn lists_host(&self, host: &str) -> bool {
+        self.hosts.contains_key(host)
+    }
+
+    /// Whether `spec.tls` of an Ingress covers a host.
+    pub(crate) fn has_certificate(&self, host: &str) -> bool {
+        let wildcard = host.split_once('.').map(|(_, domain)| format!("*.{domain}"));
+        [host, "", wildcard.as_deref().unwrap_or("")]
+            .iter()
+            .any(|name| self.certificates.contains_key(*name))
+    }
+
+    /// Whether TLS clients of a host are asked for a certificate.
+    pub(crate) fn has_client_auth(&self, host: &str) -> bool {
+        self.near(host).any(|(_, paths)| paths.has_client_auth)
+    }
+
     fn near(&self, host: &str) -> impl Iterator<Item = (Specificity, &Paths)> + Clone {
         let exact = self.hosts.get(host).map(|paths| (Specificity::Exact, paths));
         let wildcard = host.split_once('.').and_then(|(_, domain)| {
@@ -201,8 +212,8 @@ impl Table {
 }
 
 impl Paths {
-    /// Whoever came first stays.
-    fn add(&mut self, path: Path, route: Route) {
+    /// Adds a rule, unless its path has one.
+    pub fn add(&mut self, path: Path, route: Route) {
         match path {
             Path::Exact(path) => self.exact.entry(path).or_insert(route),
             Path::Below(path) => self.below.entry(path).or_insert(route),
@@ -210,13 +221,20 @@ impl Paths {
         };
     }
 
+    pub fn add_pattern(&mut self, pattern: Pattern, route: Route) {
+        let at = self.patterns.partition_point(|(other, _)| other.rule_len >= pattern.rule_len);
+        self.patterns.insert(at, (pattern, route));
+    }
+
     fn find(&self, path: &str) -> Option<Route> {
-        let route = self.longest_match(path);
-        let rule_len = route.map(|route| route.path_len);
-        match self.blocked.iter().find(|(paths, _)| paths.overrides(path, rule_len)) {
-            Some(&(_, ingress)) => Some(Route { backend: None, ingress, path_len: 0 }),
-            None => route,
-        }
+        let literal = self.longest_match(path);
+        let literal_len = literal.map(|route| route.path_len);
+        let mut longer =
+            self.patterns.iter().take_while(|(pattern, _)| Some(pattern.rule_len) > literal_len);
+        let matching = |(pattern, route): &(Pattern, Route)| {
+            Some(Route { path_len: pattern.matched_prefix(path)?, ..*route })
+        };
+        longer.find_map(matching).or(literal)
     }
 
     fn longest_match(&self, path: &str) -> Option<Route> {
@@ -232,17 +250,6 @@ impl Paths {
             }
         }
     }
-}
-
-fn backend(backend: &IngressBackend, namespace: &str) -> Backend {
-    let Some(service) = &backend.service else { return Backend::Other };
-    let port = service.port.as_ref();
-    let number = port.and_then(|port| port.number).and_then(|number| number.try_into().ok());
-    let port = match number {
-        Some(number) => Port::Number(number),
-        None => Port::Name(port.and_then(|port| port.name.clone()).unwrap_or_default()),
-    };
-    Backend::Service((namespace.to_owned(), service.name.clone()), port)
 }
 
 #[cfg(test)]
@@ -360,7 +367,7 @@ mod tests {
             (specific, "/admin(/|$)(.*)", &[auth, regex], &["/admin", "/ADMIN/x"], &["/admins"]),
             (prefix, "/a|/b", &[auth, regex], &["/a", "/b/c"], &["/c/b"]),
             (specific, "/(?!open).*", &[auth, regex], &["/x", "/"], &["/admin/public/x"]),
-            (prefix, "/admin", &[("auth-tls-secret", "shop/ca")], &["/", "/admin/public/x"], &[]),
+            (prefix, "/admin", &[("auth-tls-secret", "other/ca")], &["/", "/admin/public/x"], &[]),
         ] {
             let mut rule = rule("h", &[(path, "admin")]);
             rule["http"]["paths"][0]["pathType"] = kind.into();
@@ -377,9 +384,31 @@ mod tests {
     }
 
     #[test]
+    fn the_longest_rule_applies_whether_it_is_an_expression_or_not() {
+        let plain = annotated("i", &rule("h", &[("/", "root"), ("/shop/images/big", "big")]), &[]);
+        let paths = [("/shop(/|$)(.*)", "shop"), ("/shop/[a-z]+/cart$", "cart")];
+        let regex = annotated("ii", &rule("h", &paths), &[("use-regex", "true")]);
+        let range = [("allowlist-source-range", "192.0.2.0/24")];
+        let guarded = annotated("iii", &rule("h", &[("/admin", "admin")]), &range);
+        let canary =
+            annotated("iiii", &rule("h", &[("/admin/x", "canary")]), &[("canary", "true")]);
+        let table = Table::new([&plain, &regex, &guarded, &canary]);
+        for (path, service) in [
+            ("/Shop/x", "shop"),
+            ("/shops", "root"),
+            ("/shop/ann/cart", "cart"),
+            ("/shop/images/big/1", "big"),
+            ("/ADMIN.php", "admin"),
+            ("/admin/x", "admin"),
+        ] {
+            assert_eq!(reached(&table, "h", path), service, "{path}");
+        }
+    }
+
+    #[test]
     fn an_older_canary_does_not_take_the_path_of_a_blocked_ingress() {
         let canary = annotated("i", &rule("h", &[("/", "canary")]), &[("canary", "true")]);
-        let main = annotated("ii", &rule("h", &[("/", "main")]), &[("auth-url", "http://a")]);
+        let main = annotated("ii", &rule("h", &[("/", "main")]), &[("auth-snippet", "x")]);
         assert_eq!(reached(&Table::new([&canary, &main]), "h", "/"), "blocked");
     }
 

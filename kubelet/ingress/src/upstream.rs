@@ -2,7 +2,7 @@
 
 use crate::table::{Backend, Port};
 use rkube_net::nft::Protocol;
-use rkube_net::services::{Endpoint, Services, Speech, Target};
+use rkube_net::services::{Services, Speech, Target};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
@@ -25,7 +25,11 @@ impl Upstream {
     /// the node's own programs.
     pub fn new(services: &Services, backend: &Backend) -> Self {
         let none = Upstream::default();
-        let (Backend::Service(name, port) | Backend::Grpc(name, port)) = backend else {
+        let (Backend::Service(name, port)
+        | Backend::Grpc(name, port)
+        | Backend::Https(name, port)
+        | Backend::Grpcs(name, port)) = backend
+        else {
             return none;
         };
         let Some(service) = services.get(name) else { return none };
@@ -43,7 +47,7 @@ impl Upstream {
             let mut ports = slice.ports.iter().filter(|p| p.protocol == Protocol::Tcp);
             let Some(at) = ports.find(|p| p.name == port.name) else { continue };
             speech = at.speech;
-            for endpoint in slice.endpoints.iter().filter(|e| is_elsewhere(e)) {
+            for endpoint in slice.endpoints.iter().filter(|e| is_elsewhere(e.ip)) {
                 let address = SocketAddr::new(endpoint.ip, at.port);
                 match (endpoint.ready, endpoint.serving) {
                     (true, _) => ready.insert(address),
@@ -52,18 +56,21 @@ impl Upstream {
                 };
             }
         }
-        if speech == Speech::Plain && matches!(backend, Backend::Grpc(..)) {
-            speech = Speech::Http2;
-        }
+        let speech = match backend {
+            Backend::Grpc(..) if speech == Speech::Plain => Speech::Http2,
+            Backend::Https(..) => Speech::TlsHttp1,
+            Backend::Grpcs(..) => Speech::Tls,
+            _ => speech,
+        };
         let endpoints = if ready.is_empty() { ending } else { ready };
         let is_sticky = service.affinity.is_some();
         Upstream { endpoints: endpoints.into_iter().collect(), speech, is_sticky, exists: true }
     }
 }
 
-/// Whoever writes an EndpointSlice must not reach what only the node itself may.
-fn is_elsewhere(endpoint: &Endpoint) -> bool {
-    match endpoint.ip.to_canonical() {
+/// The author of an EndpointSlice or an annotation must not reach the addresses that only the node itself may.
+pub(crate) fn is_elsewhere(ip: IpAddr) -> bool {
+    match ip.to_canonical() {
         IpAddr::V4(ip) => !(ip.is_loopback() || ip.is_link_local() || ip.is_unspecified()),
         IpAddr::V6(ip) => !(ip.is_loopback() || ip.is_unicast_link_local() || ip.is_unspecified()),
     }

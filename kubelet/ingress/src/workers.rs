@@ -1,8 +1,10 @@
 //! The proxy's threads. Each has a runtime and connections to endpoints of its own.
 
+use crate::annotated::Limiter;
 use crate::certificates::for_endpoints;
 use crate::mirror::Mirrors;
 use crate::pool::Pool;
+use crate::proxy::Settings;
 use crate::routing::Shared;
 use crate::service::Core;
 use rkube_process::descriptors;
@@ -42,21 +44,24 @@ pub struct Workers {
 
 impl Workers {
     /// Starts a thread for each core.
-    pub fn start(routing: &Shared, has_log: bool) -> Result<Self> {
+    pub fn start(routing: &Shared, settings: &Settings) -> Result<Self> {
         let tls = for_endpoints();
         let cores = std::thread::available_parallelism().map_or(1, usize::from).min(MOST);
         let end = CancellationToken::new();
-        let mut all = Vec::new();
-        for _ in 0..cores {
+        let (mut all, limiter) = (Vec::new(), Arc::new(Limiter::default()));
+        for index in 0..cores {
             let pool = Arc::new(Pool::new(tls.clone()));
             let (mirrors, routing) = (Mirrors::new(pool.clone()), routing.clone());
-            let core = Arc::new(Core { pool: pool.clone(), mirrors, routing, has_log });
+            let (limiter, settings) = (limiter.clone(), settings.clone());
+            let swept = (index == 0).then(|| limiter.clone());
+            let core = Arc::new(Core { pool: pool.clone(), mirrors, routing, limiter, settings });
             let runtime = Builder::new_current_thread().enable_all().build()?;
             let (connections, ended) = (TaskTracker::new(), end.clone());
             let (handle, open) = (runtime.handle().clone(), connections.clone());
             let work = async move {
                 while ended.run_until_cancelled(tokio::time::sleep(SWEEP)).await.is_some() {
                     pool.sweep();
+                    swept.iter().for_each(|limiter| limiter.sweep());
                 }
                 open.close();
                 let _ = tokio::time::timeout(DRAIN, open.wait()).await;

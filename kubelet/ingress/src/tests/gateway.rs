@@ -45,7 +45,7 @@ async fn serve(table: Table, given: &[(&str, SocketAddr)], certificates: Certifi
         let (name, speech) = match backend {
             Backend::Service((_, name), _) if name != "h2c" => (name, Speech::Plain),
             Backend::Service((_, name), _) | Backend::Grpc((_, name), _) => (name, Speech::Http2),
-            Backend::Other => unreachable!("all are Services"),
+            _ => unreachable!("all are Services"),
         };
         let endpoints = match given.iter().find(|(service, _)| service == name) {
             Some((_, address)) => vec![*address],
@@ -246,8 +246,11 @@ async fn one_port_ends_tls_for_listeners_and_ingresses_and_passes_it_on_for_othe
         - {rules: [{backendRefs: [{name: web, port: 80}]}]}
         - {kind: TLSRoute, rules: [{backendRefs: [{name: db, port: 443}]}]}";
     let secrets = [("a", a.0), ("b", b.0)].map(|(name, key)| (("shop".into(), name.into()), key));
-    let certificates =
-        Certificates { hosts: [("app.example".into(), app.0)].into(), secrets: secrets.into() };
+    let certificates = Certificates {
+        hosts: [("app.example".into(), app.0)].into(),
+        secrets: secrets.into(),
+        ..Certificates::default()
+    };
     let ground = serve(table(listeners, routes), &[("db", behind.https)], certificates).await;
     for (server, host, trust, wanted) in [
         ("a.web", "a.web", &a.1, "web"),

@@ -35,10 +35,14 @@ pub struct Ground {
 
 impl Ground {
     pub fn new() -> Self {
+        Self::with_settings(Settings::default())
+    }
+
+    pub fn with_settings(settings: Settings) -> Self {
         // Free ports stand in for these.
-        let settings = Settings { http_port: 80, https_port: 443, access_log: false };
+        let settings = Settings { http_port: 80, https_port: 443, ..settings };
         let metrics = Metrics::default();
-        let proxy = Proxy::new(settings, metrics.clone(), Tasks::default()).unwrap();
+        let proxy = Proxy::new(&settings, metrics.clone(), Tasks::default()).unwrap();
         let listeners =
             [(); 2].map(|()| PlainListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port"));
         let [http, https] = [0, 1].map(|at: usize| listeners[at].local_addr().unwrap());

@@ -31,7 +31,8 @@ async fn a_request_reaches_its_application_and_is_told_whose_it_is() {
     let answer = say(ground.http, asked).await;
     assert!(answer.contains("HTTP/1.1 200 OK"), "{answer}");
     let wanted = "POST /a?b=c [content-length=5|host=App.example:80|x-forwarded-for=127.0.0.1|\
-        x-forwarded-host=App.example:80|x-forwarded-proto=http|x-real-ip=127.0.0.1] hello";
+        x-forwarded-host=App.example:80|x-forwarded-port=80|x-forwarded-proto=http|\
+        x-real-ip=127.0.0.1] hello";
     assert!(answer.ends_with(wanted), "{answer}");
     let counted = ground.counted();
     let line = r#"rkube_ingress_requests_total{namespace="shop",ingress="app",code="2xx"} 1"#;

@@ -1,5 +1,7 @@
 //! The proxy with real clients and applications, all on this machine's loopback device.
 
+mod annotated;
+mod client_auth;
 mod gateway;
 mod ground;
 mod http1;

@@ -135,6 +135,8 @@ pub enum Speech {
     Http2,
     /// HTTP in TLS.
     Tls,
+    /// HTTP/1.1 in TLS, without an offer of HTTP/2.
+    TlsHttp1,
 }
 
 impl Speech {

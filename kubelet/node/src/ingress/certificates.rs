@@ -1,14 +1,15 @@
-//! The Secrets with certificates, each watched by its name: a node may read those that Ingresses and
-//! Gateways name, and no others.
+//! The Secrets with certificates or for access control, each watched by its name: a node may read only those that
+//! Ingresses and Gateways name.
 
 use k8s_openapi::api::core::v1::Secret;
 use kube::{Api, Client};
 use rkube_api::tls_secret;
-use rkube_ingress::{Certificate, Certificates, Table};
+use rkube_ingress::{Certificate, Certificates, Credentials, Table};
 use rkube_net::services::Name;
 use rkube_process::Tasks;
 use rkube_runtime::ListWatch;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -33,7 +34,10 @@ struct Watched {
     is_read: bool,
     /// It has the type that Gateways ask for; Ingresses take any.
     is_typed: bool,
+    /// A certificate is expected in it.
+    is_for_tls: bool,
     certificate: Option<Certificate>,
+    credentials: Option<Arc<Credentials>>,
     _task: AbortOnDropHandle<()>,
 }
 
@@ -43,18 +47,29 @@ impl Secrets {
         Secrets { client, tasks, watched: BTreeMap::new(), tell, news, changes: 0 }
     }
 
-    /// Watches these and no others.
-    pub fn follow<'a>(&mut self, wanted: impl Iterator<Item = &'a Name>) {
-        let wanted: BTreeSet<&Name> = wanted.collect();
+    /// Watches the Secrets that a table names, and no others.
+    pub fn follow(&mut self, table: &Table) {
+        let for_tls =
+            BTreeSet::from_iter(table.certificates.values().chain(&table.listener_certificates));
+        let wanted: BTreeSet<&Name> = for_tls.iter().copied().chain(&table.auth_secrets).collect();
         self.watched.retain(|name, _| wanted.contains(name));
         for name in wanted {
-            if self.watched.contains_key(name) {
+            let is_for_tls = for_tls.contains(name);
+            if let Some(watched) = self.watched.get_mut(name) {
+                watched.is_for_tls = is_for_tls;
                 continue;
             }
             let (client, tell, secret) = (self.client.clone(), self.tell.clone(), name.clone());
             let watch = move || watch(client.clone(), secret.clone(), tell.clone());
             let _task = self.tasks.spawn("ingress-certificate", watch);
-            let watched = Watched { is_read: false, is_typed: false, certificate: None, _task };
+            let watched = Watched {
+                is_read: false,
+                is_typed: false,
+                is_for_tls,
+                certificate: None,
+                credentials: None,
+                _task,
+            };
             self.watched.insert(name.clone(), watched);
         }
     }
@@ -67,9 +82,11 @@ impl Secrets {
         watched.is_typed =
             secret.as_ref().and_then(|s| s.type_.as_deref()) == Some(tls_secret::TYPE);
         self.changes += 1;
+        watched.credentials = secret.as_ref().map(Credentials::new).map(Arc::new);
         match secret.as_ref().map(Certificate::new) {
             None => watched.certificate = None,
             Some(Ok(certificate)) => watched.certificate = Some(certificate),
+            Some(Err(_)) if !watched.is_for_tls => {}
             // One that served until now is better than none.
             Some(Err(why)) => {
                 let (namespace, name) = name;
@@ -92,7 +109,10 @@ impl Secrets {
             let watched = self.watched.get(secret).filter(|watched| watched.is_typed)?;
             Some((secret.clone(), watched.certificate.clone()?))
         };
+        let for_access =
+            |secret: &Name| Some((secret.clone(), self.watched.get(secret)?.credentials.clone()?));
         Certificates {
+            credentials: table.auth_secrets.iter().filter_map(for_access).collect(),
             hosts: table.certificates.iter().filter_map(of_host).collect(),
             secrets: table.listener_certificates.iter().filter_map(of_listener).collect(),
         }
@@ -106,7 +126,7 @@ async fn watch(client: Client, (namespace, name): Name, tell: mpsc::Sender<News>
         let secret = match secrets.next().await.applied() {
             Ok(secrets) => secrets.into_iter().next(),
             Err(error) => {
-                tracing::warn!(%error, namespace, name, "watching a Secret for TLS");
+                tracing::warn!(%error, namespace, name, "failed to watch a Secret of an Ingress or a Gateway");
                 continue;
             }
         };

@@ -74,6 +74,8 @@ impl Door {
             http_port: args.ingress_http_port,
             https_port: args.ingress_https_port,
             access_log: args.ingress_access_log,
+            trusted_proxies: args.ingress_trusted_proxies.clone(),
+            proxy_protocol: args.ingress_proxy_protocol,
         };
         let recorder = Recorder::alone(client, "ingress", node);
         let (node, tasks) = (node.to_owned(), tasks.clone());
@@ -121,7 +123,7 @@ impl Door {
     }
 
     fn start(&self) -> std::io::Result<Proxy> {
-        Proxy::new(self.settings, self.metrics.clone(), self.tasks.clone())
+        Proxy::new(&self.settings, self.metrics.clone(), self.tasks.clone())
     }
 
     fn users<'a>(&self, socket: Socket, table: &'a Table, around: &Around<'a>) -> Users<'a> {

@@ -10,6 +10,7 @@ use certificates::Secrets;
 use clap::Args;
 use door::{Around, Door};
 use futures::FutureExt;
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kube::{Api, Client, ResourceExt};
@@ -17,13 +18,14 @@ use parking_lot::RwLock;
 use rkube_api::balancer::{SETTINGS, Settings};
 use rkube_api::family::Dual;
 use rkube_api::gateway::{Kind, Objects};
-use rkube_api::ingress::{class_of, is_ours, name_of};
+use rkube_api::ingress::nginx::range;
+use rkube_api::ingress::{Classes, name_of};
 use rkube_ingress::{Metrics, Table};
 use rkube_net::services::{Here, Name, Services};
 use rkube_process::Tasks;
 use rkube_runtime::GatewayWatch;
 use rkube_runtime::list_watch::{Event, ListWatch};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -48,6 +50,12 @@ pub struct IngressArgs {
     /// Log each request to an Ingress or a Gateway
     #[arg(long, env = "RKUBE_INGRESS_ACCESS_LOG")]
     pub ingress_access_log: bool,
+    /// Addresses or CIDRs of the proxies in front of this node, whose X-Forwarded-* headers are trusted
+    #[arg(long, env = "RKUBE_INGRESS_TRUSTED_PROXIES", value_name = "CIDR", value_delimiter = ',', value_parser = range)]
+    pub ingress_trusted_proxies: Vec<IpNet>,
+    /// Require a PROXY protocol header (version 1 or 2) on connections from the trusted proxies
+    #[arg(long, env = "RKUBE_INGRESS_PROXY_PROTOCOL", requires = "ingress_trusted_proxies")]
+    pub ingress_proxy_protocol: bool,
 }
 
 /// What the node knows of Services.
@@ -130,7 +138,7 @@ async fn serve(
         while watches.next(wanted).now_or_never().is_some() {}
         wanted.take_here(&known.here.borrow_and_update());
         let Some(table) = wanted.table() else { continue };
-        secrets.follow(table.certificates.values().chain(&table.listener_certificates));
+        secrets.follow(&table);
         let is_read = secrets.are_read() && wanted.are_listed && wanted.gateways.is_some();
         let waits = !known.services.read().are_complete() || !is_read && begun.elapsed() < PATIENCE;
         if waits && !door.is_open() {
@@ -159,8 +167,8 @@ struct Wanted {
     are_listed: bool,
     /// The objects of the Gateway API; None before they are known.
     gateways: Option<Objects>,
-    /// The classes whose Ingresses nodes serve; None before they are known.
-    classes: Option<BTreeSet<String>>,
+    /// All IngressClasses; None before they are known.
+    classes: Option<Classes>,
     /// Whether this node takes traffic from outside; None before that is known.
     is_entrance: Option<bool>,
     /// The address of all Ingresses, if it is no machine's.
@@ -206,14 +214,12 @@ impl Wanted {
         match event {
             Event::Listed { items, skipped, .. } => {
                 let classes = self.classes.get_or_insert_default();
-                classes.retain(|name| skipped.contains("", name));
-                classes.extend(items.iter().filter(|c| is_ours(c)).map(ResourceExt::name_any));
+                classes.0.retain(|name, _| skipped.contains("", name));
+                items.iter().for_each(|class| classes.insert(class));
             }
-            Event::Applied(class) if is_ours(&class) => {
-                self.classes.get_or_insert_default().insert(class.name_any());
-            }
-            Event::Applied(class) | Event::Deleted(class) => {
-                self.classes.get_or_insert_default().remove(&class.name_any());
+            Event::Applied(class) => self.classes.get_or_insert_default().insert(&class),
+            Event::Deleted(class) => {
+                self.classes.get_or_insert_default().0.remove(&class.name_any());
             }
             Event::Undecodable(_) => {}
             Event::Failed(error) => tracing::warn!(%error, "watching ingressclasses"),
@@ -237,9 +243,7 @@ impl Wanted {
     /// Where requests go, once all is known that decides on it.
     fn table(&mut self) -> Option<Arc<Table>> {
         let (classes, is_entrance) = (self.classes.as_ref()?, self.is_entrance?);
-        let ours = |ingress: &&Ingress| {
-            is_entrance && class_of(ingress).is_some_and(|class| classes.contains(class))
-        };
+        let ours = |ingress: &&Ingress| is_entrance && classes.serve(ingress);
         let make = || {
             let table = Table::new(self.ingresses.values().filter(ours));
             Arc::new(match &self.gateways {
@@ -300,5 +304,7 @@ mod tests {
         wanted.take_here(&here(false));
         wanted.take(Event::Deleted(ingress("c", "mine")));
         assert_eq!(served(&mut wanted).unwrap(), [""; 0]);
+        wanted.take_class(Event::Deleted(class("nginx", "k8s.io/ingress-nginx")));
+        assert_eq!(served(&mut wanted).unwrap(), ["b"], "nginx is served without an IngressClass");
     }
 }

@@ -1,0 +1,119 @@
+//! Source ranges and basic authentication, and how they combine with external authentication.
+
+use super::passwords::Users;
+use super::{Edits, Exchange, Step, reject};
+use crate::client::is_in;
+use http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
+use http::{StatusCode, request::Parts};
+use k8s_openapi::api::core::v1::Secret;
+use rkube_api::ingress::htpasswd;
+use rkube_api::ingress::nginx::BasicAuth;
+use rkube_transport::tls::Verifier;
+use std::sync::Arc;
+
+/// The content of a Secret for access control. A part that the Secret lacks is None.
+#[derive(Debug)]
+pub struct Credentials {
+    user_file: Option<Users>,
+    user_map: Option<Users>,
+    pub(super) authorities: Option<Arc<Verifier>>,
+}
+
+impl Credentials {
+    /// Reads a Secret with users or with `ca.crt`.
+    pub fn new(secret: &Secret) -> Self {
+        let key = |name: &str| secret.data.as_ref()?.get(name);
+        let users = |is_map| htpasswd::users(secret, is_map).ok().map(Users::new);
+        // Revocation lists are not supported, and ignoring one would admit revoked certificates.
+        let bundle = key("ca.crt").filter(|_| key("ca.crl").is_none());
+        let authorities = bundle.and_then(|bundle| Verifier::from_pem(&bundle.0).ok());
+        Credentials { user_file: users(false), user_map: users(true), authorities }
+    }
+}
+
+impl Exchange<'_> {
+    /// A part of a Secret that an Ingress names. Without it, requests get 503.
+    pub(super) fn credentials<T>(
+        &self,
+        ingress: usize,
+        secret: Option<&String>,
+        part: impl FnOnce(&Credentials) -> Option<&T>,
+    ) -> Step<&T> {
+        let name =
+            secret.map(|name| (self.routing.table.ingresses[ingress].0.clone(), name.clone()));
+        let found = name.and_then(|name| part(self.routing.certificates.credentials.get(&name)?));
+        let why = "a Secret for access control is missing or invalid; see `rkubectl why`";
+        found.ok_or_else(|| reject(StatusCode::SERVICE_UNAVAILABLE, why))
+    }
+
+    /// Whether a canary adds nothing to the access control of the rule's own Ingress.
+    pub(super) fn has_same_access(&self, ingress: usize) -> bool {
+        let table = &self.routing.table;
+        let is_neighbor = table.ingresses[ingress].0 == table.ingresses[self.route.ingress].0;
+        is_neighbor && table.options[ingress].access == self.options.access
+    }
+
+    /// Applies the access control of an Ingress.
+    pub(super) async fn check_access(
+        &self,
+        ingress: usize,
+        head: &Parts,
+        edits: &mut Edits,
+    ) -> Step {
+        let access = &self.routing.table.options[ingress].access;
+        let forbidden = || reject(StatusCode::FORBIDDEN, "the client's address is not allowed");
+        if is_in(&access.denied, self.client.ip) {
+            return Err(forbidden());
+        }
+        // The client's values are dropped even if the check that sets them is skipped.
+        let trusted = access.basic.is_enabled.then_some(&AUTHORIZATION).into_iter();
+        edits.request.extend(
+            trusted.chain(&access.external.response_headers).map(|name| (name.clone(), None)),
+        );
+        let authenticates = !self.is_acme_challenge();
+        let mut denial = None;
+        // Returns the result of all checks, once one check decides it.
+        let mut decides = |result: Step| match (result, access.satisfy_any) {
+            (Ok(()), true) => Some(Ok(())),
+            (Err(reply), false) => Some(Err(reply)),
+            (result, _) => {
+                denial = result.err();
+                None
+            }
+        };
+        if let Some(allowed) = &access.allowed
+            && let Some(result) =
+                decides(is_in(allowed, self.client.ip).then_some(()).ok_or_else(forbidden))
+        {
+            return result;
+        }
+        if access.basic.is_enabled
+            && authenticates
+            && let Some(result) = decides(self.check_password(ingress, &access.basic, head).await)
+        {
+            return result;
+        }
+        if let Some(url) = &access.external.url
+            && authenticates
+            && let Some(result) = decides(self.check_externally(ingress, url, head, edits).await)
+        {
+            return result;
+        }
+        denial.map_or(Ok(()), Err)
+    }
+
+    async fn check_password(&self, ingress: usize, basic: &BasicAuth, head: &Parts) -> Step {
+        let users = self.credentials(ingress, basic.secret.as_ref(), |secret| {
+            if basic.is_map { &secret.user_map } else { &secret.user_file }.as_ref()
+        })?;
+        if let Some(authorization) = head.headers.get(AUTHORIZATION)
+            && users.accept(authorization).await
+        {
+            return Ok(());
+        }
+        let mut reply = reject(StatusCode::UNAUTHORIZED, "authentication is required");
+        let challenge = format!("Basic realm=\"{}\"", basic.realm).parse();
+        reply.headers_mut().extend(challenge.map(|challenge| (WWW_AUTHENTICATE, challenge)));
+        Err(reply)
+    }
+}

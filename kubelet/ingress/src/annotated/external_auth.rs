@@ -1,0 +1,148 @@
+//! External authentication: a subrequest without a body, whose status allows or denies the request.
+
+use super::{Edits, Exchange, Step, redirect, reject};
+use crate::body::Upload;
+use crate::connect::connect_by_name;
+use crate::forward::{Delivery, forward};
+use crate::headers;
+use crate::routing::Running;
+use http::header::{CONTENT_LENGTH, HOST, SET_COOKIE, TRANSFER_ENCODING, WWW_AUTHENTICATE};
+use http::{HeaderName, Request, StatusCode, Uri, request::Parts, response};
+use rkube_api::ingress::nginx::{AuthUrl, ExternalAuth, escaped};
+use std::time::Duration;
+
+/// The time that the service has for its response.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+type Error = Box<dyn std::error::Error + Send + Sync>;
+
+impl Exchange<'_> {
+    pub(super) async fn check_externally(
+        &self,
+        ingress: usize,
+        url: &AuthUrl,
+        head: &Parts,
+        edits: &mut Edits,
+    ) -> Step {
+        let auth = &self.routing.table.options[ingress].access.external;
+        let failed = |error: &dyn std::fmt::Display| {
+            let (namespace, name) = &self.routing.table.ingresses[ingress];
+            tracing::warn!(%error, namespace, name, "external authentication of an Ingress failed");
+            reject(StatusCode::INTERNAL_SERVER_ERROR, "the authentication service failed")
+        };
+        let response =
+            tokio::time::timeout(TIMEOUT, self.subrequest(ingress, url, auth, head)).await;
+        let response = response.map_err(|error| failed(&error))?.map_err(|error| failed(&error))?;
+        let all =
+            |name: &HeaderName| Vec::from_iter(response.headers.get_all(name).iter().cloned());
+        let mut reply = match (response.status, self.signin_url(auth)) {
+            (status, _) if status.is_success() => {
+                for name in &auth.response_headers {
+                    edits
+                        .request
+                        .extend(all(name).into_iter().map(|value| (name.clone(), Some(value))));
+                }
+                edits
+                    .cookies
+                    .extend(all(&SET_COOKIE).into_iter().map(|c| (c, auth.always_set_cookie)));
+                return Ok(());
+            }
+            (StatusCode::UNAUTHORIZED, Some(url)) => redirect(StatusCode::FOUND, &url),
+            (StatusCode::UNAUTHORIZED, None) => {
+                reject(response.status, "authentication is required")
+            }
+            (StatusCode::FORBIDDEN, _) => reject(response.status, "access is denied"),
+            (status, _) => return Err(failed(&format!("unexpected status {status}"))),
+        };
+        for name in [WWW_AUTHENTICATE, SET_COOKIE] {
+            all(&name).into_iter().for_each(|value| _ = reply.headers_mut().append(&name, value));
+        }
+        Err(reply)
+    }
+
+    /// The sign-in page, with the request's URL as a parameter unless the annotation has that parameter.
+    fn signin_url(&self, auth: &ExternalAuth) -> Option<String> {
+        let (page, parameter) =
+            (auth.signin.as_ref()?, auth.signin_parameter.as_deref().unwrap_or("rd"));
+        let url = page.expand(&self.variables, &[]);
+        if ['?', '&'].iter().any(|start| page.as_str().contains(&format!("{start}{parameter}="))) {
+            return Some(url);
+        }
+        let separator = if url.contains('?') { '&' } else { '?' };
+        Some(format!("{url}{separator}{parameter}={}", escaped(&self.variables.url())))
+    }
+
+    async fn subrequest(
+        &self,
+        ingress: usize,
+        url: &AuthUrl,
+        auth: &ExternalAuth,
+        original: &Parts,
+    ) -> Result<response::Parts, Error> {
+        let (mut head, ()) = Request::new(()).into_parts();
+        (head.method, head.headers) = (auth.method.clone(), original.headers.clone());
+        head.uri = url.path.expand(&self.variables, &[]).parse()?;
+        headers::send_on(&mut head, self.client, None);
+        let host = url.host.as_deref().unwrap_or(self.variables.host);
+        let request_uri = self.variables.request_uri;
+        let redirect = auth.request_redirect.as_ref().map(|t| t.expand(&self.variables, &[]));
+        let mut set =
+            vec![(HOST, Some(host.parse()?)), (CONTENT_LENGTH, None), (TRANSFER_ENCODING, None)];
+        for (name, value) in [
+            ("x-original-url", self.variables.url().as_str()),
+            ("x-original-uri", request_uri),
+            ("x-original-method", original.method.as_str()),
+            ("x-forwarded-uri", request_uri),
+            ("x-forwarded-method", original.method.as_str()),
+            ("x-auth-request-redirect", redirect.as_deref().unwrap_or(request_uri)),
+        ] {
+            set.push((HeaderName::from_static(name), Some(value.parse()?)));
+        }
+        headers::replace(&mut head.headers, set);
+
+        let backend = self.auth_backend(ingress, url, &mut head.uri)?;
+        let request = Request::from_parts(head, Upload::none());
+        let Some(running) = backend else {
+            let mut sender = connect_by_name(host, url.port, url.is_secure).await?;
+            return Ok(sender
+                .send(request)
+                .await
+                .map_err(|error| error.into_error())?
+                .into_parts()
+                .0);
+        };
+        let mut delivery = Delivery::new(self.client.ip);
+        let response = forward(&self.visitor.core.pool, running, &mut delivery, request).await;
+        Ok(response.map_err(|failure| format!("{failure:?}"))?.into_parts().0)
+    }
+
+    /// The Service that the URL names, or the backend of the Ingress that serves the URL. None for other URLs.
+    fn auth_backend(
+        &self,
+        ingress: usize,
+        url: &AuthUrl,
+        uri: &mut Uri,
+    ) -> Result<Option<&Running>, Error> {
+        let (routing, table) = (self.routing, &self.routing.table);
+        let service = table.auth_backends.get(&ingress).map(|backend| &routing.running[*backend]);
+        if let Some(service) = service.filter(|service| service.upstream.exists) {
+            return Ok(Some(service));
+        }
+        // The request's own host is never resolved, because the client chooses it.
+        let host = url.host.as_deref().unwrap_or(self.variables.host);
+        if url.host.is_some() && !(table.lists_host(host) && [80, 443].contains(&url.port)) {
+            return Ok(None);
+        }
+        let (_, route) = table.find(host, uri.path()).ok_or("no Ingress serves auth-url")?;
+        let options = &*table.options[route.ingress];
+        // Otherwise the protected application could itself return the 200 that admits the client.
+        let backend = route.backend.filter(|_| !options.access.restricts());
+        let backend =
+            backend.ok_or("the Ingress that serves auth-url must not have access control")?;
+        if let Some(rule) = route.annotated.map(|index| &table.annotated[index]) {
+            let exchange = Exchange { route, rule, options, ..*self };
+            *uri = exchange.rewritten(uri).map_err(|_| "failed to rewrite auth-url")?;
+        }
+        Ok(Some(&routing.running[backend]))
+    }
+}

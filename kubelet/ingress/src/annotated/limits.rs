@@ -1,0 +1,128 @@
+//! Rate and concurrency limits for each client address and Ingress, shared by the threads of one node.
+//!
+//! Rates use the generic cell rate algorithm, which is equivalent to nginx's `limit_req` with `nodelay`.
+
+use crate::client::is_in;
+use parking_lot::Mutex;
+use rkube_api::ingress::nginx::Limits;
+use rkube_net::services::Name;
+use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The maximum number of tracked clients. Further clients are rejected until the next sweep frees entries.
+const MAX_CLIENTS: usize = 200_000;
+const DEFAULT_BURST_MULTIPLIER: u32 = 5;
+
+/// The state of all limits.
+#[derive(Default)]
+pub struct Limiter {
+    /// By a keyed hash of the Ingress and the address.
+    clients: Mutex<HashMap<u64, Usage>>,
+    hasher: RandomState,
+}
+
+struct Usage {
+    /// For each rate, the time at which the client's burst is fully available again.
+    drained: [Instant; 2],
+    in_progress: u32,
+}
+
+/// Counts a request as in progress until it is dropped.
+pub struct Permit(Option<(Arc<Limiter>, u64)>);
+
+impl Limiter {
+    /// None if the request exceeds a limit.
+    pub fn admit(
+        self: &Arc<Self>,
+        ingress: &Name,
+        client: IpAddr,
+        limits: &Limits,
+    ) -> Option<Permit> {
+        if (limits.per_second, limits.per_minute, limits.concurrent) == (0, 0, 0)
+            || is_in(&limits.exempt, client)
+        {
+            return Some(Permit(None));
+        }
+        self.admit_at(self.hasher.hash_one((ingress, client)), limits, Instant::now())
+    }
+
+    fn admit_at(self: &Arc<Self>, key: u64, limits: &Limits, now: Instant) -> Option<Permit> {
+        let mut clients = self.clients.lock();
+        if clients.len() >= MAX_CLIENTS && !clients.contains_key(&key) {
+            return None;
+        }
+        let usage = clients.entry(key).or_insert(Usage { drained: [now; 2], in_progress: 0 });
+        let mut drained = usage.drained;
+        for ((rate, seconds), drained) in
+            [(limits.per_second, 1), (limits.per_minute, 60)].into_iter().zip(&mut drained)
+        {
+            let period = Duration::from_secs(seconds);
+            let Some(interval) = period.checked_div(rate) else { continue };
+            let multiplier = limits.burst_multiplier.unwrap_or(DEFAULT_BURST_MULTIPLIER);
+            if drained.saturating_duration_since(now) > period * multiplier {
+                return None;
+            }
+            *drained = now.max(*drained) + interval;
+        }
+        if limits.concurrent > 0 && usage.in_progress >= limits.concurrent {
+            return None;
+        }
+        *usage = Usage { drained, in_progress: usage.in_progress + 1 };
+        Some(Permit(Some((self.clone(), key))))
+    }
+
+    /// Removes the clients that no limit currently affects.
+    pub fn sweep(&self) {
+        let (mut clients, now) = (self.clients.lock(), Instant::now());
+        clients
+            .retain(|_, usage| usage.in_progress > 0 || usage.drained.iter().any(|at| *at > now));
+        clients.shrink_to_fit();
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        if let Some((limiter, key)) = &self.0
+            && let Some(usage) = limiter.clients.lock().get_mut(key)
+        {
+            usage.in_progress -= 1;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_gets_its_burst_and_then_the_rate() {
+        let (limiter, start) = (Arc::new(Limiter::default()), Instant::now());
+        let limits = Limits { per_second: 2, ..Limits::default() };
+        let admitted = |key, millis| {
+            let now = start + Duration::from_millis(millis);
+            (0..100).filter_map(|_| limiter.admit_at(key, &limits, now)).count()
+        };
+        assert_eq!(
+            [admitted(1, 0), admitted(1, 499), admitted(1, 1000), admitted(2, 1000)],
+            [11, 0, 2, 11]
+        );
+        assert_eq!(admitted(1, 60_000), 11);
+    }
+
+    #[test]
+    fn a_finished_request_frees_its_place_and_its_entry() {
+        let (limiter, limits) =
+            (Arc::new(Limiter::default()), Limits { concurrent: 1, ..Limits::default() });
+        let admit = || limiter.admit(&Name::default(), [192, 0, 2, 1].into(), &limits);
+        let first = admit().unwrap();
+        limiter.sweep();
+        assert!(admit().is_none());
+        drop(first);
+        assert!(admit().is_some());
+        limiter.sweep();
+        assert!(limiter.clients.lock().is_empty());
+    }
+}

@@ -1,0 +1,240 @@
+//! Requests for rules with annotations of ingress-nginx.
+//!
+//! The steps are in nginx's order: client certificate, redirects and CORS preflight, limits, access control, and
+//! then the rewrite and the choice of the endpoint. A step that ends the request returns its response as the error.
+
+mod access;
+mod balancing;
+mod client_auth;
+mod cors;
+mod external_auth;
+mod limits;
+mod passwords;
+mod transfer;
+
+pub use access::Credentials;
+pub use limits::Limiter;
+
+use crate::body::Upload;
+use crate::client::Client;
+use crate::forward::Delivery;
+use crate::headers;
+use crate::routing::Routing;
+use crate::rules::AnnotatedRule;
+use crate::service::{Reply, Visitor, blocked, empty, own, set_target};
+use crate::table::Route;
+use http::header::{CONTENT_LENGTH, HOST, LOCATION, SET_COOKIE};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, request::Parts};
+use hyper::body::Incoming;
+use rkube_api::ingress::nginx::{Options, Variables};
+use rkube_api::ingress::{canonical, has_dot_segment};
+use transfer::Progress;
+
+const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
+/// Rules below this path serve ACME's HTTP-01 challenges, which need neither HTTPS nor authentication.
+const ACME_PATH: &str = "/.well-known/acme-challenge/";
+
+/// The result of a step: its value, or the response that ends the request.
+type Step<T = ()> = Result<T, Box<Reply>>;
+
+/// One request with its rule.
+struct Exchange<'a> {
+    visitor: &'a Visitor,
+    routing: &'a Routing,
+    route: Route,
+    rule: &'a AnnotatedRule,
+    options: &'a Options,
+    client: &'a Client,
+    variables: Variables<'a>,
+}
+
+/// The changes that the steps make to the request and the response.
+#[derive(Default)]
+struct Edits {
+    /// Request headers that the proxy sets or, without a value, removes. The client's values are always dropped.
+    request: Vec<(HeaderName, Option<HeaderValue>)>,
+    /// Cookies from an authentication service, with whether a response with an error gets them too.
+    cookies: Vec<(HeaderValue, bool)>,
+}
+
+/// Responds to a request whose route has this annotated rule.
+pub async fn serve(
+    visitor: &Visitor,
+    routing: &Routing,
+    (route, rule): (Route, &AnnotatedRule),
+    client: &Client,
+    request: Request<Incoming>,
+) -> Reply {
+    let (uri, authority) = (request.uri().clone(), client.host.to_str().unwrap_or_default());
+    let variables = Variables {
+        scheme: client.scheme(),
+        host: &headers::name(authority),
+        authority,
+        request_uri: uri.path_and_query().map_or("/", |target| target.as_str()),
+        client: client.ip,
+    };
+    let options = &*routing.table.options[route.ingress];
+    let exchange = Exchange { visitor, routing, route, rule, options, client, variables };
+    let cors = cors::headers(&options.cors, request.headers());
+    let is_preflight = cors.is_some() && request.method() == Method::OPTIONS;
+    let mut reply = exchange.run(request, is_preflight).await.unwrap_or_else(|reply| *reply);
+    cors::apply(&options.cors, cors, reply.headers_mut());
+    reply
+}
+
+impl Exchange<'_> {
+    async fn run(&self, request: Request<Incoming>, is_preflight: bool) -> Step<Reply> {
+        let ((mut head, body), mut edits) = (request.into_parts(), Edits::default());
+        self.check_certificate(&mut edits)?;
+        self.check_redirects(head.uri.path())?;
+        if is_preflight {
+            return Ok(empty(StatusCode::NO_CONTENT));
+        }
+        let name = &self.routing.table.ingresses[self.route.ingress];
+        let permit = self.visitor.core.limiter.admit(name, self.client.ip, &self.options.limits);
+        let permit =
+            permit.ok_or_else(|| reject(StatusCode::SERVICE_UNAVAILABLE, "rate limit exceeded"))?;
+        self.check_size(&head.headers)?;
+        self.check_access(self.route.ingress, &head, &mut edits).await?;
+        let route = self.choose_route(&head.headers);
+        let running = &self.routing.running[route.backend.ok_or_else(blocked)?];
+        if !self.has_same_access(route.ingress) {
+            self.check_access(route.ingress, &head, &mut edits).await?;
+        }
+        head.uri = self.rewritten(&head.uri)?;
+        let templates = [
+            (HOST, &self.options.upstream_host),
+            (FORWARDED_PREFIX, &self.options.forwarded_prefix),
+        ];
+        let path = canonical(self.variables.path_and_query().0);
+        let groups = self.rule.pattern.as_ref().and_then(|pattern| pattern.groups(&path));
+        for (name, template) in templates {
+            let text = template
+                .as_ref()
+                .map(|t| t.expand(&self.variables, groups.as_deref().unwrap_or(&[])));
+            edits.request.extend(text.map(|text| (name, text.parse().ok())));
+        }
+
+        let pinned = self.pinned_endpoint(&head.headers, running);
+        let connect_timeout = self.options.timeouts.connect;
+        let mut delivery =
+            Delivery { endpoint: pinned, connect_timeout, ..Delivery::new(self.client.ip) };
+        let progress = Progress::default();
+        let edit = |head: &mut Parts, body: &mut Upload| {
+            headers::replace(&mut head.headers, edits.request);
+            progress.observe(body, self.options.max_body_size);
+            Ok(())
+        };
+        let reply = self.visitor.pass(
+            running,
+            self.client,
+            &mut delivery,
+            Request::from_parts(head, body),
+            edit,
+        );
+        let mut reply = progress.limit(reply, self.options.timeouts).await?;
+
+        let is_error = reply.status().as_u16() >= 400;
+        let cookies = edits.cookies.into_iter().filter(|(_, always)| *always || !is_error);
+        let affinity = delivery.endpoint.filter(|used| pinned != Some(*used));
+        for cookie in
+            cookies.map(|(cookie, _)| cookie).chain(affinity.and_then(|used| self.cookie(used)))
+        {
+            reply.headers_mut().append(SET_COOKIE, cookie);
+        }
+        Ok(reply.map(|body| transfer::download(body, self.options.timeouts.read, permit)))
+    }
+
+    fn is_acme_challenge(&self) -> bool {
+        self.rule.path.starts_with(ACME_PATH) && self.variables.request_uri.starts_with(ACME_PATH)
+    }
+
+    fn check_redirects(&self, path: &str) -> Step {
+        let redirects = &self.options.redirects;
+        let needs_https = redirects.force_https
+            || redirects.to_https && self.routing.table.has_certificate(self.variables.host);
+        if needs_https && !self.client.is_secure && !self.is_acme_challenge() {
+            return Err(self.redirect_to_https());
+        }
+        let app_root = redirects
+            .app_root
+            .as_ref()
+            .filter(|root| canonical(path) == "/" && root.as_str() != "/");
+        let (target, status) = match (app_root, &redirects.temporary, &redirects.permanent) {
+            (Some(root), ..) => {
+                let Variables { scheme, authority, .. } = self.variables;
+                let root = root.expand(&self.variables, &[]);
+                return Err(redirect(StatusCode::FOUND, &format!("{scheme}://{authority}{root}")));
+            }
+            (_, Some(target), _) => {
+                (target, redirects.temporary_status.unwrap_or(StatusCode::FOUND))
+            }
+            (.., Some(target)) => {
+                (target, redirects.permanent_status.unwrap_or(StatusCode::MOVED_PERMANENTLY))
+            }
+            _ => return Ok(()),
+        };
+        let path = canonical(path);
+        let groups = self.rule.pattern.as_ref().and_then(|pattern| pattern.groups(&path));
+        Err(redirect(status, &target.expand(&self.variables, &groups.unwrap_or_default())))
+    }
+
+    fn redirect_to_https(&self) -> Box<Reply> {
+        // The node's HTTPS port applies only if the client addressed the node's HTTP port, without NAT.
+        let is_direct =
+            self.variables.authority.ends_with(&format!(":{}", self.visitor.socket.port));
+        let port = self.routing.https_port().filter(|port| is_direct && *port != 443);
+        let port = port.map(|port| format!(":{port}")).unwrap_or_default();
+        let Variables { host, request_uri, .. } = self.variables;
+        redirect(StatusCode::PERMANENT_REDIRECT, &format!("https://{host}{port}{request_uri}"))
+    }
+
+    fn check_size(&self, headers: &HeaderMap) -> Step {
+        let length =
+            headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
+        match length.zip(self.options.max_body_size) {
+            Some((length, max)) if u64::gt(&length, &max) => Err(transfer::too_large()),
+            _ => Ok(()),
+        }
+    }
+
+    /// The request's URI after `rewrite-target`.
+    fn rewritten(&self, uri: &Uri) -> Step<Uri> {
+        let path = canonical(uri.path());
+        let groups = self.rule.pattern.as_ref().and_then(|pattern| pattern.groups(&path));
+        let Some((template, groups)) = self.options.rewrite_of(&self.rule.path).zip(groups) else {
+            return Ok(uri.clone());
+        };
+        let mut target = template.expand(&self.variables, &groups);
+        // As in nginx, a target that ends with `?` drops the request's query.
+        if template.as_str().ends_with('?') {
+            target.pop();
+        } else if let Some(query) = uri.query() {
+            target = format!("{target}{}{query}", if target.contains('?') { '&' } else { '?' });
+        }
+        if template.is_url() {
+            return Err(redirect(StatusCode::FOUND, &target));
+        }
+        if !target.starts_with('/') {
+            target.insert(0, '/');
+        }
+        // With the path `/app(.*)` and the target `/static/$1`, a request for `/app../x` would leave `/static`.
+        if has_dot_segment(target.split('?').next().unwrap_or_default()) {
+            return Err(reject(StatusCode::BAD_REQUEST, "the rewritten path has a dot segment"));
+        }
+        let mut uri = uri.clone();
+        set_target(&mut uri, target)
+            .map_err(|_| reject(StatusCode::URI_TOO_LONG, "the rewritten path is too long"))?;
+        Ok(uri)
+    }
+}
+
+fn reject(status: StatusCode, text: &str) -> Box<Reply> {
+    Box::new(own(status, text))
+}
+
+fn redirect(status: StatusCode, location: &str) -> Box<Reply> {
+    let mut reply = empty(status);
+    reply.headers_mut().extend(location.parse().map(|location| (LOCATION, location)));
+    Box::new(reply)
+}
