@@ -71,7 +71,7 @@ fn median(mut times: Vec<f64>) -> f64 {
 /// One pod more, elsewhere and here.
 pub fn one_pod_more() -> Vec<Figure> {
     let pods = "10.42.0.0/24".parse().expect("a range");
-    let place = Place { pods: vec![pods], dns: Vec::new() };
+    let place = Place { pods: vec![pods], ..Place::default() };
     let mut known = cluster(&place);
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let mut kernel = Kernel::default();

@@ -19,6 +19,7 @@ pub const TESTS: &[Test] = &[
     ("every_node_serves_the_demo", demo),
     ("certificates_of_a_ca_and_http2", certificates),
     ("access_control_is_enforced_or_blocks_its_ingress", annotations),
+    ("a_network_policy_has_the_same_effect_at_every_node", policies),
     ("websockets_and_grpc", streams),
     ("a_port_that_is_taken_is_told_and_used_once_it_is_free", taken_port),
     ("an_older_load_balancer_keeps_its_port", older_balancer),
@@ -134,6 +135,47 @@ fn annotations(cluster: &Cluster) {
     );
     assert_eq!(rkubectl(&other).stderr, "", "another controller's Ingress gets no warning");
     rkubectl("delete ingress web other").ok();
+    until_closed(&nodes);
+}
+
+fn policies(cluster: &Cluster) {
+    let namespace = cluster.namespace("ingress-policies");
+    let ns = namespace.name.as_str();
+    cluster.rkubectl(&["-n", ns, "apply", "-f", DEMO, "-f", INGRESS]).ok();
+    cluster.rkubectl(&["-n", ns, "scale", "deploy/web", "--replicas=1"]).ok();
+    let nodes = nodes(cluster);
+    let until_status = |expected: &str| {
+        let has_status = |node: &String| {
+            curl(&["-w", "%{http_code}", &format!("http://{node}/")]).stdout.ends_with(expected)
+        };
+        eventually(expected, 90, || {
+            let all = std::thread::scope(|scope| {
+                let requests =
+                    Vec::from_iter(nodes.iter().map(|node| scope.spawn(|| has_status(node))));
+                requests.into_iter().all(|request| request.join().unwrap())
+            });
+            all.then_some(())
+        });
+    };
+    let allow = |peer: &str| {
+        let spec = format!("{{podSelector: {{}}, ingress: [{{from: [{peer}]}}]}}");
+        let kind = "apiVersion: networking.k8s.io/v1\nkind: NetworkPolicy";
+        cluster.apply(&format!("{kind}\nmetadata: {{name: only, namespace: {ns}}}\nspec: {spec}"));
+        cluster.rkubectl(&["-n", ns, "why", "ingress/web"]).ok()
+    };
+    until_status("200");
+    let by_name =
+        "{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: ingress-nginx}}}";
+    let home = cluster.get(&["-n", ns, "pods"], "{.items[*].status.hostIP}");
+    let by_address = home.split(' ').map(|ip| format!("{{ipBlock: {{cidr: {ip}/32}}}}"));
+    for peer in [by_name, &Vec::from_iter(by_address).join(", ")] {
+        let why = allow("{podSelector: {}}");
+        assert!(why.contains("NetworkPolicy only does not admit the proxy"), "{why}");
+        until_status("502");
+        assert!(allow(peer).contains("NetworkPolicy only has a rule for the proxy"));
+        until_status("200");
+    }
+    cluster.rkubectl(&["-n", ns, "delete", "ingress,networkpolicy", "--all"]).ok();
     until_closed(&nodes);
 }
 

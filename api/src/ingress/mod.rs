@@ -3,6 +3,7 @@
 
 pub mod annotations;
 pub mod htpasswd;
+pub mod identity;
 pub mod nginx;
 mod path;
 mod pattern;

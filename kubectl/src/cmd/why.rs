@@ -8,7 +8,7 @@ use crate::resource::{self, Info, TargetFlags};
 use crate::why::ingress::Entrance;
 use crate::why::{Evidence, chain, gateway, pod};
 use rkube_api::gateway::{GROUP, parent_gateway};
-use rkube_api::ingress::Annotations;
+use rkube_api::ingress::{Annotations, identity};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -46,6 +46,12 @@ pub async fn run(ctx: &Context, args: &WhyArgs) -> Result<()> {
         let Some((_, evidence)) = &mut gathered else { continue };
         if info.object["kind"] == "Ingress" || gateway::concerns(&info.object) {
             evidence.entrance = entrance(ctx, &info.object).await?;
+            for name in identity::NAMESPACES.into_iter().filter(|_| !evidence.policies.is_empty()) {
+                let namespace =
+                    named(ctx, &format!("/api/v1/namespaces/{name}")).await?.unwrap_or_default();
+                let labels = serde_json::from_value(namespace["metadata"]["labels"].clone());
+                evidence.entrance.namespaces.extend(labels.map(|labels| (name.to_owned(), labels)));
+            }
         }
         if i > 0 {
             ctx.io.line("");
@@ -113,6 +119,7 @@ async fn entrance(ctx: &Context, object: &Value) -> Result<Entrance> {
         secrets.extend(named(ctx, &path).await?.map(|secret| (name.to_owned(), secret)));
     }
     Ok(Entrance {
+        namespaces: BTreeMap::new(),
         services,
         slices: items(ctx, &slices).await?.unwrap_or_default(),
         classes: items(ctx, &format!("{networking}/ingressclasses")).await?,

@@ -1,7 +1,7 @@
 //! Why an Ingress doesn't lead where it should: its class, its annotations, the Services behind it, its
 //! certificates, and what others have taken.
 
-use super::{Evidence, Finding, chain, counted, shown, warnings};
+use super::{Evidence, Finding, chain, counted, policy, shown, warnings};
 use crate::describe::{list, text};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use jiff::Timestamp;
@@ -32,6 +32,8 @@ pub struct Entrance {
     pub secrets: BTreeMap<String, Value>,
     /// The Gateways that a route names, by namespace and name; likewise.
     pub gateways: BTreeMap<(String, String), Value>,
+    /// The labels of the namespaces that NetworkPolicies may select the proxy by.
+    pub namespaces: BTreeMap<String, BTreeMap<String, String>>,
     /// Now.
     pub now: Timestamp,
 }
@@ -133,6 +135,7 @@ pub(super) fn backend(backend: &IngressBackend, from: &str, evidence: &Evidence)
         0 => format!("service/{name} port {asked}: it has no endpoints"),
         _ => format!("service/{name} port {asked}: {ready} of {} ready", counted(all, "endpoint")),
     });
+    finding.below.extend(policy::of_proxy(service, port, evidence));
     if ready == 0 {
         finding.below.push(chain(service, evidence));
     }
@@ -372,6 +375,7 @@ mod tests {
                     {"addresses": ["10.42.0.3"], "conditions": {"ready": false}}],
             })],
             gateways: BTreeMap::new(),
+            namespaces: BTreeMap::new(),
             classes: Some(vec![
                 json!({"metadata": {"name": "rkube"}, "spec": {"controller": CONTROLLER}}),
             ]),

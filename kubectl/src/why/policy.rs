@@ -2,20 +2,85 @@
 
 use super::{Evidence, Finding};
 use crate::describe::{list, text};
+use rkube_api::ingress::identity;
 use rkube_api::selector::LabelSelector;
 use serde_json::Value;
+use std::collections::BTreeMap;
 
-/// The policies that isolate a pod, for each direction.
-pub fn isolation(pod: &Value, evidence: &Evidence) -> Vec<Finding> {
-    // They leave pods on the node's own network alone.
-    if pod["spec"]["hostNetwork"] == true {
-        return Vec::new();
-    }
+fn selecting<'a>(pod: &Value, evidence: &'a Evidence) -> Vec<&'a Value> {
     let selects = |policy: &&Value| {
         let selector = LabelSelector::from_value(&policy["spec"]["podSelector"]);
         selector.is_ok_and(|selector| selector.matches(&pod["metadata"]["labels"]))
     };
-    let selecting: Vec<&Value> = evidence.policies.iter().filter(selects).collect();
+    // Policies do not apply to pods on the node's network.
+    evidence
+        .policies
+        .iter()
+        .filter(selects)
+        .filter(|_| pod["spec"]["hostNetwork"] != true)
+        .collect()
+}
+
+/// Whether the policies of a Service's pods admit the Ingress proxy at a port of the Service; None if no policy applies.
+pub fn of_proxy(service: &Value, port: &Value, evidence: &Evidence) -> Option<Finding> {
+    let selector = service["spec"]["selector"].as_object().filter(|labels| !labels.is_empty())?;
+    let is_behind = |object: &&Value| {
+        object["kind"] == "Pod"
+            && selector.iter().all(|(key, value)| object["metadata"]["labels"][key] == *value)
+    };
+    let mut policies = selecting(evidence.objects.iter().find(is_behind)?, evidence);
+    policies
+        .retain(|policy| list(&policy["spec"]["policyTypes"]).iter().any(|way| way == "Ingress"));
+    let admitting = policies.iter().find(|policy| {
+        let any = |all: &Value, is: &dyn Fn(&Value) -> bool| {
+            list(all).is_empty() || list(all).iter().any(is)
+        };
+        list(&policy["spec"]["ingress"]).iter().any(|rule| {
+            any(&rule["from"], &|peer| may_be_proxy(peer, policy, evidence))
+                && any(&rule["ports"], &|allowed| may_be_port(allowed, &port["targetPort"]))
+        })
+    });
+    let names =
+        Vec::from_iter(policies.iter().map(|policy| text(&policy["metadata"]["name"]))).join(", ");
+    let text = match admitting {
+        _ if policies.is_empty() => return None,
+        Some(policy) => {
+            format!("NetworkPolicy {} has a rule for the proxy", text(&policy["metadata"]["name"]))
+        }
+        None => format!(
+            "requests get 502, because NetworkPolicy {names} does not admit the proxy at port {}: allow the pods \
+             app.kubernetes.io/name=rkube-ingress of the namespace kube-system",
+            port["targetPort"]
+        ),
+    };
+    Some(Finding::new(text))
+}
+
+/// An `ipBlock` admits the proxy if it has the address of the pod's node, which is not checked here.
+fn may_be_proxy(peer: &Value, policy: &Value, evidence: &Evidence) -> bool {
+    let selector =
+        |field: &str| peer.get(field).and_then(|value| LabelSelector::from_value(value).ok());
+    let (pods, namespaces) = (selector("podSelector"), selector("namespaceSelector"));
+    let selects = |name: &str, labels: &BTreeMap<String, String>| {
+        namespaces
+            .as_ref()
+            .map_or(policy["metadata"]["namespace"] == name, |all| all.matches(labels))
+    };
+    let pods = pods.unwrap_or_else(LabelSelector::everything);
+    peer["ipBlock"].is_object()
+        || identity::is_selected(&pods, selects, &evidence.entrance.namespaces)
+}
+
+/// Only numbers are compared, because a port can have a name on one side and a number on the other.
+fn may_be_port(allowed: &Value, target: &Value) -> bool {
+    let range =
+        allowed["port"].as_u64().map(|first| first..=allowed["endPort"].as_u64().unwrap_or(first));
+    range.zip(target.as_u64()).is_none_or(|(range, target)| range.contains(&target))
+}
+
+/// The policies that isolate a pod, for each direction.
+pub fn isolation(pod: &Value, evidence: &Evidence) -> Vec<Finding> {
+    let selecting = selecting(pod, evidence);
     let directions = [("Ingress", "it is sent"), ("Egress", "it sends")];
     let findings = directions.into_iter().filter_map(|(way, what)| {
         let types = |policy: &Value| list(&policy["spec"]["policyTypes"]).iter().any(|t| t == way);

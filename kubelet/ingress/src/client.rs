@@ -161,7 +161,9 @@ mod tests {
             ("10.0.0.1", "192.0.2.1, unknown", "10.0.0.1", "10.0.0.1"),
         ] {
             let headers = [(FORWARDED_FOR, claimed), (FORWARDED_PROTO, "https")];
-            let headers = HeaderMap::from_iter(headers.map(|(name, v)| (name, HeaderValue::from_bytes(v.as_bytes()).unwrap())));
+            let headers = HeaderMap::from_iter(
+                headers.map(|(name, v)| (name, HeaderValue::from_bytes(v.as_bytes()).unwrap())),
+            );
             let found = Client::peer(peer.parse().unwrap(), false).of_request(&headers, &trusted);
             assert_eq!(
                 (found.ip.to_string().as_str(), found.forwarded_for.to_str().unwrap()),

@@ -8,21 +8,26 @@ use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::client::conn::{TrySendError, http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use nix::sys::socket::{setsockopt, sockopt};
+use rkube_net::policy::kernel::PROXY_MARK;
 use rkube_net::services::Speech;
 use rkube_process::tcp;
 use rkube_transport::tls::{self, Verifier};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use std::io::{Error, Result};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio_rustls::TlsConnector;
 
 /// The default time for a connection with its TLS handshake. The kernel repeats a SYN after one second.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time in which an endpoint's kernel must acknowledge a request, so that a request to a dead node is retried early.
+/// Bulk connections have no such timeout, because it also expires while a live application does not read.
+const USER_TIMEOUT_MILLIS: u32 = 10_000;
 /// The maximum number of headers in a response over HTTP/1.
 const MAX_RESPONSE_HEADERS: usize = 1000;
 
@@ -60,12 +65,16 @@ impl Sender {
 
 /// Connects to an endpoint.
 pub async fn connect(
-    (address, speech): Place,
+    Place { endpoint: address, speech, is_bulk }: Place,
+    source: Option<IpAddr>,
     tls: &Arc<ClientConfig>,
     timeout: Duration,
 ) -> Result<Sender> {
     let handshake = async {
-        let stream = open(address, timeout).await?;
+        let stream = open(address, source, timeout).await?;
+        if !is_bulk {
+            setsockopt(&stream, sockopt::TcpUserTimeout, &USER_TIMEOUT_MILLIS)?;
+        }
         let protocols: &[&str] = match speech {
             Speech::Plain => return one_by_one(stream).await,
             Speech::Http2 => return many(stream).await,
@@ -90,7 +99,7 @@ pub async fn connect_by_name(host: &str, port: u16, is_secure: bool) -> Result<S
     let host = host.trim_matches(['[', ']']);
     let mut stream = Err(Error::other(format!("{host} has only loopback or link-local addresses")));
     for address in tokio::net::lookup_host((host, port)).await?.filter(|a| is_elsewhere(a.ip())) {
-        stream = open(address, CONNECT_TIMEOUT).await;
+        stream = open(address, None, CONNECT_TIMEOUT).await;
         if stream.is_ok() {
             break;
         }
@@ -102,10 +111,20 @@ pub async fn connect_by_name(host: &str, port: u16, is_secure: bool) -> Result<S
     one_by_one(TlsConnector::from(TLS.clone()).connect(name, stream?).await?).await
 }
 
-/// Opens a TCP connection. It has no `TCP_USER_TIMEOUT`, which would also close the connection to a live
-/// application that does not read.
-pub async fn open(address: SocketAddr, timeout: Duration) -> Result<TcpStream> {
-    let stream = tokio::time::timeout(timeout, TcpStream::connect(address)).await??;
+/// Opens a TCP connection, from `source` if the endpoint is a pod.
+pub async fn open(
+    address: SocketAddr,
+    source: Option<IpAddr>,
+    timeout: Duration,
+) -> Result<TcpStream> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    if let Some(source) = source {
+        setsockopt(&socket, sockopt::Mark, &PROXY_MARK)?;
+        // Otherwise all endpoints would share one range of ephemeral ports.
+        setsockopt(&socket, sockopt::IpBindAddressNoPort, &true)?;
+        socket.bind((source, 0).into())?;
+    }
+    let stream = tokio::time::timeout(timeout, socket.connect(address)).await??;
     tcp::configure(&stream, tcp::OUTBOUND_IDLE_SECONDS);
     Ok(stream)
 }

@@ -3,7 +3,7 @@
 use crate::body::{Answer, Upload};
 use crate::connect::{CONNECT_TIMEOUT, connect, open};
 use crate::headers::is_idempotent;
-use crate::pool::{Lease, Pool};
+use crate::pool::{Lease, Place, Pool};
 use crate::routing::Running;
 use http::Request;
 use http::header::UPGRADE;
@@ -26,6 +26,9 @@ const TRIES: usize = 4;
 /// An answer up to this length is read whole before the client gets any of it, so that it can be asked for again
 /// if the endpoint ends in the midst of it.
 const SHORT: u64 = 64 << 10;
+
+/// The size of a request body that fits into the receive buffer of any endpoint, in bytes.
+const MAX_SMALL_BODY: u64 = 16 << 10;
 
 /// Why there is no answer.
 #[derive(Debug)]
@@ -63,22 +66,30 @@ pub async fn forward(
     let mut failed: Vec<SocketAddr> = Vec::new();
     let mut why = Failure::Nobody;
     let preferred = delivery.endpoint.take().filter(|endpoint| !pool.avoids(endpoint));
+    let is_upgrade = request.headers().contains_key(UPGRADE);
+    let is_bulk =
+        is_upgrade || request.body().size_hint().upper().is_none_or(|size| size > MAX_SMALL_BODY);
     let speech = match running.upstream.speech {
         // HTTP/2 has no `Upgrade`.
-        Speech::Tls if request.headers().contains_key(UPGRADE) => Speech::TlsHttp1,
+        Speech::Tls if is_upgrade => Speech::TlsHttp1,
         speech => speech,
     };
     for _ in 0..TRIES {
         let any = || choose(running, delivery.client, &failed, |e| pool.avoids(e));
         let Some(endpoint) = preferred.filter(|e| !failed.contains(e)).or_else(any) else { break };
-        let place = (endpoint, speech);
+        let place = Place { endpoint, speech, is_bulk };
         let kept = pool.take(place);
         let is_new = kept.is_none();
         let mut sender = match kept {
             Some(sender) => sender,
             None => {
-                match connect(place, &pool.tls, delivery.connect_timeout.unwrap_or(CONNECT_TIMEOUT))
-                    .await
+                match connect(
+                    place,
+                    running.upstream.source(endpoint),
+                    &pool.tls,
+                    delivery.connect_timeout.unwrap_or(CONNECT_TIMEOUT),
+                )
+                .await
                 {
                     Ok(sender) => sender,
                     Err(error) => {
@@ -122,7 +133,7 @@ pub async fn dial(pool: &Pool, running: &Running, client: IpAddr) -> io::Result<
     let (mut failed, mut why) = (Vec::new(), io::Error::other("no endpoint is ready"));
     for _ in 0..TRIES {
         let Some(endpoint) = choose(running, client, &failed, |e| pool.avoids(e)) else { break };
-        match open(endpoint, CONNECT_TIMEOUT).await {
+        match open(endpoint, running.upstream.source(endpoint), CONNECT_TIMEOUT).await {
             Ok(stream) => return Ok(stream),
             Err(error) => why = error,
         }

@@ -18,8 +18,14 @@ const MOST: usize = 256;
 /// How long others are preferred to an endpoint that took no connection.
 const AWAY: Duration = Duration::from_secs(10);
 
-/// An endpoint, and what is spoken there.
-pub type Place = (SocketAddr, Speech);
+/// The properties of a connection. Requests share a connection only if all are equal.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Place {
+    pub endpoint: SocketAddr,
+    pub speech: Speech,
+    /// The request may not fit into the endpoint's receive buffer: it has a large body or is an upgrade.
+    pub is_bulk: bool,
+}
 
 /// A connection that carries one request at a time, and since when nobody uses it.
 type Idle = (Instant, http1::SendRequest<Upload>);

@@ -1,6 +1,7 @@
 //! Which endpoints answer for a port of a Service. Pure.
 
 use crate::table::{Backend, Port};
+use ipnet::IpNet;
 use rkube_net::nft::Protocol;
 use rkube_net::services::{Services, Speech, Target};
 use std::collections::BTreeSet;
@@ -17,6 +18,8 @@ pub struct Upstream {
     pub is_sticky: bool,
     /// There is such a port of such a Service, with endpoints or without.
     pub exists: bool,
+    /// The source address for connections to the endpoints in each range, by which NetworkPolicies identify the proxy.
+    pub sources: Vec<(IpNet, IpAddr)>,
 }
 
 impl Upstream {
@@ -64,7 +67,21 @@ impl Upstream {
         };
         let endpoints = if ready.is_empty() { ending } else { ready };
         let is_sticky = service.affinity.is_some();
-        Upstream { endpoints: endpoints.into_iter().collect(), speech, is_sticky, exists: true }
+        Upstream {
+            endpoints: endpoints.into_iter().collect(),
+            speech,
+            is_sticky,
+            exists: true,
+            ..none
+        }
+    }
+
+    /// The source address for a connection to an endpoint; None if the endpoint is not a pod.
+    pub(crate) fn source(&self, endpoint: SocketAddr) -> Option<IpAddr> {
+        self.sources
+            .iter()
+            .find(|(pods, _)| pods.contains(&endpoint.ip()))
+            .map(|(_, source)| *source)
     }
 }
 
@@ -139,6 +156,7 @@ mod tests {
                 speech: Speech::Http2,
                 is_sticky: true,
                 exists: true,
+                sources: Vec::new(),
             };
             let sticky = spec(json!({"sessionAffinity": "ClientIP", "clusterIP": "None"}));
             assert_eq!(upstream(&sticky, port, &endpoints), wanted);

@@ -7,7 +7,7 @@ use crate::command::{NetError, add_address, ip_batch, ip_json, ip_routes, run, s
 use crate::devices::{BRIDGE, PODS, addresses};
 use crate::route_notices::PROTO;
 use ipnet::IpNet;
-use rkube_api::family::{Dual, Family};
+use rkube_api::family::{Dual, Family, nth};
 use serde_json::Value;
 use std::net::IpAddr;
 
@@ -17,6 +17,13 @@ const LAST: &str = "metric 4096";
 /// The address of a node among its pods: the first one of their range, which no pod gets.
 pub fn own_address(pod_cidr: IpNet) -> IpAddr {
     pod_cidr.network()
+}
+
+/// The default gateway of a node's pods, which the address allocator reserves. The node's Ingress proxy connects to
+/// pods from this address. Other traffic to other nodes never has it as its source, so NetworkPolicies can identify the
+/// proxy by it.
+pub fn gateway(pod_cidr: IpNet) -> IpAddr {
+    nth(pod_cidr, 1)
 }
 
 /// Readies the node for pods with addresses of these ranges. What is there already stays as it is.
@@ -32,8 +39,9 @@ pub async fn set_up(pod_cidrs: Dual<IpNet>) -> Result<(), NetError> {
     }
     let ready = |range| {
         format!(
-            "route replace unreachable {range} proto {PROTO} {LAST}\n{}",
-            add_address(own_address(range), "lo")
+            "route replace unreachable {range} proto {PROTO} {LAST}\n{}{}",
+            add_address(own_address(range), "lo"),
+            add_address(gateway(range), "lo")
         )
     };
     ip_batch(&pod_cidrs.iter().map(ready).collect::<String>()).await?;
@@ -82,9 +90,11 @@ async fn ranges() -> Result<Vec<IpNet>, NetError> {
 }
 
 async fn remove_range(range: IpNet) -> Result<(), NetError> {
-    let own = IpNet::from(own_address(range)).to_string();
-    // An agent of an earlier version gave the node none.
-    let _ = run("ip", &["addr", "delete", &own, "dev", "lo"], "").await;
+    for address in [own_address(range), gateway(range)] {
+        // An agent of an earlier version added neither.
+        let _ = run("ip", &["addr", "delete", &IpNet::from(address).to_string(), "dev", "lo"], "")
+            .await;
+    }
     ip_batch(&format!("route delete unreachable {range} proto {PROTO} {LAST}\n")).await
 }
 

@@ -223,6 +223,7 @@ impl Node {
             pods: pods.clone(),
             own_range: watch::Sender::default(),
             here: watch::Sender::default(),
+            proxies: watch::Sender::default(),
             paths: watch::Sender::default(),
         };
         let runtime = Arc::new(rkube_cri::Containerd::new(&config.container_runtime_endpoint));
@@ -245,8 +246,7 @@ impl Node {
         };
         let keep_network = || async { match network.follow(client.clone()).await {} };
         let keep_policies = || async {
-            let (range, dns) = (network.own_range.subscribe(), membership.cluster_dns);
-            match policies::follow(client.clone(), range, dns, &pods).await {}
+            match policies::follow(client.clone(), &network, membership.cluster_dns).await {}
         };
         let keep_passage = || async { match network.keep_passage(membership.cluster_dns).await {} };
         let check_network = || async {

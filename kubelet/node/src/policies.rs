@@ -4,13 +4,12 @@
 //! Rules are written only from complete lists, so a restart keeps those of the kernel until it knows
 //! better.
 
+use crate::network::NodeNetwork;
 use crate::pod_network::Pods;
 use futures::FutureExt;
-use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::{Api, Client, Resource};
-use rkube_api::family::Dual;
 use rkube_net::notices::Guard;
 use rkube_net::policy::kernel::{Place, TABLE};
 use rkube_net::policy::{Kernel, Name, PodPeer, Policies, objects};
@@ -24,19 +23,18 @@ use tokio::sync::watch;
 /// How long after a failure the rules are tried again, if there is no news before.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// Keeps the rules for the pods of this node. `range` is theirs, once it is known; `dns` is where the node
-/// serves cluster DNS.
-pub async fn follow(
-    client: Client,
-    mut range: watch::Receiver<Option<Dual<IpNet>>>,
-    dns: IpAddr,
-    pods: &Pods,
-) -> Infallible {
+/// Keeps the rules for the pods of this node. `dns` is where the node serves cluster DNS.
+pub async fn follow(client: Client, network: &NodeNetwork, dns: IpAddr) -> Infallible {
+    let mut range = network.own_range.subscribe();
     loop {
         let known = range.wait_for(Option::is_some).await.map(|range| *range);
         let Ok(Some(own)) = known else { std::future::pending().await };
-        let place = Place { pods: own.iter().collect(), dns: vec![dns] };
-        let mut node = Node::new(client.clone(), place, pods);
+        let place = Place {
+            pods: own.iter().collect(),
+            dns: vec![dns],
+            node: network.ips.iter().collect(),
+        };
+        let mut node = Node::new(client.clone(), place, network);
         tokio::select! {
             never = node.follow() => match never {},
             // The node has another range: all begins anew.
@@ -71,6 +69,7 @@ enum News {
     Namespace(Box<Event<Namespace>>),
     Pod(Box<Event<PodPeer>>),
     Started,
+    Proxies,
     TableLost,
 }
 
@@ -78,6 +77,7 @@ struct Node<'a> {
     client: Client,
     place: Place,
     started: &'a Pods,
+    proxies: watch::Receiver<Vec<IpAddr>>,
     watched: ListWatch<NetworkPolicy>,
     /// Policies were listed.
     is_told: bool,
@@ -89,13 +89,14 @@ struct Node<'a> {
 }
 
 impl<'a> Node<'a> {
-    fn new(client: Client, place: Place, started: &'a Pods) -> Self {
+    fn new(client: Client, place: Place, network: &'a NodeNetwork) -> Self {
         Node {
             watched: ListWatch::new(Api::all(client.clone())),
             known: Policies::new(place.clone()),
             client,
             place,
-            started,
+            started: &network.pods,
+            proxies: network.proxies.subscribe(),
             is_told: false,
             others: None,
             kernel: Kernel::default(),
@@ -135,6 +136,7 @@ impl<'a> Node<'a> {
             event = self.watched.next() => News::Policy(Box::new(event)),
             event = others.namespaces.next() => News::Namespace(Box::new(event)),
             event = others.pods.next() => News::Pod(Box::new(event)),
+            Ok(()) = self.proxies.changed() => News::Proxies,
             () = others.guard.lost() => News::TableLost,
             () = started => News::Started,
         }
@@ -142,7 +144,7 @@ impl<'a> Node<'a> {
 
     fn take(&mut self, news: News) {
         match news {
-            News::Started => {}
+            News::Started | News::Proxies => {}
             News::TableLost => self.kernel.forget(),
             News::Policy(event) => self.take_policy(*event),
             News::Namespace(event) => self.take_namespace(*event),
@@ -245,6 +247,7 @@ impl<'a> Node<'a> {
         self.may_have_table = true;
         let others = self.others.get_or_insert_with(|| Others::new(&self.client));
         if others.has_namespaces && others.has_pods {
+            self.known.set_proxies(&self.proxies.borrow_and_update());
             self.known.set_started(&started);
             self.kernel.sync(&self.place, self.known.table()).await?;
             self.started.hold(at);

@@ -52,7 +52,12 @@ async fn serve(table: Table, given: &[(&str, SocketAddr)], certificates: Certifi
             None if name == "idle" => Vec::new(),
             None => vec![named(name.clone().leak()).await],
         };
-        upstreams.push(Upstream { endpoints, speech, is_sticky: false, exists: name != "none" });
+        upstreams.push(Upstream {
+            endpoints,
+            speech,
+            exists: name != "none",
+            ..Upstream::default()
+        });
     }
     let ground = Ground::new();
     ground.proxy.show(Arc::new(table), upstreams, certificates);

@@ -66,7 +66,7 @@ impl Ground {
         certificates: HashMap<String, Certificate>,
     ) {
         let upstream =
-            Upstream { endpoints: endpoints.to_vec(), speech, is_sticky: false, exists: true };
+            Upstream { endpoints: endpoints.to_vec(), speech, exists: true, ..Upstream::default() };
         let certificates = Certificates { hosts: certificates, ..Certificates::default() };
         self.proxy.show(Arc::new(Table::new([&ingress()])), vec![upstream], certificates);
     }

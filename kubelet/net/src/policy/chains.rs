@@ -74,7 +74,7 @@ impl Chain {
             name_of(number)
         };
         for rule in policy.rules(way).into_iter().flatten() {
-            rules::write(&mut rules, way, rule, &known.place.families(), &mut set);
+            rules::write(&mut rules, way, rule, known, &mut set);
         }
         Chain { name: chain_of(way, name, policy), rules, sets: named }
     }

@@ -12,6 +12,10 @@ use std::net::IpAddr;
 /// The table's family and name.
 pub const TABLE: &str = "inet rkube-policies";
 
+/// The socket mark of the Ingress proxy's connections. It distinguishes them from the node's other connections to its
+/// own pods, such as probes, which no policy restricts.
+pub const PROXY_MARK: u32 = 0x72;
+
 /// This node, as far as the rules depend on it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Place {
@@ -19,6 +23,8 @@ pub struct Place {
     pub pods: Vec<IpNet>,
     /// Where it serves cluster DNS itself.
     pub dns: Vec<IpAddr>,
+    /// The node's own addresses.
+    pub node: Vec<IpAddr>,
 }
 
 impl Place {
@@ -94,7 +100,7 @@ impl Way {
 
 /// What never changes. A pod of this node that is not in the maps is not known yet, so nothing passes: the
 /// node itself reaches all its pods and they it, as neither is forwarded. Only cluster DNS counts as
-/// any other server.
+/// any other server, and the Ingress proxy as any other client.
 fn base(place: &Place) -> String {
     let mut out = format!("table {TABLE} {{ }}\ndelete table {TABLE}\ntable {TABLE} {{\n");
     let mut line = |text: std::fmt::Arguments| {
@@ -130,6 +136,9 @@ fn base(place: &Place) -> String {
     ));
     line(format_args!(
         "chain forward-ingress {{ type filter hook forward priority 2; jump ingress; }}"
+    ));
+    line(format_args!(
+        "chain proxy {{ type filter hook output priority 1; meta mark {PROXY_MARK} jump ingress; }}"
     ));
     line(format_args!("chain dns {{ type filter hook input priority 1;"));
     for ip in &place.dns {

@@ -2,8 +2,11 @@
 
 use super::kernel::Place;
 use super::kernel::Way;
-use super::objects::{Labels, Pod, Policy};
+use super::objects::{Labels, Peer, Pod, Policy};
+use crate::links::own_address;
+use rkube_api::ingress::identity;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 /// Namespace and name.
 pub type Name = (String, String);
@@ -21,6 +24,8 @@ pub struct Known {
     pub pods: BTreeMap<Name, Pod>,
     /// Those that were started here.
     pub started: BTreeMap<Name, Started>,
+    /// The source addresses of all nodes' Ingress proxies.
+    pub proxies: Vec<IpAddr>,
 }
 
 /// A pod that was started here, and what the API says of it.
@@ -45,6 +50,27 @@ impl Started {
 }
 
 impl Known {
+    /// Whether a peer of an ingress rule admits the proxies of all nodes: by their identity as pods, or by an address of
+    /// this node.
+    pub fn admits_proxies(&self, peer: &Peer) -> bool {
+        match peer {
+            Peer::Pods(selector) => {
+                let selects =
+                    |name: &str, labels: &Labels| selector.place.matches(name, Some(labels));
+                identity::is_selected(&selector.pods, selects, &self.namespaces)
+            }
+            Peer::Block(block, except) => {
+                let mut own = self
+                    .place
+                    .node
+                    .iter()
+                    .copied()
+                    .chain(self.place.pods.iter().map(|r| own_address(*r)));
+                own.any(|ip| block.contains(&ip) && !except.iter().any(|part| part.contains(&ip)))
+            }
+        }
+    }
+
     /// The policies that isolate a pod in a direction.
     pub fn isolating<'a>(
         &'a self,

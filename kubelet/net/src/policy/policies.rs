@@ -8,8 +8,10 @@ use super::sets::Sets;
 use super::table::Table;
 use crate::nft::Protocol;
 use crate::services::ruleset::Ruleset;
+use rkube_api::ingress::identity;
 use rkube_api::selector::LabelSelector;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 /// How pods find cluster DNS where it is made of pods: policies let them by these names.
@@ -89,11 +91,22 @@ impl Policies {
         let old = self.known.namespaces.get(&name);
         if old != new.as_ref() {
             self.sets.change_namespace(&name, old, new.as_ref(), &self.known.pods);
+            if identity::NAMESPACES.contains(&name.as_str()) {
+                (self.chains, self.rules) = (Chains::default(), None);
+            }
         }
         match new {
             Some(labels) => self.known.namespaces.insert(name, labels),
             None => self.known.namespaces.remove(&name),
         };
+    }
+
+    /// Sets the source addresses of all nodes' Ingress proxies.
+    pub fn set_proxies(&mut self, proxies: &[IpAddr]) {
+        if self.known.proxies != proxies {
+            self.known.proxies = proxies.to_vec();
+            self.sets.change_proxies(&self.known);
+        }
     }
 
     /// Replaces the pods that the API had with a list, except those that `keep` selects.

@@ -1,6 +1,7 @@
 //! From what a policy says to rules of nftables.
 
 use super::kernel::Way;
+use super::known::Known;
 use super::objects::{Number, Peer, Port, Rule};
 use super::sets::Key;
 use super::table::part;
@@ -19,13 +20,17 @@ pub fn write(
     out: &mut String,
     way: Way,
     rule: &Rule,
-    families: &[Family],
+    known: &Known,
     name: &mut impl FnMut(Key) -> String,
 ) {
+    let families = &known.place.families();
     let any = || vec![(None, String::new())];
-    let peers = rule.peers.as_ref().map_or_else(any, |peers| {
+    let mut peers = rule.peers.as_ref().map_or_else(any, |peers| {
         peers.iter().flat_map(|peer| of_peer(peer, way, families, name)).collect()
     });
+    if way == Way::Ingress && rule.peers.iter().flatten().any(|peer| known.admits_proxies(peer)) {
+        peers.extend(in_set(&name(Key::Proxies), way, families));
+    }
     let ports = rule.ports.as_ref().map_or_else(any, |ports| of_ports(ports, families, name));
     for (family, peer) in &peers {
         for (_, port) in
@@ -44,19 +49,14 @@ fn of_peer(
     families: &[Family],
     name: &mut impl FnMut(Key) -> String,
 ) -> Vec<Condition> {
-    let end = |family: Family| format!("ct {} {} saddr", way.other(), family.word());
     match peer {
-        Peer::Pods(selector) => {
-            let set = name(Key::Pods(selector.clone()));
-            let of = |family: &Family| format!("{} @{} ", end(*family), part(&set, *family));
-            families.iter().map(|family| (Some(*family), of(family))).collect()
-        }
+        Peer::Pods(selector) => in_set(&name(Key::Pods(selector.clone())), way, families),
         Peer::Block(net, except) => {
             let family = Family::of(net.addr());
             if !families.contains(&family) {
                 return Vec::new();
             }
-            let end = end(family);
+            let end = other_end(way, family);
             let except = except.iter().filter(|part| Family::of(part.addr()) == family);
             let except: Vec<String> = except.map(IpNet::to_string).collect();
             let except = match except.as_slice() {
@@ -66,6 +66,16 @@ fn of_peer(
             vec![(Some(family), format!("{end} {net} {except}"))]
         }
     }
+}
+
+fn other_end(way: Way, family: Family) -> String {
+    format!("ct {} {} saddr", way.other(), family.word())
+}
+
+/// The conditions that the other end's address is in a set.
+fn in_set(set: &str, way: Way, families: &[Family]) -> Vec<Condition> {
+    let of = |family: Family| format!("{} @{} ", other_end(way, family), part(set, family));
+    families.iter().map(|family| (Some(*family), of(*family))).collect()
 }
 
 /// That the server's port is one of these: a condition for the numbers of each protocol, and one for each

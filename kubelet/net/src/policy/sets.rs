@@ -14,6 +14,8 @@ pub enum Key {
     Pods(Selector),
     /// The addresses of all pods that have a port of this name, with the port.
     Port(Protocol, String),
+    /// The source addresses of the Ingress proxies.
+    Proxies,
 }
 
 /// The sets in use, which follow pods and namespaces.
@@ -87,6 +89,13 @@ impl Sets {
         }
     }
 
+    /// Refills the set of the proxies, if it is in use.
+    pub fn change_proxies(&mut self, known: &Known) {
+        if let Some(members) = self.all.get_mut(&Key::Proxies) {
+            members.elements = Arc::new(fill(&Key::Proxies, known));
+        }
+    }
+
     /// The sets as the table has them.
     pub fn table(&self) -> BTreeMap<String, Set> {
         let set = |(key, members): (&Key, &Members)| {
@@ -119,7 +128,7 @@ fn elements(key: &Key, namespace: &str, labels: Option<&Labels>, pod: &Pod) -> V
         Key::Pods(selector) if selector.matches(namespace, labels, &pod.labels) => {
             pod.ips.iter().map(|ip| (*ip, None)).collect()
         }
-        Key::Pods(_) => Vec::new(),
+        Key::Pods(_) | Key::Proxies => Vec::new(),
         Key::Port(protocol, name) => {
             let named = pod.ports.iter().filter(|(p, n, _)| p == protocol && n == name);
             let of_port = |port: u16| pod.ips.iter().map(move |ip| (*ip, Some(port)));
@@ -149,6 +158,7 @@ fn fill(key: &Key, known: &Known) -> Elements {
             }
         }
         Key::Port(..) => known.pods.iter().for_each(|(name, pod)| add(&name.0, pod)),
+        Key::Proxies => all.extend(known.proxies.iter().map(|ip| ((*ip, None), 1))),
     }
     all
 }

@@ -309,7 +309,11 @@ impl Chance {
 }
 
 fn place() -> Place {
-    Place { pods: vec!["10.42.0.0/24".parse().unwrap()], dns: vec!["10.43.0.10".parse().unwrap()] }
+    Place {
+        pods: vec!["10.42.0.0/24".parse().unwrap()],
+        dns: vec!["10.43.0.10".parse().unwrap()],
+        node: Vec::new(),
+    }
 }
 
 /// One change, told to both.

@@ -40,6 +40,8 @@ pub struct Here {
     pub addresses: Vec<IpAddr>,
     /// It takes no traffic from outside.
     pub is_excluded: bool,
+    /// The cluster's pod ranges, each with the source address of the Ingress proxy's connections into it.
+    pub proxy_sources: Vec<(ipnet::IpNet, IpAddr)>,
 }
 
 /// A port of a Service.

@@ -103,8 +103,10 @@ impl Door {
                 return false;
             }
         };
-        let upstreams =
-            table.backends.iter().map(|backend| Upstream::new(around.services, backend));
+        let upstreams = table.backends.iter().map(|backend| Upstream {
+            sources: around.here.proxy_sources.clone(),
+            ..Upstream::new(around.services, backend)
+        });
         let next = (table.clone(), upstreams.collect::<Vec<_>>(), secrets.changes);
         let is_shown = self.shown.as_ref().is_some_and(|(old, upstreams, changes)| {
             Arc::ptr_eq(old, table) && (upstreams, *changes) == (&next.1, next.2)

@@ -69,6 +69,8 @@ pub struct NodeNetwork {
     pub own_range: watch::Sender<Option<Dual<IpNet>>>,
     /// Where it is told what the cluster knows of this node.
     pub here: watch::Sender<Here>,
+    /// The source addresses of all nodes' Ingress proxies.
+    pub proxies: watch::Sender<Vec<IpAddr>>,
     /// Where it is told how other nodes' pods are reached.
     pub paths: watch::Sender<Paths>,
 }
@@ -168,7 +170,7 @@ impl NodeNetwork {
         if name == self.name {
             state.announced = told::announced(node);
             state.are_blocked = told::are_blocked(node);
-            let new = here(node);
+            let new = here(node, self.cluster_cidr);
             self.here.send_if_modified(|old| {
                 *old != new && {
                     *old = new;
@@ -183,6 +185,10 @@ impl NodeNetwork {
 
     async fn apply(&self, client: &Client, state: &mut State) -> Result<()> {
         let Some(me) = state.peers.get(&self.name) else { return Ok(()) };
+        let proxies = Vec::from_iter(
+            state.peers.values().flat_map(|p| p.pod_cidrs.iter().map(links::gateway)),
+        );
+        self.proxies.send_if_modified(|old| std::mem::replace(old, proxies) != *old);
         let local = Local {
             node_ip: self.ips.primary(),
             pod_cidrs: me.pod_cidrs,
@@ -274,10 +280,12 @@ fn paths(local: &Local, state: &State) -> Paths {
 }
 
 /// What Services here depend on.
-fn here(node: &Node) -> Here {
+fn here(node: &Node, cluster_cidr: Dual<IpNet>) -> Here {
     let addresses = node.status.iter().flat_map(|s| s.addresses.iter().flatten());
     let labels = node.metadata.labels.as_ref();
+    let ranges = peer(node).into_iter().flat_map(|own| own.pod_cidrs.zip(cluster_cidr));
     Here {
+        proxy_sources: ranges.map(|(own, all)| (all, links::gateway(own))).collect(),
         name: node.name_any(),
         zone: labels.and_then(|labels| labels.get("topology.kubernetes.io/zone").cloned()),
         addresses: addresses.filter_map(|address| address.address.parse().ok()).collect(),
