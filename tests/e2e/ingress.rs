@@ -367,7 +367,17 @@ fn taken_port(cluster: &Cluster) {
         told.contains("PortClosed").then_some(told)
     });
     assert!(told.contains("port 80") && told.contains("--ingress-http-port"), "{told}");
+    let until_addresses = |count: usize| {
+        eventually("the status lists the nodes that have the port", 30, || {
+            let all =
+                cluster.get(&["-n", ns, "ingress", "web"], "{.status.loadBalancer.ingress[*].ip}");
+            Some(Vec::from_iter(all.split_whitespace().map(str::to_owned)))
+                .filter(|all| all.len() == count)
+        })
+    };
+    assert!(!until_addresses(2).contains(&node));
     cluster.rkubectl(&["-n", ns, "delete", "pod", "squatter"]).ok();
+    until_addresses(3);
     eventually("the port is taken over", 30, || {
         let answer = curl(&[&format!("http://{node}/")]).stdout;
         answer.contains("no instance that is ready").then_some(())

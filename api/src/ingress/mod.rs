@@ -26,6 +26,8 @@ pub const CLASS: &str = "rkube";
 pub const DEFAULT_CLASS: &str = "ingressclass.kubernetes.io/is-default-class";
 /// On a Node: it takes no traffic from outside, neither for Ingresses nor for load balancers.
 pub const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+/// On a Node: the comma-separated schemes, `http` and `https`, whose ports its proxy cannot open for Ingresses.
+pub const CLOSED_PORTS: &str = "rkube.dev/closed-ingress-ports";
 /// On an Ingress: where the class stood before it had a field.
 pub const OLD_CLASS: &str = "kubernetes.io/ingress.class";
 

@@ -6,6 +6,7 @@ use crate::node::entrances;
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use parking_lot::Mutex;
 use rkube_api::family::Dual;
+use rkube_api::ingress::CLOSED_PORTS;
 use rkube_runtime::{Change, Store, WorkQueue};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -30,10 +31,19 @@ impl Addresses {
         queue.feed(&settings, |_| vec![()]);
         queue.feed(&nodes, move |change: &Change<Node>| {
             let addresses = |node: &Option<Arc<Node>>| entrances(node.iter().map(AsRef::as_ref));
-            let concerns = cares() && addresses(&change.old) != addresses(&change.new);
+            let state = |node: &Option<Arc<Node>>| {
+                (addresses(node), node.as_deref().map(|n| closed_ports(n).to_owned()))
+            };
+            let concerns = cares() && state(&change.old) != state(&change.new);
             concerns.then_some(()).into_iter().collect()
         });
         Addresses { nodes, settings, own: Mutex::default() }
+    }
+
+    /// The nodes' addresses at which the port of a scheme, `http` or `https`, is closed.
+    pub fn closed(&self, scheme: &str) -> BTreeSet<String> {
+        let is_closed = |node: &&Node| closed_ports(node).split(',').any(|closed| closed == scheme);
+        entrances(self.nodes.list().iter().map(AsRef::as_ref).filter(is_closed))
     }
 
     /// Those that the settings give it, or else the nodes' own.
@@ -45,4 +55,12 @@ impl Addresses {
             None => entrances(self.nodes.list().iter().map(AsRef::as_ref)),
         }
     }
+}
+
+fn closed_ports(node: &Node) -> &str {
+    node.metadata
+        .annotations
+        .as_ref()
+        .and_then(|all| all.get(CLOSED_PORTS))
+        .map_or("", String::as_str)
 }

@@ -24,6 +24,10 @@ pub struct View {
     pub classes: Vec<Arc<IngressClass>>,
     /// Where all are reached.
     pub addresses: BTreeSet<String>,
+    /// The addresses whose HTTP port belongs to a load balancer or another process.
+    pub without_http: BTreeSet<String>,
+    /// The same for the HTTPS port.
+    pub without_https: BTreeSet<String>,
     /// What was told, by the Ingress' uid.
     pub told: HashSet<(String, String)>,
 }
@@ -56,8 +60,14 @@ impl Reconcile for Rule {
         let lost = lost(served.iter().map(|ingress| ingress.as_ref()));
         let mut plan = Plan::none();
         for ingress in served {
-            if published(ingress) != view.addresses {
-                plan.push(Action::Publish(ingress.clone(), view.addresses.clone()));
+            let has_tls =
+                ingress.spec.iter().any(|spec| spec.tls.iter().any(|tls| !tls.is_empty()));
+            let mut addresses = view.addresses.clone();
+            addresses.retain(|at| {
+                !view.without_http.contains(at) || has_tls && !view.without_https.contains(at)
+            });
+            if published(ingress) != addresses {
+                plan.push(Action::Publish(ingress.clone(), addresses));
             }
             let lost = lost.get(&name_of(ingress));
             let conflict = lost.map(|lost| ("Conflict", text(lost, namespace(&ingress.metadata))));
@@ -128,7 +138,7 @@ mod tests {
             ingresses: vec![new.clone(), old.clone(), ingress("iii", "nginx", "")],
             classes: vec![class("rkube", CONTROLLER), class("nginx", "k8s.io/ingress-nginx")],
             addresses: ["10.0.0.1".to_owned()].into(),
-            told: HashSet::new(),
+            ..View::default()
         };
         let warning =
             "/ of a.example goes to Ingress i, which is older, and 1 more of its rules are taken";
@@ -143,6 +153,10 @@ mod tests {
         assert_eq!(actions(&view), [publish]);
         view.addresses = ["10.0.0.9".to_owned()].into();
         assert_eq!(actions(&view), [Action::Publish(old, ["10.0.0.9".to_owned()].into())]);
+        view.without_http = view.addresses.clone();
+        assert!(
+            actions(&view).iter().all(|a| matches!(a, Action::Publish(_, at) if at.is_empty()))
+        );
         view.addresses.clear();
         assert_eq!(actions(&view).len(), 2, "addresses that are gone are taken back");
     }

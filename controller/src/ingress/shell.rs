@@ -78,6 +78,8 @@ impl Controller for Ingresses {
             ingresses,
             classes: self.classes.list(),
             addresses: self.addresses.now(),
+            without_http: self.addresses.closed("http"),
+            without_https: self.addresses.closed("https"),
             told,
         })
     }

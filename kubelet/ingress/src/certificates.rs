@@ -1,6 +1,6 @@
 //! The certificates of hosts, chosen by the name that a client asks for (SNI).
 
-use crate::annotated::Credentials;
+use crate::credentials::Credentials;
 use crate::listeners::Socket;
 use crate::routing::Shared;
 use k8s_openapi::api::core::v1::Secret;

@@ -1,35 +1,11 @@
 //! Source ranges and basic authentication, and how they combine with external authentication.
 
-use super::passwords::Users;
 use super::{Edits, Exchange, Step, reject};
 use crate::client::is_in;
+use crate::credentials::Credentials;
 use http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
 use http::{StatusCode, request::Parts};
-use k8s_openapi::api::core::v1::Secret;
-use rkube_api::ingress::htpasswd;
 use rkube_api::ingress::nginx::BasicAuth;
-use rkube_transport::tls::Verifier;
-use std::sync::Arc;
-
-/// The content of a Secret for access control. A part that the Secret lacks is None.
-#[derive(Debug)]
-pub struct Credentials {
-    user_file: Option<Users>,
-    user_map: Option<Users>,
-    pub(super) authorities: Option<Arc<Verifier>>,
-}
-
-impl Credentials {
-    /// Reads a Secret with users or with `ca.crt`.
-    pub fn new(secret: &Secret) -> Self {
-        let key = |name: &str| secret.data.as_ref()?.get(name);
-        let users = |is_map| htpasswd::users(secret, is_map).ok().map(Users::new);
-        // Revocation lists are not supported, and ignoring one would admit revoked certificates.
-        let bundle = key("ca.crt").filter(|_| key("ca.crl").is_none());
-        let authorities = bundle.and_then(|bundle| Verifier::from_pem(&bundle.0).ok());
-        Credentials { user_file: users(false), user_map: users(true), authorities }
-    }
-}
 
 impl Exchange<'_> {
     /// A part of a Secret that an Ingress names. Without it, requests get 503.

@@ -9,24 +9,22 @@ mod client_auth;
 mod cors;
 mod external_auth;
 mod limits;
-mod passwords;
 mod transfer;
 
-pub use access::Credentials;
 pub use limits::Limiter;
 
 use crate::body::Upload;
 use crate::client::Client;
 use crate::forward::Delivery;
 use crate::headers;
-use crate::routing::Routing;
+use crate::routing::{Routing, Running};
 use crate::rules::AnnotatedRule;
 use crate::service::{Reply, Visitor, blocked, empty, own, set_target};
 use crate::table::Route;
 use http::header::{CONTENT_LENGTH, HOST, LOCATION, SET_COOKIE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, request::Parts};
 use hyper::body::Incoming;
-use rkube_api::ingress::nginx::{Options, Variables};
+use rkube_api::ingress::nginx::{Options, Template, Variables};
 use rkube_api::ingress::{canonical, has_dot_segment};
 use transfer::Progress;
 
@@ -85,8 +83,9 @@ pub async fn serve(
 impl Exchange<'_> {
     async fn run(&self, request: Request<Incoming>, is_preflight: bool) -> Step<Reply> {
         let ((mut head, body), mut edits) = (request.into_parts(), Edits::default());
+        self.check_host()?;
         self.check_certificate(&mut edits)?;
-        self.check_redirects(head.uri.path())?;
+        self.check_redirects()?;
         if is_preflight {
             return Ok(empty(StatusCode::NO_CONTENT));
         }
@@ -102,20 +101,23 @@ impl Exchange<'_> {
             self.check_access(route.ingress, &head, &mut edits).await?;
         }
         head.uri = self.rewritten(&head.uri)?;
-        let templates = [
-            (HOST, &self.options.upstream_host),
-            (FORWARDED_PREFIX, &self.options.forwarded_prefix),
-        ];
-        let path = canonical(self.variables.path_and_query().0);
-        let groups = self.rule.pattern.as_ref().and_then(|pattern| pattern.groups(&path));
-        for (name, template) in templates {
-            let text = template
-                .as_ref()
-                .map(|t| t.expand(&self.variables, groups.as_deref().unwrap_or(&[])));
+        let Options { upstream_host, forwarded_prefix, .. } = self.options;
+        for (name, template) in [(HOST, upstream_host), (FORWARDED_PREFIX, forwarded_prefix)] {
+            let text = template.as_ref().map(|template| self.expand(template, self.path()));
             edits.request.extend(text.map(|text| (name, text.parse().ok())));
         }
+        let reply = self.deliver(running, Request::from_parts(head, body), edits).await?;
+        Ok(reply.map(|body| transfer::download(body, self.options.timeouts.read, permit)))
+    }
 
-        let pinned = self.pinned_endpoint(&head.headers, running);
+    /// Forwards an admitted request, and adds the cookies to its response.
+    async fn deliver(
+        &self,
+        running: &Running,
+        request: Request<Incoming>,
+        edits: Edits,
+    ) -> Step<Reply> {
+        let pinned = self.pinned_endpoint(request.headers(), running);
         let connect_timeout = self.options.timeouts.connect;
         let mut delivery =
             Delivery { endpoint: pinned, connect_timeout, ..Delivery::new(self.client.ip) };
@@ -125,31 +127,46 @@ impl Exchange<'_> {
             progress.observe(body, self.options.max_body_size);
             Ok(())
         };
-        let reply = self.visitor.pass(
-            running,
-            self.client,
-            &mut delivery,
-            Request::from_parts(head, body),
-            edit,
-        );
+        let reply = self.visitor.pass(running, self.client, &mut delivery, request, edit);
         let mut reply = progress.limit(reply, self.options.timeouts).await?;
 
         let is_error = reply.status().as_u16() >= 400;
         let cookies = edits.cookies.into_iter().filter(|(_, always)| *always || !is_error);
         let affinity = delivery.endpoint.filter(|used| pinned != Some(*used));
-        for cookie in
-            cookies.map(|(cookie, _)| cookie).chain(affinity.and_then(|used| self.cookie(used)))
-        {
+        let affinity = affinity.and_then(|used| self.cookie(used));
+        for cookie in cookies.map(|(cookie, _)| cookie).chain(affinity) {
             reply.headers_mut().append(SET_COOKIE, cookie);
         }
-        Ok(reply.map(|body| transfer::download(body, self.options.timeouts.read, permit)))
+        Ok(reply)
+    }
+
+    /// The request's path before any rewrite.
+    fn path(&self) -> &str {
+        self.variables.path_and_query().0
+    }
+
+    /// Expands a template with the groups that the rule's expression captures in a path.
+    fn expand(&self, template: &Template, path: &str) -> String {
+        let path = canonical(path);
+        let groups = self.rule.pattern.as_ref().and_then(|pattern| pattern.groups(&path));
+        template.expand(&self.variables, &groups.unwrap_or_default())
+    }
+
+    /// The host becomes part of URLs. With a host such as `a.example:1/public?`, an authentication service would
+    /// decide about another URL than the request's.
+    fn check_host(&self) -> Step {
+        let is_allowed = |byte: &u8| byte.is_ascii_alphanumeric() || b"-._:[]".contains(byte);
+        let is_valid = self.client.host.as_bytes().iter().all(is_allowed);
+        is_valid
+            .then_some(())
+            .ok_or_else(|| reject(StatusCode::BAD_REQUEST, "the Host header is invalid"))
     }
 
     fn is_acme_challenge(&self) -> bool {
         self.rule.path.starts_with(ACME_PATH) && self.variables.request_uri.starts_with(ACME_PATH)
     }
 
-    fn check_redirects(&self, path: &str) -> Step {
+    fn check_redirects(&self) -> Step {
         let redirects = &self.options.redirects;
         let needs_https = redirects.force_https
             || redirects.to_https && self.routing.table.has_certificate(self.variables.host);
@@ -159,7 +176,7 @@ impl Exchange<'_> {
         let app_root = redirects
             .app_root
             .as_ref()
-            .filter(|root| canonical(path) == "/" && root.as_str() != "/");
+            .filter(|root| canonical(self.path()) == "/" && root.as_str() != "/");
         let (target, status) = match (app_root, &redirects.temporary, &redirects.permanent) {
             (Some(root), ..) => {
                 let Variables { scheme, authority, .. } = self.variables;
@@ -174,9 +191,7 @@ impl Exchange<'_> {
             }
             _ => return Ok(()),
         };
-        let path = canonical(path);
-        let groups = self.rule.pattern.as_ref().and_then(|pattern| pattern.groups(&path));
-        Err(redirect(status, &target.expand(&self.variables, &groups.unwrap_or_default())))
+        Err(redirect(status, &self.expand(target, self.path())))
     }
 
     fn redirect_to_https(&self) -> Box<Reply> {
@@ -190,22 +205,21 @@ impl Exchange<'_> {
     }
 
     fn check_size(&self, headers: &HeaderMap) -> Step {
-        let length =
+        let length: Option<u64> =
             headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
         match length.zip(self.options.max_body_size) {
-            Some((length, max)) if u64::gt(&length, &max) => Err(transfer::too_large()),
+            Some((length, max)) if length > max => Err(transfer::too_large()),
             _ => Ok(()),
         }
     }
 
     /// The request's URI after `rewrite-target`.
     fn rewritten(&self, uri: &Uri) -> Step<Uri> {
-        let path = canonical(uri.path());
-        let groups = self.rule.pattern.as_ref().and_then(|pattern| pattern.groups(&path));
-        let Some((template, groups)) = self.options.rewrite_of(&self.rule.path).zip(groups) else {
+        let template = self.options.rewrite_of(&self.rule.path);
+        let Some(template) = template.filter(|_| self.rule.pattern.is_some()) else {
             return Ok(uri.clone());
         };
-        let mut target = template.expand(&self.variables, &groups);
+        let mut target = self.expand(template, uri.path());
         // As in nginx, a target that ends with `?` drops the request's query.
         if template.as_str().ends_with('?') {
             target.pop();

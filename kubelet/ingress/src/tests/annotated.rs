@@ -1,6 +1,6 @@
 //! Annotations of ingress-nginx, and proxies in front of the node.
 
-use super::ground::{Ground, PATIENCE, application, named, raw, say};
+use super::ground::{Ground, PATIENCE, application, get, named, raw, say};
 use crate::table::Backend;
 use crate::{Certificates, Credentials, Settings, Table, Upstream};
 use bytes::Bytes;
@@ -241,6 +241,7 @@ async fn an_authentication_service_decides() {
         &["location: https://app.example/start?rd=http%3A%2F%2Fapp.example%2Fa%3Fb"],
     );
     check(&request(403).await, 403, &["!> "]);
+    check(&say(ground.http, &get("app.example:1/public?", "/")).await, 400, &[]);
     check(&request(302).await, 500, &["!> "]);
 
     protect("https://$host/auth/check", &[ingress("auth", "/auth", &[])]);

@@ -3,21 +3,29 @@
 
 use super::IngressArgs;
 use super::certificates::Secrets;
+use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::networking::v1::Ingress;
-use kube::Client;
+use kube::api::{Patch, PatchParams};
+use kube::{Api, Client};
 use rkube_api::gateway::Object;
+use rkube_api::ingress::CLOSED_PORTS;
 use rkube_ingress::{Metrics, Proxy, Settings, Socket, Table, Upstream};
 use rkube_net::services::ways::balanced_since;
 use rkube_net::services::{Here, Name, Services};
 use rkube_process::Tasks;
 use rkube_runtime::event::reference;
 use rkube_runtime::{EventType, Recorder};
+use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Error;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// So many of each kind are told of a port that can't be opened: each node tells them.
 const MOST_TOLD: usize = 10;
+
+/// The time for an update of the Node, during which the routing is not updated.
+const PATCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What decides about the ports, and who is told.
 pub struct Around<'a> {
@@ -60,6 +68,10 @@ pub struct Door {
     shown: Option<(Arc<Table>, Vec<Upstream>, u64)>,
     /// The ports that can't be opened, and the uids of those who were told.
     told: BTreeSet<(Socket, Option<String>)>,
+    nodes: Api<Node>,
+    /// The value of [`CLOSED_PORTS`], and the value that the Node has; None if that is unknown.
+    closed: String,
+    published: Option<String>,
 }
 
 impl Door {
@@ -77,10 +89,23 @@ impl Door {
             trusted_proxies: args.ingress_trusted_proxies.clone(),
             proxy_protocol: args.ingress_proxy_protocol,
         };
+        let (nodes, closed, published) = (Api::all(client.clone()), String::new(), None);
         let recorder = Recorder::alone(client, "ingress", node);
         let (node, tasks) = (node.to_owned(), tasks.clone());
         let (proxy, shown, told) = (None, None, BTreeSet::new());
-        Door { settings, node, metrics, tasks, recorder, proxy, shown, told }
+        Door {
+            settings,
+            node,
+            metrics,
+            tasks,
+            recorder,
+            proxy,
+            shown,
+            told,
+            nodes,
+            closed,
+            published,
+        }
     }
 
     /// Whether requests are answered.
@@ -91,6 +116,7 @@ impl Door {
     /// Serves this from now on, or closes if it is nothing; false if something is to be tried again.
     pub fn serve(&mut self, table: &Arc<Table>, secrets: &Secrets, around: &Around) -> bool {
         let has_ingresses = !table.ingresses.is_empty() && !self.settings.sockets().is_empty();
+        self.closed = if self.settings.sockets().is_empty() { "http,https" } else { "" }.into();
         if !has_ingresses && table.listeners.is_empty() {
             (self.proxy, self.shown) = (None, None);
             self.told.clear();
@@ -121,7 +147,26 @@ impl Door {
         for (socket, error) in &faults {
             self.tell(*socket, error, &self.users(*socket, table, around));
         }
+        let closed = faults.iter().filter(|(socket, _)| self.settings.sockets().contains(socket));
+        let closed = closed.map(|(socket, _)| if socket.is_secure { "https" } else { "http" });
+        self.closed += &Vec::from_iter(closed).join(",");
         faults.is_empty()
+    }
+
+    /// Records the closed ports on the Node, so that Ingresses do not list its address. Returns false if that fails.
+    pub async fn publish(&mut self) -> bool {
+        if self.published.as_ref() != Some(&self.closed) {
+            let value = Some(&self.closed).filter(|closed| !closed.is_empty());
+            let patch = Patch::Merge(json!({"metadata": {"annotations": {(CLOSED_PORTS): value}}}));
+            let params = PatchParams::default();
+            let result =
+                tokio::time::timeout(PATCH_TIMEOUT, self.nodes.patch(&self.node, &params, &patch))
+                    .await;
+            let result = result.map_err(anyhow::Error::from).and_then(|result| Ok(result?));
+            let result = result.inspect_err(|error| tracing::warn!(%error, "failed to record the closed Ingress ports, will retry"));
+            self.published = result.is_ok().then(|| self.closed.clone());
+        }
+        self.published.is_some()
     }
 
     fn start(&self) -> std::io::Result<Proxy> {

@@ -144,14 +144,16 @@ async fn serve(
         if waits && !door.is_open() {
             continue;
         }
-        let around = Around {
-            ingresses: &wanted.ingresses,
-            services: &known.services.read(),
-            here: &known.here.borrow(),
+        let is_well = {
+            let (services, here) = (known.services.read(), known.here.borrow());
+            door.serve(
+                &table,
+                &secrets,
+                &Around { ingresses: &wanted.ingresses, services: &services, here: &here },
+            )
         };
-        let is_well = door.serve(&table, &secrets, &around);
-        patience = if is_well { Duration::MAX } else { RETRY };
         show(known.address, wanted.address.filter(|_| door.is_open()));
+        patience = if door.publish().await && is_well { Duration::MAX } else { RETRY };
     }
     show(known.address, None);
 }

@@ -1,0 +1,29 @@
+//! The settings of a node's proxy.
+
+use crate::listeners::Socket;
+use ipnet::IpNet;
+
+/// What an administrator chooses.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Settings {
+    /// The port of Ingresses for HTTP; 0 for none.
+    pub http_port: u16,
+    /// Theirs for HTTPS; 0 for none.
+    pub https_port: u16,
+    /// Each request is logged.
+    pub access_log: bool,
+    /// The peers whose `X-Forwarded-*` headers are trusted.
+    pub trusted_proxies: Vec<IpNet>,
+    /// Connections from trusted proxies begin with a PROXY protocol header.
+    pub proxy_protocol: bool,
+}
+
+impl Settings {
+    /// Where Ingresses are served.
+    pub fn sockets(&self) -> Vec<Socket> {
+        let both = [(self.http_port, false), (self.https_port, true)].into_iter();
+        both.filter(|(port, _)| *port != 0)
+            .map(|(port, is_secure)| Socket { port, is_secure })
+            .collect()
+    }
+}
