@@ -12,6 +12,25 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+const MIB: u64 = 1 << 20;
+/// Space for the metadata that does not depend on the size of the file system.
+const FIXED_OVERHEAD: u64 = 2 * MIB;
+
+/// The size of an image whose file system holds `bytes` of data. The additional eighth covers the inode
+/// tables (one sixteenth of the image), bitmaps and the blocks that ext4 reserves.
+pub fn size_for(bytes: u64) -> u64 {
+    bytes.saturating_add(bytes / 8).saturating_add(journal_size(bytes) + FIXED_OVERHEAD)
+}
+
+/// The largest claim whose image is certain to fit into `size` bytes.
+pub fn capacity_of(size: u64) -> u64 {
+    size.saturating_sub(journal_size(size) + FIXED_OVERHEAD) / 9 * 8
+}
+
+fn journal_size(bytes: u64) -> u64 {
+    (bytes / MIB / 32).clamp(4, 128) * MIB
+}
+
 /// Volumes with a file system in a file.
 pub struct Image;
 
@@ -20,10 +39,14 @@ impl Keeper for Image {
         let image = file(home);
         let failed = |error: io::Error| Refusal::Failed(format!("{}: {error}", image.display()));
         let disk = File::create(&image).map_err(failed)?;
-        disk.set_len(bytes).map_err(failed)?;
+        disk.set_len(size_for(bytes)).map_err(failed)?;
+        // Small blocks give a small image full block groups, so that it keeps its inode ratio when it grows.
+        let block = if bytes < 512 * MIB { "-b1024" } else { "-b4096" };
+        let journal = format!("-Jsize={}", journal_size(bytes) / MIB);
+        let layout = [block, &journal, "-i4096", "-I256"];
         // No blocks held back for root; nothing is written that need not be.
         let options = ["-q", "-F", "-m0", "-E", "lazy_itable_init=1,nodiscard"];
-        let arguments = options.iter().map(OsStr::new).chain([image.as_os_str()]);
+        let arguments = options.iter().chain(&layout).map(OsStr::new).chain([image.as_os_str()]);
         run("mkfs.ext4", arguments).map_err(|error| match error {
             ToolError::Start { .. } => Refusal::NotHere(error.to_string()),
             ToolError::Refused { .. } => Refusal::Failed(error.to_string()),
@@ -46,7 +69,7 @@ impl Keeper for Image {
     }
 
     fn grow(&self, home: &Path, bytes: u64) -> Result<(), String> {
-        let image = file(home);
+        let (image, bytes) = (file(home), size_for(bytes));
         let longer = File::options().write(true).open(&image).and_then(|disk| {
             if disk.metadata()?.len() < bytes {
                 disk.set_len(bytes)?;
@@ -73,7 +96,7 @@ impl Keeper for Image {
     }
 }
 
-fn file(home: &Path) -> PathBuf {
+pub fn file(home: &Path) -> PathBuf {
     home.join("image")
 }
 
@@ -97,8 +120,8 @@ fn grow_closed(home: &Path) -> Result<(), String> {
 fn mount(home: &Path) -> Result<(), String> {
     let (image, target) = (file(home), home.join("mount"));
     fs::create_dir_all(&target).map_err(|error| format!("{}: {error}", target.display()))?;
-    // What is deleted inside goes back to the node.
-    let options = ["-t", "ext4", "-o", "loop,discard"].map(OsString::from);
+    // What is deleted inside goes back to the node. Inode tables in a sparse file are zero already.
+    let options = ["-t", "ext4", "-o", "loop,discard,noinit_itable"].map(OsString::from);
     let arguments = options.into_iter().chain([image.clone().into(), target.into()]);
     run("mount", arguments).map_err(|error| error.to_string())?;
     // Else everything would be cached twice. Not every file system below can do it.

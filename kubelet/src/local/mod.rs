@@ -233,9 +233,9 @@ impl Volumes {
         discard(&gone.join(name)).map_err(failed)
     }
 
-    /// How many bytes may still be promised.
+    /// The size of the largest claim that still fits, with the metadata of its file system.
     pub fn free_bytes(&self) -> u64 {
-        self.room().free()
+        image::capacity_of(self.room().free())
     }
 
     /// Whether a volume is mounted for a pod of this uid, which these processes belong to.
@@ -273,13 +273,15 @@ impl Volumes {
         let volumes = homes.filter_map(|name| {
             let home = self.dir.join(name);
             let record = Record::read(&home).ok()??;
-            Some((record.bytes, self.keeper(record.kept).used(&home)))
+            let image = fs::metadata(image::file(&home)).map_or(0, |image| image.len());
+            Some((record.bytes.max(image), self.keeper(record.kept).used(&home)))
         });
         Room::of(free, disk_reserve(&self.config, size), volumes)
     }
 
     fn make(&self, name: &str, bytes: u64, ways: &[Way]) -> Result<Record, VolumeError> {
-        self.room().check(name, bytes)?;
+        let is_image = ways.contains(&Way::Image);
+        self.room().check(name, if is_image { image::size_for(bytes) } else { bytes })?;
         let aside = self.dir.join(NEW).join(name);
         let made = self.make_aside(&aside, bytes, ways).and_then(|record| {
             let whole = record.write(&aside).and_then(|()| {
@@ -319,7 +321,8 @@ impl Volumes {
     }
 
     fn grow(&self, name: &str, record: &Record, bytes: u64) -> Result<Record, VolumeError> {
-        self.room().check(name, bytes - record.bytes)?;
+        let size = |bytes| if record.kept == Way::Image { image::size_for(bytes) } else { bytes };
+        self.room().check(name, size(bytes) - size(record.bytes))?;
         let failed = |why: String| VolumeError::Failed(format!("growing volume {name}: {why}"));
         if let Err(why) = self.enlarge(name, record, bytes) {
             let later = record.wanting(bytes);

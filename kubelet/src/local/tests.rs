@@ -103,7 +103,7 @@ fn a_full_volume_refuses_more_until_it_grows() {
         let volumes = Volumes::new(config);
         let volume = volumes.put("pvc-1", 16 * MIB).unwrap();
         let other = volumes.put("pvc-2", 16 * MIB).unwrap();
-        let full = fill(&volume.path.join("a"), 17 * MIB).unwrap_err();
+        let full = fill(&volume.path.join("a"), 19 * MIB).unwrap_err();
         assert_eq!(full.kind(), io::ErrorKind::StorageFull);
         fill(&other.path.join("a"), 8 * MIB).unwrap();
         assert_eq!(volumes.put("pvc-1", 64 * MIB).unwrap().bytes, 64 * MIB);
@@ -113,6 +113,31 @@ fn a_full_volume_refuses_more_until_it_grows() {
             64 * MIB
         );
     });
+}
+
+#[test]
+fn an_image_holds_the_requested_bytes_and_one_file_per_4_kib() {
+    with_own_mounts(|config| {
+        let volumes = Volumes::new(config);
+        // The second size of a name is an expansion.
+        for (name, mib) in [("a", 4), ("b", 100), ("b", 300), ("c", 1024)] {
+            let volume = volumes.put_as(name, mib * MIB, &[Way::Image]).unwrap();
+            let stat = nix::sys::statvfs::statvfs(&volume.path).unwrap();
+            let available = stat.blocks_available() * stat.fragment_size();
+            let expected = mib * MIB..mib * MIB * 11 / 10 + 2 * MIB;
+            assert!(expected.contains(&available), "{mib} MiB: {available} bytes");
+            assert!(stat.files_free() >= mib * 256, "{mib} MiB: {} inodes", stat.files_free());
+        }
+        fill(&volumes.open("b").unwrap().join("data"), 300 * MIB).unwrap();
+    });
+}
+
+#[test]
+fn the_reported_free_space_fits_a_claim_with_its_metadata() {
+    for free in [7 * MIB, 100 * MIB, 4097 * MIB, 1 << 40] {
+        let needed = image::size_for(image::capacity_of(free));
+        assert!((free - free / 100..=free).contains(&needed), "{free}: {needed}");
+    }
 }
 
 /// Some sandboxes take `CAP_SYS_RESOURCE` from root, without which nothing mounted can grow.
