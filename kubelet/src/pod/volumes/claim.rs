@@ -74,7 +74,7 @@ impl Bound {
             }
             let kept = Arc::clone(sources.kept);
             let path = in_background(move || kept.open(&name)).await?;
-            return Ok(Source::Files { path, takes_group: true });
+            return Ok(Source::Provisioned(path));
         }
         if let Some(nfs) = spec.nfs.as_ref().filter(|_| !is_block) {
             let options = spec.mount_options.as_deref().unwrap_or_default();

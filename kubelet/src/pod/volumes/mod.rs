@@ -161,10 +161,15 @@ impl Sources<'_> {
 
     /// The group that the pod's files are to have.
     fn group(&self) -> Option<Group> {
+        self.group_with_default("Always")
+    }
+
+    /// The same, with the `fsGroupChangePolicy` that applies if the pod sets none.
+    fn group_with_default(&self, policy: &str) -> Option<Group> {
         let context = self.pod.spec.as_ref()?.security_context.as_ref()?;
         let id = u32::try_from(context.fs_group?).ok()?;
-        let policy = context.fs_group_change_policy.as_deref();
-        Some(Group { id, only_if_root_differs: policy == Some("OnRootMismatch") })
+        let policy = context.fs_group_change_policy.as_deref().unwrap_or(policy);
+        Some(Group { id, only_if_root_differs: policy == "OnRootMismatch" })
     }
 
     async fn prepare_one(&self, volume: &Volume) -> Result<(), String> {

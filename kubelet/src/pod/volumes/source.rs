@@ -5,7 +5,7 @@
 
 use super::disk::Disk;
 use super::nfs::Export;
-use super::{Sources, in_background};
+use super::{Group, Sources, in_background};
 use crate::mounts::{mounts_below, unmount_below};
 use nix::mount::{MsFlags, mount};
 use std::fs;
@@ -23,6 +23,8 @@ pub enum Source {
         /// Whether they come to belong to the pod's `fsGroup`.
         takes_group: bool,
     },
+    /// The directory of a volume of the built-in provisioner.
+    Provisioned(PathBuf),
     /// A folder of a server.
     Export(Export),
     /// The file system of a block device.
@@ -61,13 +63,11 @@ impl Source {
         let (files, device) = (files_path(sources.dir, volume), device_path(sources.dir, volume));
         match self {
             Self::Files { path, takes_group } => {
-                let group = sources.group().filter(|_| takes_group);
-                in_background(move || {
-                    let path = path.canonicalize().map_err(text)?;
-                    group.map_or(Ok(()), |group| group.give(&path)).map_err(text)?;
-                    bind(&path, &files)
-                })
-                .await
+                bind_files(path, sources.group().filter(|_| takes_group), files).await
+            }
+            // The volumes of kind and k3s keep their modes, and PostgreSQL rejects a group-writable directory.
+            Self::Provisioned(path) => {
+                bind_files(path, sources.group_with_default("OnRootMismatch"), files).await
             }
             Self::Export(export) => export.mount(&files).await,
             Self::Disk(disk) => {
@@ -87,6 +87,15 @@ impl Source {
             }
         }
     }
+}
+
+async fn bind_files(path: PathBuf, group: Option<Group>, target: PathBuf) -> Result<(), String> {
+    in_background(move || {
+        let path = path.canonicalize().map_err(text)?;
+        group.map_or(Ok(()), |group| group.give(&path)).map_err(text)?;
+        bind(&path, &target)
+    })
+    .await
 }
 
 fn text(error: io::Error) -> String {
