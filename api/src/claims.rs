@@ -52,6 +52,16 @@ pub const LOCAL_PROVISIONER: &str = "local.rkube.io";
 /// On a node: how many bytes its folders may still promise to claims.
 pub const LOCAL_FREE: &str = "local.rkube.io/free-bytes";
 
+/// The StorageClass of the built-in provisioner.
+pub const LOCAL_CLASS: &str = "local";
+/// The default classes of k3s, and of kind and minikube.
+const LOCAL_ALIASES: [&str; 2] = ["local-path", "standard"];
+
+/// Looks up a StorageClass. `local-path` and `standard` resolve to [`LOCAL_CLASS`] while they do not exist.
+pub fn find_class<T>(name: &str, get: impl Fn(&str) -> Option<T>) -> Option<T> {
+    get(name).or_else(|| get(LOCAL_ALIASES.contains(&name).then_some(LOCAL_CLASS)?))
+}
+
 /// The claim that a volume of a pod stands for.
 pub fn claim_name(pod: &ObjectMeta, volume: &Volume) -> Option<String> {
     match (&volume.persistent_volume_claim, &volume.ephemeral) {
@@ -275,5 +285,13 @@ mod tests {
         claim.metadata.owner_references = serde_json::from_value(owner).unwrap();
         assert_eq!(check_owner(&claim, "n/p", "u"), Ok(()));
         assert_eq!(check_owner(&claim, "n/p", "other"), Err(refused));
+    }
+
+    #[test]
+    fn class_aliases_resolve_to_local_only_while_they_do_not_exist() {
+        let find = |name| find_class(name, |n| ["local", "standard"].into_iter().find(|c| *c == n));
+        assert_eq!(find("local-path"), Some("local"));
+        assert_eq!(find("standard"), Some("standard"));
+        assert_eq!(find("fast"), None);
     }
 }

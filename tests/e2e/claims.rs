@@ -9,6 +9,7 @@ pub const TESTS: &[Test] = &[
     ("a_volume_is_as_large_as_its_claim_says_and_grows", sizes),
     ("an_ephemeral_volume_goes_with_its_pod", ephemeral),
     ("a_claim_may_be_for_a_block_device", block_device),
+    ("a_pinned_pod_gets_a_volume_of_class_standard_that_keeps_its_modes", foreign_manifests),
 ];
 
 pub fn claim(name: &str, size: &str, mode: &str) -> Value {
@@ -99,6 +100,48 @@ fn sizes(cluster: &Cluster) {
     assert_eq!(place.sh("reader", "cat /data/small"), "kept\n");
     place.k(&["delete", "pod", "reader"]);
     place.k(&["wait", "--for=delete", "pvc/c", "--timeout=60s"]);
+}
+
+fn foreign_manifests(cluster: &Cluster) {
+    let namespace = cluster.namespace("foreign");
+    let place = Place { cluster, ns: &namespace.name };
+    let node = cluster.get(&["nodes"], "{.items[0].metadata.name}");
+    let of_class = |name: &str| {
+        let mut claim = claim(name, "16Mi", "ReadWriteOnce");
+        claim["spec"]["storageClassName"] = name.into();
+        claim
+    };
+    let user =
+        |name: &str, claim: &str| pod(name, json!({"persistentVolumeClaim": {"claimName": claim}}));
+    let mut pinned = user("pinned", "standard");
+    pinned["spec"]["nodeName"] = node.into();
+    place.apply(&[
+        of_class("standard"),
+        of_class("local-path"),
+        pinned,
+        user("scheduled", "local-path"),
+    ]);
+    place.runs("scheduled");
+    place.runs("pinned");
+    place.k(&[
+        "patch",
+        "pvc",
+        "local-path",
+        "-p",
+        r#"{"spec": {"resources": {"requests": {"storage": "17Mi"}}}}"#,
+    ]);
+    let volume = place.get("pvc/standard", "{.spec.volumeName}");
+    assert_eq!(place.get(&format!("pv/{volume}"), "{.spec.storageClassName}"), "standard");
+
+    assert_eq!(place.sh("pinned", "mkdir -m 700 /data/db && chmod g-s /data/db"), "");
+    for (name, policy, mode) in [("default", None, "700\n"), ("always", Some("Always"), "2770\n")] {
+        let mut next = user(name, "standard");
+        next["spec"]["securityContext"]["fsGroupChangePolicy"] = json!(policy);
+        place.apply(&[next]);
+        place.runs(name);
+        assert_eq!(place.sh(name, "stat -c %a /data/db"), mode);
+    }
+    place.k(&["delete", "pod,pvc", "--all"]);
 }
 
 fn ephemeral(cluster: &Cluster) {

@@ -6,7 +6,7 @@ use super::attributes::{Attributes, Operation};
 use super::chain::Plugin;
 use super::protection::CLAIMS;
 use rkube_api::ApiError;
-use rkube_api::claims::OLD_CLASS;
+use rkube_api::claims::{OLD_CLASS, find_class};
 use rkube_api::quantity::Quantity;
 use rkube_store::Key;
 use serde_json::Value;
@@ -29,7 +29,7 @@ impl Plugin for PersistentVolumeClaimResize {
                 context.storage.view().get(&Key::new("storageclasses.storage.k8s.io", "", name));
             serde_json::from_slice(&found?.json()).ok()
         };
-        match refusal(&a.object, a.old, class) {
+        match refusal(&a.object, a.old, |name| find_class(name, class)) {
             Some(why) => Err(a.forbidden(why)),
             None => Ok(()),
         }

@@ -8,7 +8,7 @@ use crate::leader::ensure::ensure;
 use futures::future::try_join_all;
 use ipnet::IpNet;
 use rkube_api::ApiError;
-use rkube_api::claims::{DEFAULT_CLASS, LOCAL_PROVISIONER};
+use rkube_api::claims::{DEFAULT_CLASS, LOCAL_CLASS, LOCAL_PROVISIONER};
 use rkube_api::family::{Dual, Family};
 use rkube_api::ingress;
 use rkube_store::{Key, View};
@@ -60,7 +60,7 @@ fn ingress_class(is_default: bool) -> Value {
 /// Volumes on the nodes' own disks: made where the first pod goes. Who has another default class keeps it.
 fn class(is_default: bool) -> Value {
     json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass",
-        "metadata": {"name": "local", "annotations": {DEFAULT_CLASS[0]: is_default.to_string()}},
+        "metadata": {"name": LOCAL_CLASS, "annotations": {DEFAULT_CLASS[0]: is_default.to_string()}},
         "provisioner": LOCAL_PROVISIONER, "volumeBindingMode": "WaitForFirstConsumer",
         "reclaimPolicy": "Delete", "allowVolumeExpansion": true})
 }

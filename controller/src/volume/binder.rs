@@ -8,12 +8,12 @@ use crate::{
 };
 use async_trait::async_trait;
 use k8s_openapi::api::{
-    core::v1::{PersistentVolume, PersistentVolumeClaim},
+    core::v1::{Node, PersistentVolume, PersistentVolumeClaim},
     storage::v1::StorageClass,
 };
 use rkube_api::claims::{
-    BIND_COMPLETED, BOUND_BY_CONTROLLER, DEFAULT_CLASS, annotation, class_of_claim,
-    class_of_volume, refers_to, volume_name,
+    BIND_COMPLETED, BOUND_BY_CONTROLLER, DEFAULT_CLASS, LOCAL_CLASS, LOCAL_FREE, annotation,
+    class_of_claim, class_of_volume, find_class, refers_to, volume_name,
 };
 use rkube_runtime::{
     ActError, Change, Client, Controller, Index, ObjectKey, Pod, Recorder, Store, WorkQueue,
@@ -30,6 +30,7 @@ pub(super) struct Binder {
     pub volumes: Store<PersistentVolume>,
     pub classes: Store<StorageClass>,
     pub pods: Store<Pod>,
+    pub nodes: Store<Node>,
 }
 
 /// The half that looks at claims.
@@ -47,11 +48,13 @@ pub(crate) async fn start(ctx: Context) {
         volumes: ctx.caches.store(),
         classes: ctx.caches.store(),
         pods: ctx.caches.store(),
+        nodes: ctx.caches.store(),
     };
     binder.claims.wait_synced().await;
     binder.volumes.wait_synced().await;
     binder.classes.wait_synced().await;
     binder.pods.wait_synced().await;
+    binder.nodes.wait_synced().await;
     let claims = WorkQueue::new("claims", &ctx.metrics);
     let volumes = WorkQueue::new("volumes", &ctx.metrics);
     binder.feed_claims(&claims);
@@ -88,7 +91,18 @@ impl Binder {
         let claims = self.claims.clone();
         queue.feed(&self.classes, move |change: &Change<StorageClass>| {
             waiting(&claims, |claim| {
-                class_of_claim(claim).is_none_or(|class| class == change.key.name)
+                let name = &change.key.name;
+                name == LOCAL_CLASS || class_of_claim(claim).is_none_or(|class| class == name)
+            })
+        });
+        let binder = self.clone();
+        queue.feed(&self.nodes, move |change: &Change<Node>| {
+            let free = |node: &Arc<Node>| annotation(&node.metadata, LOCAL_FREE).to_owned();
+            if change.old.as_ref().map(free) == change.new.as_ref().map(free) {
+                return Vec::new();
+            }
+            waiting(&binder.claims, |claim| {
+                binder.consumer_node(&ObjectKey::of(&claim.metadata)).is_some()
             })
         });
         let claims = self.claims.clone();
@@ -124,6 +138,14 @@ impl Binder {
             (Reverse(created), class.metadata.name.clone())
         };
         marked.min_by_key(age)?.metadata.name.clone()
+    }
+
+    /// The node of the oldest pod that uses a claim and has a node.
+    fn consumer_node(&self, claim: &ObjectKey) -> Option<Arc<Node>> {
+        let pods = self.pods.by_index(Index::Claim, &claim.to_string());
+        let placed = pods.iter().filter(|pod| pod.node().is_some() && !is_terminal(pod));
+        let oldest = placed.min_by_key(|pod| (&pod.metadata.creation_timestamp, pod.node()))?;
+        self.nodes.named("", oldest.node()?)
     }
 
     /// The pods that wait for a node and use a claim.
@@ -169,9 +191,12 @@ impl Controller for Claims {
         let mut view = claims::View {
             named: named_volume,
             volumes: Vec::new(),
-            class: class.as_deref().and_then(|class| binder.classes.named("", class)),
+            class: class
+                .as_deref()
+                .and_then(|class| find_class(class, |name| binder.classes.named("", name))),
             default_class: None,
             waiting_pods: Vec::new(),
+            consumer_node: None,
             claim: claim.clone(),
         };
         if named.is_none() && is_unbound(&claim) {
@@ -179,6 +204,7 @@ impl Controller for Claims {
             view.volumes.extend(binder.volumes.by_index(Index::Claim, ""));
             view.default_class = class.is_none().then(|| binder.default_class()).flatten();
             view.waiting_pods = binder.waiting_pods(key);
+            view.consumer_node = binder.consumer_node(key);
         }
         Some(view)
     }

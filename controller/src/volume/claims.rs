@@ -3,13 +3,13 @@
 use crate::common::{merge_diff, name, uid};
 use jiff::Timestamp;
 use k8s_openapi::api::{
-    core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimStatus},
+    core::v1::{Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimStatus},
     storage::v1::StorageClass,
 };
 use rkube_api::claims::{
-    BIND_COMPLETED, BOUND_BY_CONTROLLER, LOCAL_PROVISIONER, OLD_PROVISIONER, PROVISIONER,
-    SELECTED_NODE, annotation, capacity, class_of_claim, class_of_volume, is_enough, is_of_mode,
-    refers_to, requested, smallest, volume_name,
+    BIND_COMPLETED, BOUND_BY_CONTROLLER, LOCAL_FREE, LOCAL_PROVISIONER, OLD_PROVISIONER,
+    PROVISIONER, SELECTED_NODE, annotation, capacity, class_of_claim, class_of_volume, is_enough,
+    is_of_mode, reaches, refers_to, requested, smallest, volume_name,
 };
 use rkube_runtime::{EventType, Plan, Reconcile};
 use serde_json::{Value, json};
@@ -30,6 +30,8 @@ pub struct View {
     pub default_class: Option<String>,
     /// The pods that use it and have no node yet.
     pub waiting_pods: Vec<String>,
+    /// The node of a pod that uses the unbound claim: with `nodeName`, a pod bypasses the scheduler.
+    pub consumer_node: Option<Arc<Node>>,
 }
 
 /// What can be done.
@@ -135,8 +137,22 @@ fn unbound(view: &View) -> Vec<Action> {
     }
     let binding = view.class.as_ref().and_then(|class| class.volume_binding_mode.as_deref());
     let waits = binding == Some("WaitForFirstConsumer");
+    let has_node = !annotation(&claim.metadata, SELECTED_NODE).is_empty();
+    let node = view.consumer_node.as_deref().filter(|_| waits && !has_node);
+    // A class name without a StorageClass binds static volumes immediately, even if it is an alias.
+    let is_alias = view
+        .class
+        .as_ref()
+        .is_some_and(|class| class.metadata.name.as_deref() != class_of_claim(claim));
     let volumes = view.volumes.iter().map(Arc::as_ref);
-    let best = if waits { None } else { smallest(volumes, claim) };
+    let best = match node {
+        Some(node) => {
+            let labels = node.metadata.labels.clone().unwrap_or_default();
+            smallest(volumes.filter(|volume| reaches(volume, name(&node.metadata), &labels)), claim)
+        }
+        None if waits && !is_alias => None,
+        None => smallest(volumes, claim),
+    };
     if let Some(best) = best
         && let Some(volume) = view.volumes.iter().find(|v| std::ptr::eq(v.as_ref(), best))
     {
@@ -147,9 +163,10 @@ fn unbound(view: &View) -> Vec<Action> {
     {
         return vec![Action::Patch(json!({"spec": {"storageClassName": class}}))];
     }
-    let has_node = !annotation(&claim.metadata, SELECTED_NODE).is_empty();
     let mut actions = match class_of_claim(claim).unwrap_or("") {
-        _ if waits && !has_node => vec![waits_for(&view.waiting_pods)],
+        _ if waits && !has_node => {
+            vec![node.map_or_else(|| waits_for(&view.waiting_pods), |node| select_node(view, node))]
+        }
         "" => {
             let message =
                 "no persistent volumes available for this claim and no storage class is set";
@@ -159,6 +176,25 @@ fn unbound(view: &View) -> Vec<Action> {
     };
     actions.extend(status(claim, "Pending", None).map(Action::Status));
     actions
+}
+
+/// Requests a volume on the node of a pod that bypassed the scheduler.
+fn select_node(view: &View, node: &Node) -> Action {
+    let provisioner = view.class.as_ref().map_or("", |class| &class.provisioner);
+    let free: i64 = annotation(&node.metadata, LOCAL_FREE).parse().unwrap_or(0);
+    let node = name(&node.metadata);
+    let problem = if provisioner.starts_with("kubernetes.io/") {
+        "no available volume matches the claim".to_owned()
+    } else if provisioner == LOCAL_PROVISIONER
+        && requested(&view.claim).is_some_and(|size| size.value() > free)
+    {
+        // The provisioner would remove the annotation again, without end.
+        format!("only {} MiB are free for volumes", free >> 20)
+    } else {
+        return Action::Patch(json!({"metadata": {"annotations": {SELECTED_NODE: node}}}));
+    };
+    let message = format!("cannot bind a volume on node {node}, the pod's nodeName: {problem}");
+    tell(EventType::Warning, "FailedBinding", message)
 }
 
 /// The volume that a user, the scheduler or a provisioner keeps for this claim.

@@ -194,7 +194,7 @@ pub(super) fn volume_of(
             "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [
                 {"key": HOST, "operator": "In", "values": [host]}]}]}},
             "persistentVolumeReclaimPolicy": class.reclaim_policy,
-            "storageClassName": class.metadata.name,
+            "storageClassName": class_of_claim(claim),
             "volumeMode": if is_block(claim) { "Block" } else { "Filesystem" },
         },
     }))

@@ -18,7 +18,9 @@ use k8s_openapi::api::{
     storage::v1::StorageClass,
 };
 use kube::api::DeleteParams;
-use rkube_api::claims::{SELECTED_NODE, class_of_claim, is_block, requested, volume_name};
+use rkube_api::claims::{
+    SELECTED_NODE, class_of_claim, find_class, is_block, requested, volume_name,
+};
 use rkube_runtime::{
     ActError, Cached, Change, Client, ClientError, Clock, Controller, EventType, ObjectKey, Pod,
     Recorder, Store, WorkQueue,
@@ -246,7 +248,8 @@ impl Controller for Makes {
         };
         let node = annotation(&claim.metadata, SELECTED_NODE);
         Some(provision::View {
-            class: class_of_claim(&claim).and_then(|class| self.0.classes.named("", class)),
+            class: class_of_claim(&claim)
+                .and_then(|class| find_class(class, |name| self.0.classes.named("", name))),
             volume: self.0.volumes.named("", &volume),
             node: node.and_then(|node| self.0.nodes.named("", node)),
             claim,

@@ -143,6 +143,7 @@ fn new_life(model: &Model, disks: &Disks, lag: impl FnMut(usize) -> usize) -> Li
         volumes,
         classes: classes.clone(),
         pods: caches.store(),
+        nodes: nodes.clone(),
     };
     let provisioner = Provisioner {
         client,

@@ -46,6 +46,7 @@ fn view(claim: Arc<PersistentVolumeClaim>) -> claims::View {
         class: None,
         default_class: None,
         waiting_pods: Vec::new(),
+        consumer_node: None,
     }
 }
 
@@ -142,6 +143,47 @@ mod of_claims {
                 "volume.beta.kubernetes.io/storage-provisioner": who}}}))
         };
         assert_eq!(actions(&view), [asks("local.rkube.io")]);
+    }
+
+    #[test]
+    fn a_pod_with_node_name_gets_its_volume_on_that_node() {
+        let on_node = |provisioner: &str, free: u64, volumes: Vec<Arc<PersistentVolume>>| {
+            let node = json!({"metadata": {"name": "n1", "labels": {"host": "n1"},
+                "annotations": {"local.rkube.io/free-bytes": (free << 30).to_string()}}});
+            actions(&View {
+                class: class("WaitForFirstConsumer", provisioner),
+                consumer_node: Some(serde_json::from_value(node).unwrap()),
+                volumes,
+                ..view(claim(json!({"spec": {"storageClassName": "fast"}})))
+            })
+        };
+        let selected =
+            json!({"metadata": {"annotations": {"volume.kubernetes.io/selected-node": "n1"}}});
+        assert_eq!(on_node("local.rkube.io", 5, vec![]), [Patch(selected)]);
+        let full = "cannot bind a volume on node n1, the pod's nodeName: only 1024 MiB are free for volumes";
+        assert_eq!(
+            on_node("local.rkube.io", 1, vec![]),
+            [Tell(EventType::Warning, "FailedBinding", full.into())]
+        );
+        let volumes = ["n0", "n1"].map(|node| {
+            let term =
+                json!({"matchExpressions": [{"key": "host", "operator": "In", "values": [node]}]});
+            volume(
+                node,
+                json!({"spec": {"storageClassName": "fast",
+                "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}}}),
+            )
+        });
+        assert_eq!(on_node("kubernetes.io/no-provisioner", 0, volumes.to_vec())[1], names_it("n1"));
+    }
+
+    #[test]
+    fn a_static_volume_with_an_alias_as_its_class_binds_immediately() {
+        let standard = json!({"spec": {"storageClassName": "standard"}});
+        let class = class("WaitForFirstConsumer", "local.rkube.io");
+        let view =
+            View { class, volumes: vec![volume("v", standard.clone())], ..view(claim(standard)) };
+        assert_eq!(actions(&view)[1], names_it("v"));
     }
 
     #[test]

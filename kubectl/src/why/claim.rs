@@ -3,7 +3,7 @@
 use super::node::{amount, term_fits};
 use super::{Evidence, Finding, pod, shown, warnings};
 use crate::describe::{list, text};
-use rkube_api::claims::{LOCAL_FREE, LOCAL_PROVISIONER, NO_PROVISIONER, SELECTED_NODE};
+use rkube_api::claims::{LOCAL_FREE, LOCAL_PROVISIONER, NO_PROVISIONER, SELECTED_NODE, find_class};
 use rkube_api::quantity::Quantity;
 use serde_json::Value;
 
@@ -24,7 +24,10 @@ pub fn explain(claim: &Value, evidence: &Evidence) -> Finding {
         finding.below.push(Finding::new(format!("is being deleted since {since}{held}")));
     }
     match phase {
-        "Bound" => return finding,
+        "Bound" => {
+            finding.below.extend(failed_expansion(claim));
+            return finding;
+        }
         "Lost" => {
             let volume = text(&claim["spec"]["volumeName"]);
             finding
@@ -35,6 +38,15 @@ pub fn explain(claim: &Value, evidence: &Evidence) -> Finding {
     }
     finding.below.extend(warnings(claim, evidence));
     finding
+}
+
+/// Why a bound claim is still smaller than its request.
+fn failed_expansion(claim: &Value) -> Option<Finding> {
+    let status = &claim["status"];
+    let error =
+        list(&status["conditions"]).iter().find(|c| c["type"] == "ControllerResizeError")?;
+    let (size, cause) = (text(&status["capacity"]["storage"]), text(&error["message"]));
+    Some(Finding::new(format!("has {size} and is not expanded yet: {cause}")))
 }
 
 /// What a claim without a volume waits for.
@@ -136,8 +148,9 @@ fn class_name(claim: &Value) -> &str {
 }
 
 fn class<'a>(claim: &Value, evidence: &'a Evidence) -> Option<&'a Value> {
-    let name = class_name(claim);
-    evidence.classes.iter().flatten().find(|class| class["metadata"]["name"] == name)
+    find_class(class_name(claim), |name| {
+        evidence.classes.iter().flatten().find(|class| class["metadata"]["name"] == name)
+    })
 }
 
 fn selected_node(claim: &Value) -> &str {
@@ -199,6 +212,12 @@ mod tests {
         let class = |name: &str| json!({"spec": {"storageClassName": name}});
         assert_eq!(waits(json!({})), "└─ waits for the first pod that uses it");
         assert_eq!(waits(class("fast")), "└─ storage class fast does not exist");
+        assert_eq!(waits(class("standard")), "└─ waits for the first pod that uses it");
+        assert_eq!(
+            waits(json!({"status": {"phase": "Bound", "capacity": {"storage": "1Gi"},
+                "conditions": [{"type": "ControllerResizeError", "message": "in use"}]}})),
+            "└─ has 1Gi and is not expanded yet: in use"
+        );
         assert!(waits(class("")).contains("a free volume without a storage class"));
         assert_eq!(
             waits(json!({"metadata": {"annotations": {SELECTED_NODE: "n2"}}})),

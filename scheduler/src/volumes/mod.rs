@@ -15,8 +15,8 @@ use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVo
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass};
 use rkube_api::affinity::NodeTerm;
 use rkube_api::claims::{
-    LOCAL_PROVISIONER, SELECTED_NODE, annotation, class_of_claim, is_enough, refers_to, requested,
-    volume_name,
+    LOCAL_PROVISIONER, SELECTED_NODE, annotation, class_of_claim, find_class, is_enough, refers_to,
+    requested, volume_name,
 };
 use rkube_runtime::ObjectKey;
 use std::collections::{BTreeSet, HashMap};
@@ -163,7 +163,7 @@ impl Volumes {
 
     /// The class of a claim, if it names one that is there.
     pub fn class(&self, claim: &PersistentVolumeClaim) -> Option<&Arc<StorageClass>> {
-        self.classes.get(class_of_claim(claim)?)
+        find_class(class_of_claim(claim)?, |name| self.classes.get(name))
     }
 
     /// What the drivers of a node say.
