@@ -1,13 +1,17 @@
-//! Load balancers, Ingresses and Gateways at this machine's own `localhost`, where a browser looks for them: the nodes
+//! Load balancers, node ports, host ports, Ingresses and Gateways at this machine's own `localhost`, where a browser looks for them: the nodes
 //! are on a network of their own. Each port is opened here as long as it leads somewhere; one that this machine uses
 //! itself is replaced by another. What is found where is printed.
 
-use k8s_openapi::api::core::v1::{LoadBalancerIngress, Service, ServicePort};
+mod udp;
+
+use k8s_openapi::api::core::v1::{LoadBalancerIngress, Node, Pod, Service, ServicePort};
 use k8s_openapi::api::networking::v1::{Ingress, IngressLoadBalancerIngress};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::{Api, Client, Resource, ResourceExt};
 use rkube_api::balancer;
 use rkube_api::gateway::{self, Gateway, Listener, Protocol};
+use rkube_api::host_port::HostPort;
+use rkube_net::nft::Protocol as Transport;
 use rkube_runtime::list_watch::Event;
 use rkube_runtime::{GatewayWatch, ListWatch};
 use std::collections::BTreeMap;
@@ -33,21 +37,24 @@ const ABOVE: u16 = 8000;
 struct Goal {
     /// `service default/web`
     what: String,
+    transport: Transport,
     /// `http`, `https`, or nothing if it may be anything.
     scheme: &'static str,
     /// Since when it is there.
     since: Option<Time>,
-    /// Where nodes take connections for it.
+    /// Where nodes take connections for it. Empty for a node port, until [`goals`] adds all nodes.
     nodes: Vec<SocketAddr>,
 }
 
 /// Goals by port.
-type Goals = BTreeMap<u16, Goal>;
+type Goals = BTreeMap<(Transport, u16), Goal>;
 
 /// Opens and closes ports as the cluster says, for ever.
 pub async fn serve(client: Client) -> Infallible {
-    let mut services =
-        ListWatch::<Service>::new(Api::all(client.clone())).fields("spec.type=LoadBalancer");
+    let mut services = ListWatch::<Service>::new(Api::all(client.clone()));
+    let mut pods = ListWatch::<Pod>::new(Api::all(client.clone())).fields("status.phase=Running");
+    let mut nodes = ListWatch::<Node>::new(Api::all(client.clone()));
+    let (mut of_pods, mut addresses) = (BTreeMap::new(), BTreeMap::new());
     let mut ingresses = ListWatch::<Ingress>::new(Api::all(client.clone()));
     let (mut gateways, mut of_gateways) = (GatewayWatch::new(client), Vec::new());
     let (mut of_services, mut of_ingresses) = (BTreeMap::new(), BTreeMap::new());
@@ -55,33 +62,40 @@ pub async fn serve(client: Client) -> Infallible {
     loop {
         tokio::select! {
             event = services.next() => take(event, &mut of_services, of_service),
+            event = pods.next() => take(event, &mut of_pods, of_pod),
+            event = nodes.next() => take(event, &mut addresses, ready_addresses),
             event = ingresses.next() => take(event, &mut of_ingresses, of_ingress),
             objects = gateways.next() => {
                 of_gateways = gateway::gateways(&objects).iter().flat_map(of_gateway).collect();
             }
         }
         let of_proxy = of_ingresses.values().chain([&of_gateways]);
-        doors.set(goals(of_proxy.chain(of_services.values()).flatten()));
+        let all = of_proxy.chain(of_services.values()).chain(of_pods.values());
+        let nodes: Vec<IpAddr> = addresses.values().flatten().copied().collect();
+        doors.set(goals(all.flatten(), &nodes));
     }
 }
 
 /// Of several that want a port the one has it that was there first, and else the first of these: as on the nodes.
-fn goals<'a>(all: impl Iterator<Item = &'a (u16, Goal)>) -> Goals {
+fn goals<'a>(all: impl Iterator<Item = &'a (u16, Goal)>, nodes: &[IpAddr]) -> Goals {
     let mut goals = Goals::new();
     for (port, goal) in all {
-        let first = goals.entry(*port).or_insert_with(|| goal.clone());
+        let first = goals.entry((goal.transport, *port)).or_insert_with(|| goal.clone());
         if goal.since < first.since {
             *first = goal.clone();
         }
+    }
+    for ((_, port), goal) in goals.iter_mut().filter(|(_, goal)| goal.nodes.is_empty()) {
+        goal.nodes = at(nodes, *port);
     }
     goals
 }
 
 /// Notes the ports of an object by its name; of one that has none, nothing.
-fn take<K: Resource<DynamicType = ()>>(
+fn take<K: Resource<DynamicType = ()>, T>(
     event: Event<K>,
-    known: &mut BTreeMap<String, Vec<(u16, Goal)>>,
-    ports: fn(&K) -> Vec<(u16, Goal)>,
+    known: &mut BTreeMap<String, Vec<T>>,
+    ports: fn(&K) -> Vec<T>,
 ) {
     let objects = match event {
         Event::Listed { items, skipped, .. } => {
@@ -114,14 +128,43 @@ fn of_service(service: &Service) -> Vec<(u16, Goal)> {
     let ip = |entry: &LoadBalancerIngress| entry.ip.as_ref()?.parse().ok();
     let nodes: Vec<IpAddr> = balancer::ingress(service).iter().filter_map(ip).collect();
     let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
-    let tcp = ports.filter(|port| port.protocol.as_deref().is_none_or(|p| p == "TCP"));
-    let goal = |port: &ServicePort| {
+    let goal = |port: &ServicePort, number: i32, nodes: &[IpAddr]| {
         let what = format!("the service {}", name(service));
-        let number = port.port.try_into().ok()?;
-        let (since, nodes) = (service.creation_timestamp(), at(&nodes, number));
-        Some((number, Goal { what, scheme: scheme(port), since, nodes }))
+        let (transport, number) = (transport(port.protocol.as_deref())?, number.try_into().ok()?);
+        let (since, nodes) = (service.creation_timestamp(), at(nodes, number));
+        Some((number, Goal { what, transport, scheme: scheme(port), since, nodes }))
     };
-    tcp.filter_map(goal).filter(|(_, goal)| !goal.nodes.is_empty()).collect()
+    let balanced = ports
+        .clone()
+        .filter(|_| !nodes.is_empty())
+        .filter_map(|port| goal(port, port.port, &nodes));
+    balanced.chain(ports.filter_map(|port| goal(port, port.node_port?, &[]))).collect()
+}
+
+/// None for SCTP, which is not forwarded.
+fn transport(protocol: Option<&str>) -> Option<Transport> {
+    Transport::of(protocol).filter(|transport| *transport != Transport::Sctp)
+}
+
+fn of_pod(pod: &Pod) -> Vec<(u16, Goal)> {
+    let node = pod.status.as_ref().and_then(|status| status.host_ip.as_ref()?.parse().ok());
+    let goal = |port: HostPort| {
+        let ip = port.ip.parse().ok().filter(|ip: &IpAddr| !ip.is_unspecified()).or(node);
+        // The loopback address of a node is not reachable from this machine.
+        let ip = ip.filter(|ip| !ip.is_loopback())?;
+        let (transport, number) = (transport(Some(&port.protocol))?, port.port.try_into().ok()?);
+        let (what, since) = (format!("the pod {}", name(pod)), pod.creation_timestamp());
+        Some((number, Goal { what, transport, scheme: "", since, nodes: at(&[ip], number) }))
+    };
+    pod.spec.iter().flat_map(HostPort::of).filter_map(goal).collect()
+}
+
+fn ready_addresses(node: &Node) -> Vec<IpAddr> {
+    let ready = node.status.iter().filter(|status| {
+        status.conditions.iter().flatten().any(|c| c.type_ == "Ready" && c.status == "True")
+    });
+    let all = ready.flat_map(|status| status.addresses.iter().flatten());
+    all.filter(|a| a.type_ == "InternalIP").filter_map(|a| a.address.parse().ok()).collect()
 }
 
 /// What a browser would have to say, as far as the port tells.
@@ -149,7 +192,7 @@ fn of_ingress(ingress: &Ingress) -> Vec<(u16, Goal)> {
     let has_tls = ingress.spec.as_ref().and_then(|s| s.tls.as_ref()).is_some_and(|t| !t.is_empty());
     let goal = |port, scheme| {
         let (what, since) = ("the cluster's Ingresses".into(), ingress.creation_timestamp());
-        (port, Goal { what, scheme, since, nodes: at(&nodes, port) })
+        (port, Goal { what, transport: Transport::Tcp, scheme, since, nodes: at(&nodes, port) })
     };
     [goal(80, "http")].into_iter().chain(has_tls.then(|| goal(443, "https"))).collect()
 }
@@ -166,7 +209,16 @@ fn of_gateway(gateway: &Gateway) -> Vec<(u16, Goal)> {
         };
         let what = format!("the gateway {namespace}/{name}");
         let since = gateway.object.metadata.creation_timestamp.clone();
-        Some((listener.port, Goal { what, scheme, since, nodes: at(&nodes, listener.port) }))
+        Some((
+            listener.port,
+            Goal {
+                what,
+                transport: Transport::Tcp,
+                scheme,
+                since,
+                nodes: at(&nodes, listener.port),
+            },
+        ))
     };
     gateway.listeners.iter().filter_map(goal).collect()
 }
@@ -177,7 +229,7 @@ fn at(nodes: &[IpAddr], port: u16) -> Vec<SocketAddr> {
 
 /// The ports that are open on this machine, by the nodes' port that they lead to.
 #[derive(Default)]
-struct Doors(BTreeMap<u16, Door>);
+struct Doors(BTreeMap<(Transport, u16), Door>);
 
 struct Door {
     /// Its port here.
@@ -190,8 +242,8 @@ impl Doors {
     /// Opens and closes until these are open, and says what is new.
     fn set(&mut self, wanted: Goals) {
         self.0.retain(|port, _| wanted.contains_key(port));
-        for (port, goal) in wanted {
-            if let Some(door) = self.0.get(&port) {
+        for (key @ (_, port), goal) in wanted {
+            if let Some(door) = self.0.get(&key) {
                 let old = door.goal.send_replace(goal.clone());
                 if old.what != goal.what {
                     println!("{}", told(port, door.at, &goal));
@@ -201,7 +253,7 @@ impl Doors {
             match Door::open(port, goal.clone()) {
                 Ok(door) => {
                     println!("{}", told(port, door.at, &goal));
-                    self.0.insert(port, door);
+                    self.0.insert(key, door);
                 }
                 Err(error) => println!("{} can't be had at localhost: {error}", goal.what),
             }
@@ -211,49 +263,59 @@ impl Doors {
 
 impl Door {
     fn open(port: u16, goal: Goal) -> Result<Self, Error> {
-        let (at, v4, v6) = listen(port)?;
+        let transport = goal.transport;
         let (goal, known) = watch::channel(goal);
-        let task = tokio::spawn(pass_all(v4, v6, known));
+        let (at, task) = if transport == Transport::Udp {
+            let (at, v4, v6) = listen(port, udp::bind)?;
+            (at, tokio::spawn(udp::forward_all(v4, v6, known)))
+        } else {
+            let (at, v4, v6) = listen(port, bind)?;
+            (at, tokio::spawn(pass_all(v4, v6, known)))
+        };
         Ok(Door { at, goal, _task: AbortOnDropHandle::new(task) })
     }
 }
 
 /// The port at which a port of the nodes would be found here now.
 pub fn place(port: u16) -> u16 {
-    listen(port).map_or(port, |(at, ..)| at)
+    listen(port, bind).map_or(port, |(at, ..)| at)
+}
+
+/// Binds a socket and returns it with its port.
+type Bind<S> = fn(SocketAddr) -> Result<(u16, S), Error>;
+
+fn bind(address: SocketAddr) -> Result<(u16, TcpListener), Error> {
+    let listener = std::net::TcpListener::bind(address)?;
+    listener.set_nonblocking(true)?;
+    Ok((listener.local_addr()?.port(), TcpListener::from_std(listener)?))
 }
 
 /// Listens at this port, or another one if it is taken. A machine may have no IPv6.
-fn listen(port: u16) -> Result<(u16, TcpListener, Option<TcpListener>), Error> {
+fn listen<S>(port: u16, bind: Bind<S>) -> Result<(u16, S, Option<S>), Error> {
     let above = (port < 1000).then(|| port + ABOVE);
-    let mut outcome = listen_at(port);
+    let mut outcome = listen_at(port, bind);
     for other in above.into_iter().chain([0]) {
         if !outcome.as_ref().is_err_and(|error| error.kind() == ErrorKind::AddrInUse) {
             break;
         }
-        outcome = listen_at(other);
+        outcome = listen_at(other, bind);
     }
     outcome
 }
 
-fn listen_at(port: u16) -> Result<(u16, TcpListener, Option<TcpListener>), Error> {
-    let at = |ip: IpAddr, port: u16| {
-        let listener = std::net::TcpListener::bind(SocketAddr::new(ip, port))?;
-        listener.set_nonblocking(true)?;
-        TcpListener::from_std(listener)
-    };
-    let v4 = at(Ipv4Addr::LOCALHOST.into(), port)?;
-    let port = v4.local_addr()?.port();
-    match at(Ipv6Addr::LOCALHOST.into(), port) {
-        Ok(v6) => Ok((port, v4, Some(v6))),
+fn listen_at<S>(port: u16, bind: Bind<S>) -> Result<(u16, S, Option<S>), Error> {
+    let (port, v4) = bind((Ipv4Addr::LOCALHOST, port).into())?;
+    match bind((Ipv6Addr::LOCALHOST, port).into()) {
+        Ok((_, v6)) => Ok((port, v4, Some(v6))),
         Err(error) if error.kind() == ErrorKind::AddrInUse => Err(error),
         Err(_) => Ok((port, v4, None)),
     }
 }
 
 /// A line that a user can click.
-fn told(port: u16, at: u16, Goal { what, scheme, .. }: &Goal) -> String {
+fn told(port: u16, at: u16, Goal { what, transport, scheme, .. }: &Goal) -> String {
     let place = match (*scheme, at) {
+        _ if *transport == Transport::Udp => format!("localhost:{at}/UDP"),
         ("http", 80) | ("https", 443) => format!("{scheme}://localhost/"),
         ("", _) => format!("localhost:{at}"),
         _ => format!("{scheme}://localhost:{at}/"),
@@ -314,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn each_tcp_port_of_a_balancer_is_a_goal_and_says_how_to_look_at_it() {
+    fn each_port_of_a_balancer_is_a_goal_and_says_how_to_look_at_it() {
         let ports = json!([{"port": 80}, {"port": 53, "protocol": "UDP"}, {"port": 5432, "name": "db"},
             {"port": 9000, "appProtocol": "kubernetes.io/https"}]);
         let found = service(ports, json!([{"ip": "10.99.0.11"}]));
@@ -324,6 +386,7 @@ mod tests {
             lines,
             [
                 "http://localhost/ leads to the service shop/web",
+                "localhost:53/UDP leads to the service shop/web",
                 "localhost:5432 leads to the service shop/web",
                 "https://localhost:9000/ leads to the service shop/web",
             ]
@@ -347,12 +410,21 @@ mod tests {
     fn who_came_first_has_the_port() {
         let goal = |what: &str, since: &str| {
             let since = Some(Time(since.parse().unwrap()));
-            (80, Goal { what: what.into(), scheme: "http", since, nodes: Vec::new() })
+            (
+                80,
+                Goal {
+                    what: what.into(),
+                    transport: Transport::Tcp,
+                    scheme: "http",
+                    since,
+                    nodes: Vec::new(),
+                },
+            )
         };
         let ingress = goal("ingress", "2026-01-02T00:00:00Z");
         let first = |service: &str| {
             let service = goal("service", service);
-            goals([&ingress, &service].into_iter())[&80].what.clone()
+            goals([&ingress, &service].into_iter(), &[])[&(Transport::Tcp, 80)].what.clone()
         };
         assert_eq!(first("2026-01-01T00:00:00Z"), "service");
         assert_eq!(first("2026-01-02T00:00:00Z"), "ingress");
@@ -365,8 +437,17 @@ mod tests {
         let node = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let dead = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let nodes = vec![dead, node.local_addr().unwrap()];
-        let door = Door::open(port, Goal { what: "it".into(), scheme: "http", since: None, nodes })
-            .unwrap();
+        let door = Door::open(
+            port,
+            Goal {
+                what: "it".into(),
+                transport: Transport::Tcp,
+                scheme: "http",
+                since: None,
+                nodes,
+            },
+        )
+        .unwrap();
         assert_ne!(door.at, port);
         let line = told(port, door.at, &door.goal.borrow());
         assert!(line.ends_with(&format!("(port {port} of this machine is taken)")), "{line}");
