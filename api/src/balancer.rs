@@ -18,6 +18,36 @@ pub const CONDITION: &str = "rkube.dev/ServedByNodes";
 /// The condition's reason for a Service with an address of its own. Its message begins with the addresses.
 pub const OWN_ADDRESS: &str = "OwnAddress";
 
+/// On a Node: the comma-separated TCP ports at which it serves Ingresses, if they are not 80 and 443.
+pub const INGRESS_PORTS: &str = "rkube.dev/ingress-ports";
+/// The current and the former prefix of MetalLB's annotations.
+const METALLB_PREFIXES: [&str; 2] = ["metallb.io/", "metallb.universe.tf/"];
+/// MetalLB's annotation that requests addresses, one for each IP family.
+pub const REQUESTED_IPS: &str = "loadBalancerIPs";
+/// MetalLB's annotation with a key: Services with the same key can share an address.
+pub const SHARING_KEY: &str = "allow-shared-ip";
+
+/// The value of one of MetalLB's annotations on a Service.
+pub fn metallb_annotation<'a>(service: &'a Service, name: &str) -> Option<&'a str> {
+    let all = service.metadata.annotations.as_ref()?;
+    let value = METALLB_PREFIXES.iter().find_map(|prefix| all.get(&format!("{prefix}{name}")))?;
+    Some(value.trim()).filter(|value| !value.is_empty())
+}
+
+/// The warning for an annotation of MetalLB that has no effect.
+pub fn metallb_warning(key: &str, has_pool: bool) -> Option<String> {
+    let (namespace, name) = SETTINGS;
+    match METALLB_PREFIXES.iter().find_map(|prefix| key.strip_prefix(prefix))? {
+        REQUESTED_IPS if !has_pool => Some(format!(
+            "annotation {key} has no effect until the ConfigMap {namespace}/{name} lists addresses; the Service uses the addresses of the nodes"
+        )),
+        REQUESTED_IPS | SHARING_KEY | "ip-allocated-from-pool" => None,
+        _ => Some(format!(
+            "annotation {key} is ignored: all addresses come from the ConfigMap {namespace}/{name}"
+        )),
+    }
+}
+
 /// Where a Service's load balancer is, by its status.
 pub fn ingress(service: &Service) -> &[LoadBalancerIngress] {
     let balancer = service.status.as_ref().and_then(|s| s.load_balancer.as_ref());

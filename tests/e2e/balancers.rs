@@ -17,6 +17,7 @@ pub const TESTS: &[Test] = &[
     ("a_local_balancer_shows_who_asks", local),
     ("host_ports_answer_on_the_nodes_loopback", host_ports),
     ("a_client_of_udp_follows_the_endpoints", datagrams),
+    ("a_port_that_an_ingress_holds_shows_no_address", behind_ingress),
     ("the_address_of_a_dead_node_goes", dead_node),
 ];
 
@@ -101,6 +102,9 @@ fn everywhere(cluster: &Cluster) {
     }
     let spec = |field: &str| cluster.get(&["-n", ns, "svc", "web"], &format!("{{.spec.{field}}}"));
     let (node_port, cluster_ip) = (spec("ports[0].nodePort"), spec("clusterIP"));
+    until_page("the node port at localhost", "Hello from ", || {
+        page(&format!("127.0.0.1:{node_port}"))
+    });
     // On the node itself, though it has no way out.
     let route = |verb: &str| {
         let words = ["route", verb, "default", "via", "10.99.0.1"];
@@ -231,6 +235,7 @@ fn host_ports(cluster: &Cluster) {
     for place in ["127.0.0.1:8105".to_owned(), "[::1]:8105".into(), format!("{ip}:8105")] {
         until_page(&place, "Hello from ", || on_node(cluster, "node-2", || page(&place)));
     }
+    until_page("localhost of this machine", "Hello from ", || page("127.0.0.1:8105"));
     // Whatever the client calls itself.
     let ask = ["-s", "--max-time", "5", "--interface", &ip, "http://127.0.0.1:8105/"];
     assert!(on_node(cluster, "node-2", || run("curl", &ask).ok()).starts_with("Hello from "));
@@ -244,7 +249,7 @@ fn host_ports(cluster: &Cluster) {
 }
 
 /// Answers every datagram with these words, for as long as the program runs. Says at which port.
-fn say(words: &'static str) -> u16 {
+pub fn say(words: &'static str) -> u16 {
     let socket = UdpSocket::bind("0.0.0.0:0").expect("a port");
     let port = socket.local_addr().expect("its port").port();
     std::thread::spawn(move || {
@@ -279,6 +284,7 @@ fn datagrams(cluster: &Cluster) {
     let bound = || UdpSocket::bind("0.0.0.0:0").expect("a port");
     let clients = [
         (bound(), format!("{node}:{node_port}")),
+        (bound(), format!("127.0.0.1:{node_port}")),
         (on_node(cluster, "node-1", bound), format!("{cluster_ip}:8106")),
         (on_node(cluster, "node-1", bound), format!("127.0.0.1:{node_port}")),
     ];
@@ -295,6 +301,21 @@ fn datagrams(cluster: &Cluster) {
             until_page(&client.1, words, || answers(client));
         }
     }
+}
+
+fn behind_ingress(cluster: &Cluster) {
+    let namespace = cluster.namespace("behind-ingress");
+    let ns = namespace.name.as_str();
+    cluster.rkubectl(&["-n", ns, "create", "ingress", "site", "--rule", "a.test/*=web:80"]).ok();
+    serve(cluster, ns, "web", 80, "");
+    eventually("the Service names the Ingress", 30, || {
+        let report = cluster.rkubectl(&["-n", ns, "why", "svc/web"]).stdout;
+        report.contains(&format!("starting with the older {ns}/site")).then_some(())
+    });
+    addresses(cluster, ns, "web", 0);
+    cluster.rkubectl(&["-n", ns, "delete", "ingress", "site"]).ok();
+    let ip = &addresses(cluster, ns, "web", 3)[0];
+    until_page("the load balancer", "Hello from ", || page(&format!("{ip}:80")));
 }
 
 fn dead_node(cluster: &Cluster) {

@@ -2,7 +2,8 @@
 
 use super::pool;
 use super::service::{
-    PORT_IN_USE, families, is_balanced, is_ours, keeps_local, ports, prefers_nodes, rank,
+    PORT_IN_USE, families, ingress_ports, is_balanced, is_ours, keeps_local, ports, prefers_nodes,
+    rank,
 };
 use crate::common::seconds;
 use crate::node::entrances;
@@ -32,6 +33,8 @@ pub struct View {
     pub with_endpoints: BTreeSet<String>,
     /// The ports of TCP by which the cluster itself lives, and whose they are.
     pub reserved: BTreeMap<i32, &'static str>,
+    /// The creation time and key of the oldest Ingress that the nodes serve.
+    pub oldest_ingress: Option<(Timestamp, ObjectKey)>,
     /// The cluster's addresses for load balancers, or what is wrong with them; None if it has none.
     pub pool: Option<Result<Pool, String>>,
 }
@@ -156,6 +159,20 @@ fn holder(view: &View) -> Option<((String, i32), ObjectKey)> {
     taken.into_iter().find(|(port, _)| wanted.contains(port))
 }
 
+/// A port of the Service that the node's Ingress proxy holds, and the Ingress that precedes the Service.
+fn ingress_conflict<'a>(view: &'a View, node: &Node) -> Option<(i32, &'a ObjectKey)> {
+    let (created, key) = view.oldest_ingress.as_ref()?;
+    // The nodes decide a tie in the same way.
+    if view.service.metadata.creation_timestamp.as_ref().is_some_and(|own| own.0 < *created) {
+        return None;
+    }
+    let wanted = ports(&view.service);
+    ingress_ports(node)
+        .into_iter()
+        .find(|port| wanted.contains(&("TCP".into(), *port)))
+        .map(|port| (port, key))
+}
+
 /// The addresses at which nodes take its connections.
 fn at_nodes(view: &View) -> Verdict {
     let nodes = view.nodes.iter().map(Arc::as_ref);
@@ -164,6 +181,16 @@ fn at_nodes(view: &View) -> Verdict {
         let message = "no node takes connections from outside: none is ready, or all have the label \
                        node.kubernetes.io/exclude-from-external-load-balancers";
         return Verdict::none("NoNodes", message.into());
+    }
+    let conflict = nodes.clone().find_map(|node| ingress_conflict(view, node));
+    let nodes = nodes.filter(|node| ingress_conflict(view, node).is_none());
+    let all = entrances(nodes.clone());
+    if let Some((port, ingress)) = conflict.filter(|_| all.is_empty()) {
+        let message = format!(
+            "port {port}/TCP of the nodes serves Ingresses, starting with the older {ingress}: \
+             use another port or an address pool"
+        );
+        return Verdict::none(PORT_IN_USE, message);
     }
     let families = families(&view.service);
     let served = |mut addresses: BTreeSet<String>| {
@@ -219,6 +246,7 @@ pub(super) mod testing {
             nodes: vec![node(1), node(2)],
             with_endpoints: ["n2".into()].into(),
             reserved: [(6443, "the API server's")].into(),
+            oldest_ingress: None,
             pool: None,
         }
     }
@@ -352,5 +380,19 @@ mod tests {
         let plain = json!({"type": "ClusterIP"});
         assert_eq!(decide(&view(service("web", 1, plain.clone(), status), &[])), [Action::Clear]);
         assert_eq!(decide(&view(service("web", 1, plain, json!({})), &[])), []);
+    }
+
+    #[test]
+    fn a_port_that_an_older_ingress_holds_shows_no_address() {
+        let after_ingress = |created: i64| View {
+            oldest_ingress: Some((crate::testing::at(created), ObjectKey::new("shop", "site"))),
+            ..view(service("web", 5, json!({}), json!({})), &[])
+        };
+        assert_eq!(decided(&after_ingress(5)), (vec![], PORT_IN_USE.into(), true));
+        assert_eq!(decided(&after_ingress(6)).0, ["10.0.0.1", "10.0.0.2"]);
+        let mut moved = after_ingress(1);
+        let ports = [(rkube_api::balancer::INGRESS_PORTS.into(), "8080,0".into())];
+        Arc::make_mut(&mut moved.nodes[1]).metadata.annotations = Some(ports.into());
+        assert_eq!(decided(&moved).0, ["10.0.0.2"]);
     }
 }

@@ -1,9 +1,12 @@
 //! Which address of the pool a Service gets. Pure.
 
 use super::plan::{Verdict, View};
-use super::service::{families, is_ours, rank};
+use super::service::{families, is_ours, keeps_local, ports, rank};
 use k8s_openapi::api::core::v1::{Node, Service};
-use rkube_api::balancer::{self, OWN_ADDRESS, Pool, SETTINGS, own_addresses};
+use rkube_api::balancer::{
+    self, OWN_ADDRESS, Pool, REQUESTED_IPS, SETTINGS, SHARING_KEY, metallb_annotation,
+    own_addresses,
+};
 use rkube_api::family::{Dual, Family};
 use rkube_runtime::ObjectKey;
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,9 +38,11 @@ pub(super) fn choose(view: &View, pool: &Result<Pool, String>) -> Verdict {
     };
     let is_free = |ip: &IpAddr| pool.contains(*ip) && !taken.contains_key(ip);
     let choose = |family: &Family| {
-        let wishes =
-            [requested.map(Dual::from), has].into_iter().filter_map(|ips| ips?.get(*family));
-        wishes.chain(pool.addresses(*family)).find(is_free)
+        let partners =
+            view.others.iter().filter(|other| sharing(&view.service, other) == Some(Ok(())));
+        let in_use = has.into_iter().chain(partners.filter_map(|other| own_addresses(other)));
+        let wishes = requested.iter().copied().chain(in_use.flat_map(Dual::iter));
+        wishes.filter(|ip| Family::of(*ip) == *family).chain(pool.addresses(*family)).find(is_free)
     };
     // One family is better than none.
     if let Some(chosen) = Dual::first_of(families.iter().filter_map(choose)) {
@@ -52,27 +57,63 @@ pub(super) fn choose(view: &View, pool: &Result<Pool, String>) -> Verdict {
     Verdict::none(NONE_FREE, message)
 }
 
-/// Its `loadBalancerIP`, if it names one, or why it can't have that.
+/// The addresses that `loadBalancerIP` or MetalLB's annotation requests, or why the Service cannot have them.
 fn requested(
     view: &View,
     pool: &Pool,
     taken: &BTreeMap<IpAddr, String>,
     settings: &str,
-) -> Result<Option<IpAddr>, Verdict> {
-    let requested = view.service.spec.as_ref().and_then(|spec| spec.load_balancer_ip.as_deref());
-    let Some(requested) = requested.filter(|ip| !ip.is_empty()) else { return Ok(None) };
-    let refuse =
-        |reason, why: &str| Err(Verdict::none(reason, format!("loadBalancerIP {requested} {why}")));
-    let Some(ip) = requested.parse().ok().filter(|ip| pool.contains(*ip)) else {
-        return refuse(NOT_THERE, &format!("is not among the addresses of {settings}"));
+) -> Result<Vec<IpAddr>, Verdict> {
+    let field = view.service.spec.as_ref().and_then(|spec| spec.load_balancer_ip.as_deref());
+    let field = field.filter(|ip| !ip.is_empty()).map(|ip| ("loadBalancerIP", ip));
+    let annotated = metallb_annotation(&view.service, REQUESTED_IPS).into_iter();
+    let annotated = annotated.flat_map(|all| all.split(',')).map(|ip| (REQUESTED_IPS, ip.trim()));
+    let mut all: Vec<IpAddr> = Vec::new();
+    for (source, requested) in field.into_iter().chain(annotated) {
+        let refuse =
+            |reason, why: &str| Err(Verdict::none(reason, format!("{source} {requested} {why}")));
+        let Some(ip) = requested.parse().ok().filter(|ip| pool.contains(*ip)) else {
+            return refuse(NOT_THERE, &format!("is not among the addresses of {settings}"));
+        };
+        if !families(&view.service).contains(&Family::of(ip)) {
+            return refuse(NOT_THERE, "is of none of the service's ipFamilies");
+        }
+        if let Some(other) =
+            all.iter().find(|other| other.is_ipv4() == ip.is_ipv4() && **other != ip)
+        {
+            return refuse(
+                NOT_THERE,
+                &format!("conflicts with {other}: request one address per IP family"),
+            );
+        }
+        if let Some(whose) = taken.get(&ip) {
+            return refuse(IN_USE, &format!("belongs to {whose}"));
+        }
+        all.push(ip);
+    }
+    Ok(all)
+}
+
+/// Whether two Services can have one address, by MetalLB's rules. None if they have no common sharing key.
+fn sharing(service: &Service, other: &Service) -> Option<Result<(), &'static str>> {
+    let key = metallb_annotation(service, SHARING_KEY)?;
+    if metallb_annotation(other, SHARING_KEY) != Some(key) || !is_ours(other) {
+        return None;
+    }
+    // One node holds the address, so it must be able to serve both.
+    let nodes = |service: &Service| {
+        let selector = service.spec.as_ref().and_then(|spec| spec.selector.clone());
+        keeps_local(service).then(|| (service.metadata.namespace.clone(), selector))
     };
-    if !families(&view.service).contains(&Family::of(ip)) {
-        return refuse(NOT_THERE, "is of none of the service's ipFamilies");
-    }
-    match taken.get(&ip) {
-        Some(whose) => refuse(IN_USE, &format!("belongs to {whose}")),
-        None => Ok(Some(ip)),
-    }
+    Some(if !ports(service).is_disjoint(&ports(other)) {
+        Err(", which uses one of the same ports")
+    } else if nodes(service) != nodes(other) {
+        Err(
+            "; sharing needs externalTrafficPolicy Cluster on both, or Local with the same selector",
+        )
+    } else {
+        Ok(())
+    })
 }
 
 fn own(ips: Dual<IpAddr>) -> Verdict {
@@ -89,9 +130,11 @@ fn taken(view: &View) -> BTreeMap<IpAddr, String> {
     let is_other = |other: &&Arc<Service>| {
         other.metadata.uid != view.service.metadata.uid
             && other.metadata.deletion_timestamp.is_none()
+            && sharing(&view.service, other) != Some(Ok(()))
     };
     let services = view.others.iter().filter(is_other).flat_map(|other| {
-        let whose = format!("the service {}", ObjectKey::of(&other.metadata));
+        let obstacle = sharing(&view.service, other).and_then(Result::err).unwrap_or_default();
+        let whose = format!("the service {}{obstacle}", ObjectKey::of(&other.metadata));
         // Two may have got the same in one moment.
         let kept = has.filter(|_| is_ours(other) && rank(&view.service) < rank(other));
         let theirs = balancer::ingress(other).iter().filter_map(move |entry| address(&entry.ip));
@@ -180,6 +223,48 @@ mod tests {
         assert!(asked("10.0.0.3").1.ends_with("belongs to the service shop/a"));
         assert!(
             asked("10.0.1.3").1.contains("is not among the addresses of ConfigMap kube-system/")
+        );
+    }
+
+    fn annotated(service: &Service, annotations: &[(&str, &str)]) -> Arc<Service> {
+        let mut service = service.clone();
+        service.metadata.annotations =
+            Some(annotations.iter().map(|(k, v)| ((*k).into(), (*v).into())).collect());
+        Arc::new(service)
+    }
+
+    #[test]
+    fn metallb_annotations_request_addresses() {
+        let given = |key: &str, ips: &str| {
+            let new = service("web", 5, json!({"ipFamilies": ["IPv4", "IPv6"]}), json!({}));
+            let view = with(
+                pool("10.0.0.3-10.0.0.9 fd00::3-fd00::9"),
+                annotated(&new, &[(key, ips)]),
+                &[],
+            );
+            decided(&view).0.join(" ")
+        };
+        assert_eq!(given("metallb.io/loadBalancerIPs", "10.0.0.7, fd00::8"), "10.0.0.7 fd00::8");
+        assert_eq!(given("metallb.universe.tf/loadBalancerIPs", "10.0.0.7"), "10.0.0.7 fd00::3");
+        assert_eq!(given("metallb.io/loadBalancerIPs", "10.0.0.7,10.0.0.8"), "");
+    }
+
+    #[test]
+    fn services_share_an_address_with_the_same_key_and_different_ports() {
+        let key = |key| [("metallb.universe.tf/allow-shared-ip", key)];
+        let first = annotated(&at_own("a", 1, "10.0.0.5"), &key("dns"));
+        let given = |own_key, spec: Value| {
+            let new = annotated(&service("b", 5, spec, json!({})), &key(own_key));
+            decided(&with(pool("10.0.0.3-10.0.0.9"), new, &[&first])).0.join(" ")
+        };
+        let udp = json!([{"port": 80, "protocol": "UDP"}]);
+        assert_eq!(given("dns", json!({"ports": udp, "loadBalancerIP": "10.0.0.5"})), "10.0.0.5");
+        assert_eq!(given("dns", json!({"ports": udp})), "10.0.0.5");
+        assert_eq!(given("other", json!({"ports": udp, "loadBalancerIP": "10.0.0.5"})), "");
+        assert_eq!(given("dns", json!({"loadBalancerIP": "10.0.0.5"})), "");
+        assert_eq!(
+            given("dns", json!({"ports": udp, "externalTrafficPolicy": "Local"})),
+            "10.0.0.3"
         );
     }
 

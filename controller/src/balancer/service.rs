@@ -1,9 +1,9 @@
 //! What a Service says about its load balancer.
 
-use crate::common::uid;
+use crate::common::{annotation, uid};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Service, ServiceSpec};
-use rkube_api::balancer::{condition, ingress, own_addresses};
+use k8s_openapi::api::core::v1::{Node, Service, ServiceSpec};
+use rkube_api::balancer::{INGRESS_PORTS, condition, ingress, own_addresses};
 use rkube_api::family::Family;
 use std::collections::BTreeSet;
 
@@ -55,6 +55,12 @@ pub(super) fn is_ours(service: &Service) -> bool {
 pub(super) fn ports(service: &Service) -> BTreeSet<(String, i32)> {
     let ports = spec(service).and_then(|s| s.ports.as_ref()).into_iter().flatten();
     ports.map(|p| (p.protocol.clone().unwrap_or_else(|| "TCP".into()), p.port)).collect()
+}
+
+/// The TCP ports at which a node serves Ingresses.
+pub(super) fn ingress_ports(node: &Node) -> Vec<i32> {
+    let ports = annotation(&node.metadata, INGRESS_PORTS).unwrap_or("80,443");
+    ports.split(',').filter_map(|port| port.parse().ok()).collect()
 }
 
 /// Of two Services that want one port, the one that comes first has it: who has it already, then who

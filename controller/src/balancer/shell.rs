@@ -2,18 +2,21 @@
 
 use super::{
     plan::{Action, Rule, View},
-    service::{families, is_balanced, keeps_local, ports},
+    service::{families, ingress_ports, is_balanced, keeps_local, ports},
 };
 use crate::node::entrances;
 use crate::{claim::unless_gone, common::namespace, context::Context, endpointslice::service_of};
 use async_trait::async_trait;
+use jiff::Timestamp;
 use k8s_openapi::api::{
     core::v1::{ConfigMap, Node, Service},
     discovery::v1::EndpointSlice,
+    networking::v1::{Ingress, IngressClass},
 };
 use kube::api::Patch;
 use rkube_api::balancer::{CONDITION, SETTINGS, Settings, ingress, own_addresses};
 use rkube_api::family::Dual;
+use rkube_api::ingress::{class_of, is_ours};
 use rkube_runtime::{
     ActError, Change, Controller, EventType, Index, ObjectKey, Recorder, Store, WorkQueue,
 };
@@ -27,6 +30,8 @@ struct Balancers {
     nodes: Store<Node>,
     slices: Store<EndpointSlice>,
     settings: Store<ConfigMap>,
+    ingresses: Store<Ingress>,
+    classes: Store<IngressClass>,
     events: Recorder,
 }
 
@@ -39,11 +44,26 @@ pub(crate) async fn start(ctx: Context) {
     services.wait_synced().await;
     nodes.wait_synced().await;
     slices.wait_synced().await;
+    let (ingresses, classes) = (ctx.caches.store::<Ingress>(), ctx.caches.store::<IngressClass>());
+    ingresses.wait_synced().await;
+    classes.wait_synced().await;
+    let all = services.clone();
+    queue.feed(&ingresses, move |change: &Change<Ingress>| {
+        let state = |ingress: &Ingress| {
+            (class_of(ingress).map(str::to_owned), ingress.metadata.deletion_timestamp.is_some())
+        };
+        let is_same = change.old.as_deref().map(state) == change.new.as_deref().map(state);
+        if is_same { Vec::new() } else { keys(&balanced(&all)) }
+    });
+    let all = services.clone();
+    queue.feed(&classes, move |_: &Change<IngressClass>| keys(&balanced(&all)));
     let all = services.clone();
     queue.feed(&services, move |change: &Change<Service>| concerned(&all, change));
     let all = services.clone();
     queue.feed(&nodes, move |change: &Change<Node>| {
-        let face = |node: &Option<Arc<Node>>| node.as_ref().map(|node| entrances([node.as_ref()]));
+        let face = |node: &Option<Arc<Node>>| {
+            node.as_ref().map(|node| (entrances([node.as_ref()]), ingress_ports(node)))
+        };
         match face(&change.old).unwrap_or_default() == face(&change.new).unwrap_or_default() {
             true => Vec::new(),
             false => keys(&balanced(&all)),
@@ -60,7 +80,16 @@ pub(crate) async fn start(ctx: Context) {
         key.filter(is_local).into_iter().collect()
     });
     let events = ctx.recorder("service-controller");
-    let controller = Balancers { ctx: ctx.clone(), services, nodes, slices, settings, events };
+    let controller = Balancers {
+        ctx: ctx.clone(),
+        services,
+        nodes,
+        slices,
+        settings,
+        ingresses,
+        classes,
+        events,
+    };
     ctx.run(controller, queue, 1).await;
 }
 
@@ -123,6 +152,20 @@ impl Balancers {
         agents.chain(servers).collect()
     }
 
+    fn oldest_ingress(&self) -> Option<(Timestamp, ObjectKey)> {
+        let is_served = |ingress: &Arc<Ingress>| {
+            let class = class_of(ingress).and_then(|name| self.classes.named("", name));
+            class.is_some_and(|class| is_ours(&class))
+                && ingress.metadata.deletion_timestamp.is_none()
+        };
+        let served = self.ingresses.list().into_iter().filter(is_served);
+        served
+            .filter_map(|i| {
+                Some((i.metadata.creation_timestamp.as_ref()?.0, ObjectKey::of(&i.metadata)))
+            })
+            .min()
+    }
+
     fn with_endpoints(&self, key: &ObjectKey) -> BTreeSet<String> {
         let mut slices = self.slices.by_index(Index::Service, &key.name);
         slices.retain(|slice| namespace(&slice.metadata) == key.namespace);
@@ -164,7 +207,8 @@ impl Controller for Balancers {
         let (others, nodes) = (balanced(&self.services), self.nodes.list());
         let reserved = self.reserved(&nodes);
         let pool = settings(&self.settings).pool;
-        Some(View { service, others, nodes, with_endpoints, reserved, pool })
+        let oldest_ingress = self.oldest_ingress();
+        Some(View { service, others, nodes, with_endpoints, reserved, oldest_ingress, pool })
     }
 
     async fn act(&self, _key: &ObjectKey, view: &View, action: Action) -> Result<(), ActError> {

@@ -9,10 +9,12 @@ use crate::names;
 use crate::serving::Serving;
 use crate::words::Words;
 use futures::FutureExt;
-use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use kube::api::{Patch, PatchParams};
 use kube::{Api, Client};
 use parking_lot::RwLock;
+use rkube_api::balancer::INGRESS_PORTS;
 use rkube_api::family::Dual;
 use rkube_net::dns;
 use rkube_net::nft::Led;
@@ -86,13 +88,43 @@ pub async fn follow(
     };
     let names = || async { match names::answer(address, &resolver).await {} };
     let settings = || async { match names::follow_settings(client.clone(), &resolver).await {} };
+    let ports =
+        || publish_ingress_ports(client.clone(), &around.name, entrance, around.here.clone());
+    let ports = || async { match ports().await {} };
     tokio::join!(
+        tasks.supervise("ingress-ports", ports),
         tasks.supervise("services", rules),
         tasks.supervise("addresses", taken),
         tasks.supervise("dns", names),
         tasks.supervise("dns-settings", settings),
         tasks.supervise("ingress", ingresses),
     );
+}
+
+/// Annotates the Node with Ingress ports other than the default ones, for the load balancer controller.
+async fn publish_ingress_ports(
+    client: Client,
+    node: &str,
+    args: &IngressArgs,
+    mut here: watch::Receiver<Here>,
+) -> Infallible {
+    let ports = (args.ingress_http_port, args.ingress_https_port);
+    let value = (ports != (80, 443)).then(|| format!("{},{}", ports.0, ports.1));
+    let patch =
+        Patch::Merge(serde_json::json!({"metadata": {"annotations": {INGRESS_PORTS: value}}}));
+    let nodes = Api::<Node>::all(client);
+    loop {
+        // The Node has addresses once it is registered.
+        let is_registered = !here.borrow_and_update().addresses.is_empty();
+        if is_registered
+            && let Err(error) = nodes.patch(node, &PatchParams::default(), &patch).await
+        {
+            tracing::warn!(%error, "failed to annotate the node with its Ingress ports, will retry");
+            tokio::time::sleep(RETRY).await;
+        } else if here.changed().await.is_err() {
+            return std::future::pending().await;
+        }
+    }
 }
 
 enum News {
