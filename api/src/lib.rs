@@ -11,6 +11,7 @@ pub mod authority;
 pub mod balancer;
 pub mod cel;
 pub mod claims;
+pub mod coredns;
 pub mod cron;
 pub mod csi;
 pub mod error;

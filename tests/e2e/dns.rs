@@ -1,22 +1,32 @@
 //! Cluster DNS with settings of its administrator.
 
 use crate::Test;
+use crate::balancers::{on_node, serve as serve_web};
+use crate::claims::Place;
 use crate::cluster::Cluster;
 use crate::run::eventually;
-use std::net::UdpSocket;
+use serde_json::json;
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream, UdpSocket};
+use std::time::Duration;
 
-pub const TESTS: &[Test] = &[("a_domain_has_its_own_server", stub_domain)];
+pub const TESTS: &[Test] = &[
+    ("a_domain_has_its_own_server", stub_domain),
+    ("coredns_custom_applies_and_warns", custom),
+    ("a_dns_server_of_the_host_runs_beside_cluster_dns", host_port_53),
+];
 
 /// Where this program is for the nodes.
 const HERE: &str = "10.99.0.1";
 const SETTINGS: [&str; 4] = ["-n", "kube-system", "configmap", "kube-dns"];
+const CUSTOM: [&str; 4] = ["-n", "kube-system", "configmap", "coredns-custom"];
 
 /// Takes the settings back whatever happens.
-struct Settings<'a>(&'a Cluster);
+struct Settings<'a>(&'a Cluster, [&'a str; 4]);
 
 impl Drop for Settings<'_> {
     fn drop(&mut self) {
-        self.0.rkubectl(&[&["delete"], &SETTINGS[..]].concat());
+        self.0.rkubectl(&[&["delete"], &self.1[..]].concat());
     }
 }
 
@@ -48,10 +58,70 @@ fn stub_domain(cluster: &Cluster) {
     cluster.rkubectl(&[&ns[..], &ready].concat()).ok();
 
     let servers = format!(r#"--from-literal=stubDomains={{"corp.example":["{HERE}:{port}"]}}"#);
-    let _settings = Settings(cluster);
+    let _settings = Settings(cluster, SETTINGS);
     cluster.rkubectl(&[&["create"], &SETTINGS[..], &[&servers]].concat()).ok();
     let ask = ["exec", "asker", "--", "nslookup", "-type=a", "db.corp.example"];
     eventually("the domain's own server is asked", 20, || {
         cluster.rkubectl(&[&ns[..], &ask].concat()).stdout.contains("192.0.2.7").then_some(())
     });
+}
+
+/// Starts the pod `client` on node-1.
+fn start_client(place: &Place) {
+    place.apply(&[json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "client"},
+        "spec": {"nodeName": "node-1", "terminationGracePeriodSeconds": 0,
+            "containers": [{"name": "c", "image": "registry.rkube.local/web:1"}]}})]);
+    place.runs("client");
+}
+
+fn custom(cluster: &Cluster) {
+    let namespace = cluster.namespace("dns-custom");
+    let place = Place { cluster, ns: &namespace.name };
+    start_client(&place);
+    let block =
+        "--from-literal=home.server=home.test {\n log\n hosts {\n 192.0.2.9 nas.home.test\n }\n}";
+    let settings = Settings(cluster, CUSTOM);
+    let warnings = cluster.rkubectl(&[&["create"], &CUSTOM[..], &[block]].concat()).stderr;
+    assert!(warnings.contains("home.server: line 2: \"log\" is ignored"), "{warnings}");
+    let resolves = || place.sh("client", "nslookup -type=a nas.home.test").contains("192.0.2.9");
+    eventually("the name resolves", 20, || resolves().then_some(()));
+    drop(settings);
+    eventually("the name is removed", 30, || (!resolves()).then_some(()));
+}
+
+fn host_port_53(cluster: &Cluster) {
+    let namespace = cluster.namespace("dns-host");
+    let place = Place { cluster, ns: &namespace.name };
+    start_client(&place);
+    let resolves = || {
+        let query = "nslookup -type=a kubernetes.default.svc.cluster.local kube-dns.kube-system.svc.cluster.local";
+        let response = place.sh("client", query);
+        assert!(response.contains("10.43.0.10") && response.contains("10.43.0.1\n"), "{response}");
+        let over_tcp = on_node(cluster, "node-1", || {
+            let mut stream = TcpStream::connect("10.43.0.10:53")?;
+            stream.set_read_timeout(Some(Duration::from_secs(10)))?;
+            stream.write_all(
+                b"\0\x1f\0\x07\0\0\0\x01\0\0\0\0\0\0\x07cluster\x05local\0\0\x01\0\x01",
+            )?;
+            let mut header = [0; 4];
+            stream.read_exact(&mut header).map(|()| header[3])
+        });
+        assert_eq!(over_tcp.expect("a response over TCP"), 7);
+    };
+    // As dnsmasq binds by default.
+    let (udp, tcp) = on_node(cluster, "node-1", || {
+        (UdpSocket::bind("0.0.0.0:53"), TcpListener::bind("0.0.0.0:53"))
+    });
+    let (udp, tcp) = (udp.expect("UDP port 53 is free"), tcp.expect("TCP port 53 is free"));
+    udp.set_read_timeout(Some(Duration::from_secs(10))).expect("a timeout");
+    resolves();
+    let node = place.get("pod/client", "{.status.hostIP}");
+    place.sh("client", &format!("timeout 1 nslookup -type=a host.test {node}"));
+    udp.recv(&mut [0; 512]).expect("the host's server receives queries to the node's address");
+    drop((udp, tcp));
+    // A load balancer takes port 53 of all addresses of the node, except that of cluster DNS.
+    serve_web(cluster, place.ns, "web", 53, "");
+    let page = format!("{node}:53");
+    crate::balancers::until_page(&page, "Hello from ", || crate::balancers::page(&page));
+    resolves();
 }

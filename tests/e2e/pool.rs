@@ -1,19 +1,20 @@
 //! Load balancers with addresses of their own, which move from node to node.
 
 use crate::Test;
-use crate::balancers::{addresses, page, serve, until_page};
+use crate::balancers::{addresses, page, say, serve, until_page};
 use crate::cluster::Cluster;
 use crate::ingress::DEMO;
 use crate::ingress_load::Over;
 use crate::run::eventually;
 use rkube_api::ingress::EXCLUDED;
-use std::net::{SocketAddr, TcpStream};
+use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 pub const TESTS: &[Test] = &[
     ("services_get_addresses_of_their_own", own_addresses),
     ("ingresses_have_an_address_of_their_own", of_ingresses),
+    ("services_for_tcp_and_udp_share_an_address", shared),
     ("an_address_moves_when_its_node_dies", moves),
 ];
 
@@ -84,6 +85,59 @@ fn own_addresses(cluster: &Cluster) {
     eventually("nobody answers at the address", 20, || {
         page("10.99.0.200:80").is_empty().then_some(())
     });
+}
+
+fn shared(cluster: &Cluster) {
+    let namespace = cluster.namespace("shared");
+    let ns = namespace.name.as_str();
+    let _pool = Pool::of(cluster, "addresses: 10.99.0.230-10.99.0.239");
+    serve(cluster, ns, "web", 8111, "");
+    cluster.apply(&format!(
+        "apiVersion: v1
+kind: Service
+metadata: {{name: udp, namespace: {ns}}}
+spec: {{type: LoadBalancer, ports: [{{port: 8111, protocol: UDP}}]}}
+---
+apiVersion: discovery.k8s.io/v1
+kind: EndpointSlice
+metadata: {{name: udp, namespace: {ns}, labels: {{kubernetes.io/service-name: udp}}}}
+addressType: IPv4
+endpoints: [{{addresses: [10.99.0.1]}}]
+ports: [{{port: {}, protocol: UDP}}]
+",
+        say("pong")
+    ));
+    let annotate = [
+        "-n",
+        ns,
+        "annotate",
+        "svc",
+        "web",
+        "udp",
+        "metallb.io/allow-shared-ip=a",
+        "metallb.io/loadBalancerIPs=10.99.0.235",
+        "metallb.io/address-pool=b",
+    ];
+    let warnings = cluster.rkubectl(&annotate).stderr;
+    assert!(
+        warnings.contains("address-pool is ignored") && !warnings.contains("loadBalancerIPs"),
+        "{warnings}"
+    );
+    eventually("both have the requested address", 20, || {
+        ["web", "udp"]
+            .iter()
+            .all(|name| addresses(cluster, ns, name, 1) == ["10.99.0.235"])
+            .then_some(())
+    });
+    until_page("TCP", "Hello from ", || page("10.99.0.235:8111"));
+    for place in ["10.99.0.235:8111", "127.0.0.1:8111"] {
+        until_page(place, "pong", || {
+            let (client, mut response) = (UdpSocket::bind("0.0.0.0:0").expect("a port"), [0; 4]);
+            client.set_read_timeout(Some(Duration::from_millis(200))).expect("a timeout");
+            let _ = client.send_to(b"?", place).and_then(|_| client.recv(&mut response));
+            String::from_utf8_lossy(&response).into_owned()
+        });
+    }
 }
 
 fn of_ingresses(cluster: &Cluster) {

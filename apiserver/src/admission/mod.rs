@@ -10,6 +10,7 @@ mod certificates;
 mod chain;
 mod claim_status;
 mod classes;
+mod foreign_settings;
 mod ingress_annotations;
 mod lifecycle;
 mod limits;
@@ -144,6 +145,7 @@ pub fn plugins() -> Vec<Box<dyn Plugin>> {
         Box::new(classes::RuntimeClass),
         Box::new(classes::DefaultIngressClass),
         Box::new(ingress_annotations::IngressAnnotations),
+        Box::new(foreign_settings::ForeignSettings),
         Box::new(admin_access::DeviceAdminAccess),
         Box::new(pod_resize::PodResizeValidator),
         Box::new(Policies::new(true)),

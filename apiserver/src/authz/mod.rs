@@ -16,11 +16,12 @@ use rbac::Index;
 use rkube_api::authority::ROOT_CA;
 use rkube_api::gateway::{self, Kind};
 use rkube_api::selector::FieldSelector;
-use rkube_api::{ApiError, Reason, balancer};
+use rkube_api::{ApiError, Reason, balancer, coredns};
 
 /// Namespace and name of the ConfigMaps for what is on every node: whom cluster DNS asks, and where Ingresses are
 /// reached.
-const SETTINGS: [(&str, &str); 2] = [("kube-system", "kube-dns"), balancer::SETTINGS];
+const SETTINGS: [(&str, &str); 3] =
+    [("kube-system", "kube-dns"), coredns::CONFIG_MAP, balancer::SETTINGS];
 
 /// Decides a request; says why it is allowed, if there is something to say.
 ///
@@ -285,6 +286,7 @@ mod tests {
             (Method::GET, "/api/v1/namespaces/a/secrets/x"),
             (Method::GET, "/api/v1/namespaces/a/configmaps/kube-root-ca.crt"),
             (Method::GET, "/api/v1/namespaces/kube-system/configmaps/kube-dns"),
+            (Method::GET, "/api/v1/namespaces/kube-system/configmaps/coredns-custom"),
             (Method::GET, "/api/v1/namespaces/kube-system/configmaps/load-balancer"),
             (Method::GET, "/api/v1/namespaces/a/persistentvolumeclaims/x"),
             (

@@ -6,7 +6,7 @@
 use crate::admission::FIRST_NAMESPACES;
 use crate::core::Core;
 use crate::leader::ensure::ensure;
-use crate::leader::{api_services, endpoints, first_objects, front_proxy, roles};
+use crate::leader::{api_services, cluster_dns, endpoints, first_objects, front_proxy, roles};
 use futures::future::try_join_all;
 use rkube_api::ApiError;
 use rkube_api::authority::root_ca;
@@ -34,7 +34,10 @@ pub async fn make_first_objects(api: &Arc<Core>, term: u64) -> Result<(), ApiErr
     let service = async {
         let service = kubernetes_service(api);
         ensure(api, term, ("", "v1", "services"), "default", service).await?;
-        endpoints::publish(api, term, &api.storage.members()).await
+        endpoints::publish(api, term, &api.storage.members()).await?;
+        // A webhook or a quota must not block the start: `cluster_dns::run` logs the error and retries.
+        let _ = cluster_dns::publish(api, term).await;
+        Ok(())
     };
     tokio::try_join!(
         try_join_all(FIRST_NAMESPACES.map(|name| furnish(api, term, name))),

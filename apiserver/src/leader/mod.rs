@@ -6,6 +6,7 @@
 mod api_services;
 mod authorities;
 pub mod bootstrap;
+mod cluster_dns;
 mod definitions;
 mod endpoints;
 mod ensure;
@@ -72,11 +73,12 @@ async fn work(api: &Arc<Core>, term: u64) {
 type Loop = for<'a> fn(&'a Arc<Core>, u64) -> BoxFuture<'a, ()>;
 
 /// Each thing that goes on for as long as the term.
-const LOOPS: [(&str, Loop); 6] = [
+const LOOPS: [(&str, Loop); 7] = [
     ("authorities", |api, term| Box::pin(authorities::run(api, term))),
     ("expiry", |api, term| Box::pin(expiry::run(api, term))),
     ("definitions", |api, term| Box::pin(definitions::run(api, term))),
     ("endpoints", |api, term| Box::pin(endpoints::run(api, term))),
+    ("cluster-dns", |api, term| Box::pin(cluster_dns::run(api, term))),
     ("ip-addresses", |api, term| Box::pin(ip_addresses::run(api, term))),
     ("api-services", |api, term| Box::pin(api_services::run(api, term))),
 ];

@@ -74,3 +74,18 @@ async fn an_address_that_somebody_put_aside_is_not_given_out() {
     told(&admin, made["spec"]["clusterIP"].as_str().unwrap(), Some("last")).await;
     told(&admin, &address, Some("g")).await;
 }
+
+#[tokio::test]
+async fn the_service_kube_dns_has_the_dns_address_and_is_recreated() {
+    let h = Harness::start().await;
+    let admin = h.admin();
+    let path = "/api/v1/namespaces/kube-system/services/kube-dns";
+    assert_eq!(admin.get(path).await.expect(200)["spec"]["clusterIP"], "10.43.0.10");
+    admin.delete(path).await.expect(200);
+    let recreated = async {
+        while admin.get(path).await.status != 200 {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), recreated).await.unwrap();
+}

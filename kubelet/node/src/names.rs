@@ -2,8 +2,10 @@
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{Api, Client};
+use rkube_api::coredns::{self, Custom};
 use rkube_net::dns::{Forwarding, Resolver, server};
 use rkube_runtime::ListWatch;
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -26,22 +28,39 @@ pub async fn answer(address: IpAddr, resolver: &Arc<Resolver>) -> Infallible {
 
 /// Follows the settings for ever. Those that can't be read change nothing.
 pub async fn follow_settings(client: Client, resolver: &Resolver) -> Infallible {
-    let (namespace, name) = SETTINGS;
+    let forwarding = follow(client.clone(), SETTINGS, |data| match Forwarding::read(data) {
+        Ok(forwarding) => resolver.forward(forwarding),
+        Err(error) => tracing::error!("ConfigMap {}/{}: {error}", SETTINGS.0, SETTINGS.1),
+    });
+    let custom = follow(client, coredns::CONFIG_MAP, |data| {
+        let custom = Custom::parse(data);
+        for warning in &custom.warnings {
+            tracing::warn!(warning, "cannot apply a part of the ConfigMap coredns-custom");
+        }
+        resolver.customize(custom);
+    });
+    tokio::select! {
+        never = forwarding => never,
+        never = custom => never,
+    }
+}
+
+/// Calls `apply` with each version of a ConfigMap's data, which is empty if the ConfigMap does not exist.
+async fn follow(
+    client: Client,
+    (namespace, name): (&str, &str),
+    apply: impl Fn(&BTreeMap<String, String>),
+) -> Infallible {
     let api = Api::<ConfigMap>::namespaced(client, namespace);
     let mut settings = ListWatch::new(api).fields(&format!("metadata.name={name}"));
     loop {
-        let objects = match settings.next().await.applied() {
-            Ok(objects) => objects,
-            Err(error) => {
-                tracing::warn!(%error, "watching the settings of cluster DNS");
-                continue;
+        match settings.next().await.applied() {
+            Ok(objects) => {
+                apply(&objects.into_iter().next().and_then(|o| o.data).unwrap_or_default())
             }
-        };
-        let object = objects.into_iter().next();
-        let read = Forwarding::read(&object.and_then(|o| o.data).unwrap_or_default());
-        match read {
-            Ok(forwarding) => resolver.forward(forwarding),
-            Err(error) => tracing::error!("ConfigMap {namespace}/{name}: {error}"),
+            Err(error) => {
+                tracing::warn!(%error, name, "failed to watch a ConfigMap for cluster DNS")
+            }
         }
     }
 }

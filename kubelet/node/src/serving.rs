@@ -58,7 +58,7 @@ impl Serving {
             routed: None,
             proxies: service_cidrs.zip(membership.cluster_cidr).map(proxy).collect(),
             fronts: Fronts::default(),
-            loopback: Loopback::default(),
+            loopback: Loopback::except(dns),
             health: HealthPorts::default(),
             taken: Taken {
                 node: node.into(),

@@ -2,10 +2,11 @@
 
 use super::message::{Code, Foreign, Question, Reply, kind};
 use super::names::{Data, Found, Record, look_up};
-use super::others::{Forwarding, MESSAGE, Others, Transport};
+use super::others::{Forwarding, MESSAGE, Others, PORT, Transport};
 use crate::services::Services;
 use parking_lot::RwLock;
-use std::net::IpAddr;
+use rkube_api::coredns::{Custom, Host, Route};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 /// Seconds for which an answer may be kept.
@@ -18,6 +19,8 @@ pub struct Resolver {
     domain: String,
     services: Arc<RwLock<Services>>,
     others: Others,
+    address: SocketAddr,
+    custom: RwLock<Custom>,
 }
 
 /// What comes of a question at once.
@@ -35,21 +38,37 @@ pub struct Later {
     question: Question,
     /// What the cluster says about it: names that lead on.
     records: Vec<Record>,
-    /// The name that others know.
+    forward: Forward,
+}
+
+/// A query to other servers.
+#[derive(Debug)]
+struct Forward {
     name: String,
+    /// The name before it was rewritten.
+    owner: String,
+    /// The servers from `coredns-custom`; empty for the default ones.
+    servers: Vec<SocketAddr>,
 }
 
 /// How far the cluster's own names lead.
 enum Way {
     End(Code),
-    Elsewhere(String),
+    Elsewhere(Forward),
 }
 
 impl Resolver {
     /// A resolver for `domain`, `cluster.local` for example, that asks all others but the one at `own`.
     pub fn new(own: IpAddr, domain: &str, services: Arc<RwLock<Services>>) -> Self {
         let domain = domain.trim_matches('.').to_lowercase();
-        Resolver { domain, services, others: Others::new(own) }
+        let (address, custom) = (SocketAddr::new(own, PORT), RwLock::default());
+        Resolver { domain, services, others: Others::new(own), address, custom }
+    }
+
+    /// Replaces the settings from the ConfigMap `coredns-custom`.
+    pub fn customize(&self, custom: Custom) {
+        *self.custom.write() = custom;
+        self.others.clear_cache();
     }
 
     /// Who is asked about names that are none of the cluster's.
@@ -72,13 +91,14 @@ impl Resolver {
             Way::End(code) => {
                 Answer::Now(Some(self.finish(&question, message, code, &mut records, by)))
             }
-            Way::Elsewhere(name) => {
-                let known = (by == Transport::Udp && records.is_empty())
-                    .then(|| self.others.known(&question, message))
-                    .flatten();
+            Way::Elsewhere(forward) => {
+                let known =
+                    (by == Transport::Udp && records.is_empty() && forward.name == question.name)
+                        .then(|| self.others.known(&question, message))
+                        .flatten();
                 match known {
                     Some(answer) => Answer::Now(Some(answer)),
-                    None => Answer::Later(Later { question, records, name }),
+                    None => Answer::Later(Later { question, records, forward }),
                 }
             }
         }
@@ -86,34 +106,64 @@ impl Resolver {
 
     /// Answers with the help of others.
     pub async fn ask(&self, later: Later, message: &[u8], by: Transport) -> Vec<u8> {
-        let Later { question, mut records, name } = later;
-        if records.is_empty() {
-            let answer = self.others.ask(&question, message, by).await;
+        let Later { question, mut records, forward } = later;
+        if forward.name == question.name && records.is_empty() {
+            let answer = self.others.ask(&question, message, by, &forward.servers).await;
             return answer.unwrap_or_else(|| {
                 question.answer(message, Code::ServerFailure, &Reply::default())
             });
         }
-        // Clients expect the whole chain.
-        records.extend(self.addresses_elsewhere(&name, question.kind).await);
-        self.finish(&question, message, Code::NoError, &mut records, by)
+        // Clients expect the whole chain, under the name that they queried.
+        let foreign = self.addresses_elsewhere(&forward, question.kind).await;
+        let code = match foreign.as_ref().map(|foreign| foreign.code) {
+            _ if !records.is_empty() => Code::NoError,
+            Some(code) if code == Code::NoError as u16 => Code::NoError,
+            Some(code) if code == Code::NameError as u16 => Code::NameError,
+            _ => Code::ServerFailure,
+        };
+        for (name, data) in foreign.into_iter().flat_map(|foreign| foreign.records) {
+            let is_queried = name.trim_end_matches('.') == forward.name;
+            records.push((if is_queried { forward.owner.clone() } else { name }, data));
+        }
+        self.finish(&question, message, code, &mut records, by)
     }
 
     /// Gathers what the cluster says about a question, from name to name.
     fn follow(&self, question: &Question, records: &mut Vec<Record>) -> Way {
-        let services = self.services.read();
+        let (services, custom) = (self.services.read(), self.custom.read());
         let mut name = question.name.clone();
         for _ in 0..DEPTH {
-            let labels: Vec<&str> = name.split('.').filter(|label| !label.is_empty()).collect();
-            let found = match look_up(&services, &self.domain, &labels) {
-                Found::Foreign => return Way::Elsewhere(name),
+            let route = self.route(&custom, &name);
+            let labels: Vec<&str> =
+                route.name.split('.').filter(|label| !label.is_empty()).collect();
+            let found = match route.hosts {
+                [] if route.uses_cluster => {
+                    look_up(&services, &self.domain, &labels, question.kind)
+                }
+                [] => Found::Foreign,
+                hosts => Found::Records(hosts.iter().map(|host| record(&name, host)).collect()),
+            };
+            let found = match found {
+                Found::Foreign => {
+                    let Some(servers) = route.upstream else {
+                        return Way::End(Code::ServerFailure);
+                    };
+                    let (rewritten, servers) = (route.name.into_owned(), servers.to_vec());
+                    return Way::Elsewhere(Forward { name: rewritten, owner: name, servers });
+                }
                 // Nobody may believe that a name isn't there because this node has just started.
                 _ if !services.are_complete() => return Way::End(Code::ServerFailure),
                 Found::Nothing if records.is_empty() => return Way::End(Code::NameError),
                 Found::Nothing => return Way::End(Code::NoError),
                 Found::Records(found) => found,
             };
-            records.extend(found.into_iter().filter(|(_, data)| data.fits(question.kind)));
-            match records.last() {
+            let is_rewritten = route.name != name;
+            let found = found.into_iter().filter(|(_, data)| data.fits(question.kind));
+            let before = records.len();
+            records.extend(
+                found.map(|(owner, data)| (if is_rewritten { name.clone() } else { owner }, data)),
+            );
+            match records[before..].last() {
                 Some((_, Data::Cname(next))) if question.kind != kind::CNAME => {
                     name = next.trim_end_matches('.').to_lowercase();
                 }
@@ -121,6 +171,19 @@ impl Resolver {
             }
         }
         Way::End(Code::NoError)
+    }
+
+    /// Applies `coredns-custom`. A `forward` to cluster DNS itself continues in the default server block.
+    fn route<'a>(&self, custom: &'a Custom, name: &'a str) -> Route<'a> {
+        let is_loop = |route: &Route| route.upstream.is_some_and(|all| all.contains(&self.address));
+        let mut route = custom.route(name);
+        if route.hosts.is_empty() && is_loop(&route) {
+            route = custom.default_route(route.name);
+        }
+        if is_loop(&route) {
+            route.upstream = Some(&[]);
+        }
+        route
     }
 
     fn finish(
@@ -143,22 +206,28 @@ impl Resolver {
         question.answer(message, code, &Reply { domain: &self.domain, records, ttl: TTL, room })
     }
 
-    /// The names and addresses that other servers know for a name.
-    async fn addresses_elsewhere(&self, name: &str, wanted: u16) -> Vec<Record> {
-        let message = Question::about(name, wanted);
-        let Ok(question) = Question::read(&message) else { return Vec::new() };
+    /// The response of other servers for a name; None if there is none.
+    async fn addresses_elsewhere(&self, forward: &Forward, wanted: u16) -> Option<Foreign> {
+        let message = Question::about(&forward.name, wanted);
+        let question = Question::read(&message).ok()?;
         for by in [Transport::Udp, Transport::Tcp] {
-            let known = self.others.known(&question, &message);
-            let answer = match known {
-                Some(answer) => Some(answer),
-                None => self.others.ask(&question, &message, by).await,
+            let answer = match self.others.known(&question, &message) {
+                Some(answer) => answer,
+                None => self.others.ask(&question, &message, by, &forward.servers).await?,
             };
-            match answer.as_deref().and_then(Foreign::read) {
-                Some(answer) if answer.is_cut => {}
-                Some(answer) => return answer.records,
-                None => return Vec::new(),
+            let answer = Foreign::read(&answer)?;
+            if !answer.is_cut {
+                return Some(answer);
             }
         }
-        Vec::new()
+        None
     }
+}
+
+fn record(name: &str, host: &Host) -> Record {
+    let data = match host {
+        Host::Address(ip) => Data::Address(*ip),
+        Host::Name(name) => Data::Ptr(name.clone()),
+    };
+    (name.to_owned(), data)
 }

@@ -55,8 +55,9 @@ pub enum Found {
     Foreign,
 }
 
-/// Looks a name up: its labels in lower case, the first one first. `domain` is `cluster.local`.
-pub fn look_up(services: &Services, domain: &str, labels: &[&str]) -> Found {
+/// Looks a name up: its labels in lower case, the first one first. `domain` is `cluster.local`, and
+/// `wanted` is the type of the query.
+pub fn look_up(services: &Services, domain: &str, labels: &[&str], wanted: u16) -> Found {
     let name = labels.join(".");
     if let Some(reversed) =
         labels.strip_suffix(&["arpa"]).filter(|rest| matches!(rest, [.., "in-addr" | "ip6"]))
@@ -83,7 +84,7 @@ pub fn look_up(services: &Services, domain: &str, labels: &[&str]) -> Found {
             let key = ((*namespace).to_owned(), (*service).to_owned());
             let found = services.get(&key);
             found.and_then(|service| {
-                Lookup { services, domain, key: &key, service }.below(&name, rest)
+                Lookup { services, domain, key: &key, service }.below(&name, rest, wanted)
             })
         }
         _ => None,
@@ -142,11 +143,13 @@ struct Lookup<'a> {
 impl Lookup<'_> {
     /// The records at a name whose labels before the Service's are `rest`; None if there is no such
     /// name.
-    fn below(&self, name: &str, rest: &[&str]) -> Option<Vec<Record>> {
+    fn below(&self, name: &str, rest: &[&str], wanted: u16) -> Option<Vec<Record>> {
         let own = name_of(self.key, self.domain);
         match (&self.service.target, rest) {
             (Target::External(other), []) => Some(vec![(name.into(), Data::Cname(other.clone()))]),
             (Target::External(_), _) => None,
+            (Target::Headless, []) if self.endpoints().next().is_none() => None,
+            (_, []) if wanted == kind::SRV => Some(self.ports(name, &own, |_, _| true)),
             (Target::Address(ips), []) => {
                 Some(ips.iter().map(|ip| (name.into(), Data::Address(ip))).collect())
             }
@@ -155,13 +158,13 @@ impl Lookup<'_> {
                     self.endpoints().map(|(_, e)| (name.to_owned(), Data::Address(e.ip)));
                 Some(unique(addresses.collect()))
             }
-            (Target::Headless, [host]) if !host.starts_with('_') => {
+            (_, [host]) if !host.starts_with('_') => {
                 let named = self.endpoints().filter(|(_, e)| host_of(e) == *host);
                 some(unique(named.map(|(_, e)| (name.to_owned(), Data::Address(e.ip))).collect()))
             }
             (_, [port, protocol]) => {
-                let port = port.strip_prefix('_')?;
-                some(self.ports(name, &own, port, protocol.strip_prefix('_')?))
+                let named = (port.strip_prefix('_')?, protocol.strip_prefix('_')?);
+                some(self.ports(name, &own, |port, protocol| (port, protocol) == named))
             }
             (_, ["_tcp" | "_udp" | "_sctp"]) => Some(Vec::new()),
             _ => None,
@@ -174,16 +177,17 @@ impl Lookup<'_> {
         slices.flat_map(|s| s.endpoints.iter().filter(|e| e.ready).map(|e| (&s.ports[..], e)))
     }
 
-    fn ports(&self, name: &str, own: &str, port: &str, protocol: &str) -> Vec<Record> {
+    /// SRV records for the ports that `fits` selects by name and protocol.
+    fn ports(&self, name: &str, own: &str, fits: impl Fn(&str, &str) -> bool) -> Vec<Record> {
         if self.service.target == Target::Headless {
             let all = self.endpoints().flat_map(|(ports, e)| ports.iter().map(move |p| (p, e)));
-            let fit = all.filter(|(p, _)| p.name == port && p.protocol.name() == protocol);
+            let fit = all.filter(|(p, _)| fits(&p.name, p.protocol.name()));
             let at = fit.map(|(p, e)| Data::Srv(p.port, format!("{}.{own}", host_of(e))));
             return unique(at.map(|data| (name.to_owned(), data)).collect());
         }
         let ports = self.service.ports.iter();
-        let fit = ports.filter(|p| p.name == port && p.protocol.name() == protocol);
-        fit.map(|p| (name.to_owned(), Data::Srv(p.port, own.to_owned()))).collect()
+        let fit = ports.filter(|p| fits(&p.name, p.protocol.name()));
+        unique(fit.map(|p| (name.to_owned(), Data::Srv(p.port, own.to_owned()))).collect())
     }
 }
 
@@ -205,11 +209,16 @@ mod tests {
     use serde_json::json;
 
     fn found(name: &str) -> Found {
+        found_for(name, kind::A)
+    }
+
+    fn found_for(name: &str, wanted: u16) -> Found {
         let headless = spec(json!({"clusterIP": "None"}));
         let external = json!({"type": "ExternalName", "externalName": "db.example.com"});
         let services = services(&[
             ("web", spec(json!({"clusterIP": "10.43.0.7"})), &[("ready", "10.42.1.5")]),
             ("peers", headless, &[("ready", "10.42.1.5"), ("ending", "10.42.1.6")]),
+            ("empty", spec(json!({"clusterIP": "None"})), &[("ending", "10.42.1.6")]),
             ("away", external, &[]),
             (
                 "both",
@@ -218,7 +227,7 @@ mod tests {
             ),
             ("six", spec(json!({"clusterIP": "None"})), &[("ready", "fd42::5")]),
         ]);
-        look_up(&services, "cluster.local", &name.split('.').collect::<Vec<_>>())
+        look_up(&services, "cluster.local", &name.split('.').collect::<Vec<_>>(), wanted)
     }
 
     fn data(name: &str) -> Vec<Data> {
@@ -284,5 +293,18 @@ mod tests {
         let reversed = format!("7.a.{}d.f.ip6.arpa", "0.".repeat(28));
         assert_eq!(data(&reversed), [Data::Ptr("both.shop.svc.cluster.local".into())]);
         assert_eq!(found(&reversed[2..]), Found::Foreign);
+    }
+
+    #[test]
+    fn records_beyond_the_specification_match_coredns() {
+        let (web, peers) = ("web.shop.svc.cluster.local", "peers.shop.svc.cluster.local");
+        for (name, port, target) in
+            [(web, 80, web.into()), (peers, 8080, format!("10-42-1-5.{peers}"))]
+        {
+            let expected = vec![(name.into(), Data::Srv(port, target))];
+            assert_eq!(found_for(name, kind::SRV), Found::Records(expected));
+        }
+        assert_eq!(data(&format!("10-42-1-5.{web}")), a("10.42.1.5"));
+        assert_eq!(found("empty.shop.svc.cluster.local"), Found::Nothing);
     }
 }

@@ -124,16 +124,27 @@ impl Others {
         }
     }
 
+    /// Drops all cached responses.
+    pub fn clear_cache(&self) {
+        self.cache.lock().clear();
+    }
+
     /// What was answered lately to `question`, which is `message`.
     pub fn known(&self, question: &Question, message: &[u8]) -> Option<Vec<u8>> {
         self.cache.lock().get(question, message, Instant::now())
     }
 
     /// Passes a question on, as it is, to one server after another. Who says that it can't answer is
-    /// believed if no other one can.
-    pub async fn ask(&self, question: &Question, message: &[u8], by: Transport) -> Option<Vec<u8>> {
+    /// believed if no other one can. `servers` replace the configured ones unless the list is empty.
+    pub async fn ask(
+        &self,
+        question: &Question,
+        message: &[u8],
+        by: Transport,
+        servers: &[SocketAddr],
+    ) -> Option<Vec<u8>> {
         let mut refusal = None;
-        for (turn, server) in self.servers(&question.name).into_iter().enumerate() {
+        for (turn, server) in self.servers(&question.name, servers).into_iter().enumerate() {
             let asked = async {
                 match by {
                     Transport::Udp => ask_by_udp(server, question, message).await,
@@ -166,8 +177,11 @@ impl Others {
     }
 
     /// The servers for a name, in the order in which they are asked.
-    fn servers(&self, name: &str) -> Vec<SocketAddr> {
-        let named = self.forwarding.read().servers(name).map(<[_]>::to_vec);
+    fn servers(&self, name: &str, given: &[SocketAddr]) -> Vec<SocketAddr> {
+        let named = match given {
+            [] => self.forwarding.read().servers(name).map(<[_]>::to_vec),
+            _ => Some(given.to_vec()),
+        };
         let mut servers = named.unwrap_or_else(|| self.of_machine().to_vec());
         if let Some(place) = self.helper.lock().and_then(|h| servers.iter().position(|s| *s == h)) {
             servers[..=place].rotate_right(1);

@@ -1,9 +1,14 @@
 //! The server of [`super`]: UDP and TCP on port 53 of the cluster's DNS address, which every node
 //! has on its loopback device.
+//!
+//! The sockets are bound to [`LISTEN_PORT`], so that a DNS server of the host can bind port 53 on all addresses.
+//! nftables rules translate the port ([`chains`]).
 
 use super::answer::{Answer, Resolver};
 use super::others::{MESSAGE, PORT, Transport, read_message, write_message};
 use crate::command::{NetError, add_address, ip_batch};
+use crate::family::Spelling;
+use rkube_api::family::Family;
 use rkube_process::door::{Door, Room};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -13,19 +18,56 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+/// The port that the server binds.
+const LISTEN_PORT: u16 = 10253;
 /// Questions under way at once; more are dropped, and asked again by who wants to know.
 const AT_ONCE: usize = 1024;
 /// How long a TCP client has for its next question.
 const IDLE: Duration = Duration::from_secs(10);
+
+/// The nftables chains that deliver port 53 of `own` to the server. `services` is the chain for Service addresses.
+///
+/// The port is rewritten statelessly, after all filters on input and before conntrack on output, so network
+/// policies and firewalls see port 53. The DNAT to the same address keeps later NAT rules for "port 53 of any
+/// local address" (host ports, load balancers, Docker) from matching.
+pub(crate) fn chains(own: IpAddr, services: &str) -> String {
+    let ip = Family::of(own).word();
+    let to_dns = format!("{ip} daddr {own} meta l4proto {{ tcp, udp }} th dport {PORT} jump dns");
+    format!(
+        "  chain dns {{
+    jump {services}
+    dnat to {own}
+  }}
+  chain dns-prerouting {{
+    type nat hook prerouting priority -110;
+    {to_dns}
+  }}
+  chain dns-output {{
+    type nat hook output priority -110;
+    {to_dns}
+  }}
+  chain dns-queries {{
+    type filter hook input priority 200;
+    {ip} daddr {own} udp dport {PORT} udp dport set {LISTEN_PORT}
+    {ip} daddr {own} tcp dport {PORT} tcp dport set {LISTEN_PORT}
+  }}
+  chain dns-responses {{
+    type filter hook output priority -310;
+    {ip} saddr {own} udp sport {LISTEN_PORT} udp sport set {PORT}
+    {ip} saddr {own} tcp sport {LISTEN_PORT} tcp sport set {PORT}
+  }}
+"
+    )
+}
 
 /// Takes the address `own` and answers there until dropped.
 ///
 /// # Errors
 /// When the address can't be taken.
 pub async fn run(own: IpAddr, resolver: Arc<Resolver>) -> Result<(), NetError> {
-    let at = SocketAddr::from((own, PORT));
+    let at = SocketAddr::from((own, LISTEN_PORT));
     ip_batch(&add_address(own, "lo")).await?;
-    let listen = |source| NetError::File { path: format!("port {PORT} of {own}"), source };
+    let listen = |source| NetError::File { path: format!("port {LISTEN_PORT} of {own}"), source };
     let udp = UdpSocket::bind(at).await.map_err(listen)?;
     let tcp = TcpListener::bind(at).await.map_err(listen)?;
     tokio::select! {

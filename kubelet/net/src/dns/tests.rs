@@ -216,6 +216,37 @@ async fn others_are_asked_once_for_what_they_know_and_for_what_they_do_not() {
     assert_eq!(ask("outside.shop.svc.cluster.local").await, (RCODE::NoError, 2, 0));
 }
 
+#[tokio::test]
+async fn coredns_custom_adds_hosts_rewrites_and_forwards() {
+    let (server, _) = other(RCODE::NoError).await;
+    let servers = "home.test {\n hosts {\n 192.0.2.9 nas.home.test\n }\n}\nloop.test {\n forward . 127.0.0.1\n}";
+    let plugins = format!(
+        "rewrite name web.loop.test web.shop.svc.cluster.local
+        rewrite name suffix .lan .corp.example
+        forward corp.example {server}"
+    );
+    let files = [("a.server".into(), servers.into()), ("b.override".into(), plugins)];
+    let resolver = resolver(0);
+    resolver.customize(rkube_api::coredns::Custom::parse(&files.into()));
+    let ask = async |name: &str, kind| {
+        answer(&resolver, &query(name, kind, None), Transport::Udp).await.unwrap()
+    };
+    for (name, ip) in [
+        ("nas.home.test", [192, 0, 2, 9]),
+        ("web.loop.test", [10, 43, 0, 7]),
+        ("db.corp.example", [192, 0, 2, 1]),
+        ("db.lan", [192, 0, 2, 1]),
+    ] {
+        let response = ask(name, TYPE::A).await;
+        let record = Packet::parse(&response).unwrap().answers.remove(0);
+        assert_eq!(record.name.to_string(), name);
+        assert_eq!(record.rdata, RData::A(Ipv4Addr::from(ip).into()), "{name}");
+    }
+    assert_eq!(summary(&ask("nas.home.test", TYPE::AAAA).await), (RCODE::NoError, 0, 1));
+    assert_eq!(summary(&ask("no.home.test", TYPE::A).await).0, RCODE::ServerFailure);
+    assert_eq!(summary(&ask("no.lan", TYPE::A).await).0, RCODE::NameError);
+}
+
 /// Whatever comes, from clients and from other servers: no panic, and no answer that has no room.
 #[test]
 fn damaged_messages_do_no_harm() {

@@ -14,9 +14,11 @@ mod tcp;
 mod udp;
 
 use crate::command::{NetError, nft};
+use crate::family::Spelling;
 use crate::nft::{Led, Protocol};
 use parking_lot::{Mutex, RwLock};
 use rand::Rng;
+use rkube_api::family::Family;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -67,6 +69,8 @@ type Running = Arc<Mutex<JoinSet<()>>>;
 /// The ports of a node, as its own programs find them.
 #[derive(Default)]
 pub struct Loopback {
+    /// The address of cluster DNS, whose port 53 is never forwarded to a pod.
+    dns: Option<IpAddr>,
     ways: Known,
     running: Running,
     /// Whether a table of an earlier agent has been looked for.
@@ -92,6 +96,11 @@ struct Pair {
 }
 
 impl Loopback {
+    /// Forwards ports at all local addresses except `dns`.
+    pub fn except(dns: IpAddr) -> Self {
+        Loopback { dns: Some(dns), ..Loopback::default() }
+    }
+
     /// Leads the node's ports there from now on, and no others.
     ///
     /// # Errors
@@ -116,7 +125,7 @@ impl Loopback {
             Some((ports, _)) => *ports,
             None => self.listen().map_err(NetError::Socket)?,
         };
-        nft(&script(ports, &keys)).await?;
+        nft(&script(ports, &keys, self.dns)).await?;
         self.has_table = true;
         Ok(())
     }
@@ -170,7 +179,9 @@ fn leads(ways: &Ways, protocol: Protocol, asked: SocketAddr, to: SocketAddr) -> 
 }
 
 /// The whole table. Only the loopback device's packets get beyond its first line.
-fn script(ports: Ports, keys: &[(Protocol, u16)]) -> String {
+fn script(ports: Ports, keys: &[(Protocol, u16)], dns: Option<IpAddr>) -> String {
+    let dns =
+        dns.map(|ip| format!("{} daddr {ip} return", Family::of(ip).word())).unwrap_or_default();
     let elements: Vec<String> =
         keys.iter().map(|(protocol, port)| format!("{} . {port}", protocol.name())).collect();
     let hand = |family: &str, at: &str, pair: Pair| {
@@ -194,6 +205,7 @@ table {TABLE} {{
     iif != lo return
     meta l4proto . th dport != @ports return
     meta mark {MARK:#x} return
+    {dns}
     fib daddr type != local return
     socket wildcard <= 1 return
 {}{v6}  }}
@@ -229,7 +241,7 @@ mod tests {
     fn the_table_names_ports_and_sockets() {
         let pair = Pair { tcp: 40001, udp: 40002 };
         let keys = [(Protocol::Tcp, 80), (Protocol::Udp, 53)];
-        let text = script(Ports { v4: pair, v6: None }, &keys);
+        let text = script(Ports { v4: pair, v6: None }, &keys, None);
         assert!(text.contains("elements = { tcp . 80, udp . 53 }"), "{text}");
         assert!(text.contains("meta l4proto udp tproxy ip to 127.0.0.1:40002 accept"), "{text}");
         assert!(!text.contains("ip6"), "{text}");

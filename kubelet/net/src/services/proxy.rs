@@ -12,6 +12,7 @@
 use super::chains::{ADDRESSES, BALANCERS, NODE_PORTS, UNLESS_TAKEN};
 use super::ruleset::Ruleset;
 use crate::command::{NetError, nft, run};
+use crate::dns;
 use crate::family::Spelling;
 use ipnet::IpNet;
 use rkube_api::family::{Family, OfFamily};
@@ -27,6 +28,8 @@ fn base(Ranges { services: service_cidr, pods, dns }: Ranges) -> String {
     let (table, ip) = (family.table(NAME), family.word());
     let (address, loopback) = (family.addresses(), family.loopback());
     let but_dns = (dns.family() == family).then(|| format!("{ip} daddr != {dns} "));
+    let dns =
+        if dns.family() == family { dns::server::chains(dns, "services") } else { String::new() };
     let refuse = format!(
         "{ip} daddr {service_cidr} {}reject\n    {ip} daddr @further reject",
         but_dns.unwrap_or_default()
@@ -61,7 +64,7 @@ table {table} {{
     type filter hook output priority filter;
     {refuse}
   }}
-}}
+{dns}}}
 "
     )
 }
