@@ -153,3 +153,14 @@ async fn a_full_range_continues_in_a_further_service_cidr() {
     }
     assert!(outcomes.len() >= 13, "{outcomes:?}");
 }
+
+#[tokio::test]
+async fn kube_dns_points_to_the_dns_address_outside_the_service_cidr() {
+    let h = cluster("10.96.0.0/16").await;
+    let get = async |path: &str| h.admin().get(path).await.expect(200);
+    let service = get("/api/v1/namespaces/kube-system/services/kube-dns").await;
+    assert!(service["spec"]["clusterIP"].as_str().unwrap().starts_with("10.96."));
+    let slice =
+        get("/apis/discovery.k8s.io/v1/namespaces/kube-system/endpointslices/kube-dns").await;
+    assert_eq!(slice["endpoints"][0]["addresses"][0], "10.43.0.10");
+}
