@@ -52,6 +52,13 @@ fn try_main() -> Result<()> {
     if !single && let Err(error) = descriptors::raise() {
         tracing::warn!(%error, "the limit of file descriptors stays as it is");
     }
+    if !single && let Err(error) = rkube_process::oom::protect() {
+        tracing::warn!(
+            %error,
+            "failed to lower oom_score_adj; without CAP_SYS_RESOURCE, rkube, containerd and \
+             Guaranteed pods are not protected from the OOM killer"
+        );
+    }
     let mut builder = match single {
         true => tokio::runtime::Builder::new_current_thread(),
         false => tokio::runtime::Builder::new_multi_thread(),

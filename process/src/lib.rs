@@ -16,6 +16,8 @@ pub mod file;
 pub mod folder;
 #[cfg(target_os = "linux")]
 pub mod host;
+#[cfg(target_os = "linux")]
+pub mod oom;
 pub mod revocable;
 pub mod tasks;
 #[cfg(target_os = "linux")]

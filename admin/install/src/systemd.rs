@@ -2,6 +2,7 @@
 
 use crate::args::Role;
 use anyhow::{Context, Result, ensure};
+use rkube_process::oom::SCORE_ADJUSTMENT;
 use std::path::Path;
 use std::process::Command;
 
@@ -34,6 +35,7 @@ TimeoutStopSec=120
 # Containers outlive a restart, and one that is short of memory is no reason for one.
 KillMode=process
 OOMPolicy=continue
+OOMScoreAdjust={SCORE_ADJUSTMENT}
 Delegate=yes
 LimitNOFILE=1048576
 TasksMax=infinity
