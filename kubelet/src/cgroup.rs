@@ -55,6 +55,36 @@ impl Cgroups {
         found
     }
 
+    /// Checks that the kernel offers the controllers that containers need.
+    ///
+    /// # Errors
+    /// The cause and the remedy.
+    pub fn check_controllers(&self) -> Result<(), String> {
+        if self.roots().next().is_none() {
+            return Err("no cgroup file system is mounted; mount cgroup2 at /sys/fs/cgroup \
+                        and restart rkube"
+                .into());
+        }
+        let list = self.v2.as_ref().map(|root| root.join("cgroup.controllers"));
+        let v2 = list.and_then(|file| fs::read_to_string(file).ok()).unwrap_or_default();
+        let has = |name| {
+            self.v1_dir(name, "").is_some() || v2.split_whitespace().any(|other| other == name)
+        };
+        if !has("memory") {
+            return Err("the memory cgroup controller is not enabled; add \
+                        \"cgroup_enable=memory cgroup_memory=1\" to the kernel command line \
+                        (/boot/firmware/cmdline.txt on Raspberry Pi OS) and reboot"
+                .into());
+        }
+        if !has("cpu") {
+            return Err("the cpu cgroup controller is not enabled; remove \"cgroup_disable=cpu\" \
+                        from the kernel command line, or delegate the controller to the container \
+                        in which rkube runs"
+                .into());
+        }
+        Ok(())
+    }
+
     /// Makes a pod's cgroup with its limits. Shares come later, see [`Cgroups::share`].
     pub fn create(&self, cgroup: &str, limits: &PodLimits) -> io::Result<()> {
         if names::slice(cgroup).is_some() {
@@ -334,5 +364,22 @@ mod tests {
         assert!(hybrid.is_strangers("/podx"), "it is in no cgroup of v2");
         fs::write(unified.join("podx/cgroup.events"), "populated 0\nfrozen 0\n").unwrap();
         assert!(!hybrid.is_strangers("/podx"));
+    }
+
+    #[test]
+    fn a_missing_controller_is_reported_with_its_remedy() {
+        let root = tempfile::tempdir().unwrap();
+        let check = |v1: &str, v2: &str| {
+            fs::write(root.path().join("cgroup.controllers"), v2).unwrap();
+            let mounts = format!("{v1}\ncgroup2 {} cgroup2 rw 0 0", root.path().display());
+            Cgroups::parse(&mounts).check_controllers()
+        };
+        assert_eq!(check("", "cpuset cpu io memory pids\n"), Ok(()));
+        assert_eq!(check("cgroup /c cgroup rw,cpu,memory 0 0", ""), Ok(()));
+        assert_eq!(check("cgroup /c cgroup rw,net_cls 0 0", "cpu memory\n"), Ok(()));
+        assert!(check("", "cpuset cpu io pids\n").unwrap_err().contains("cgroup_enable=memory"));
+        assert!(check("cgroup /c cgroup rw,cpu 0 0", "").unwrap_err().contains("memory cgroup"));
+        assert!(check("", "cpuset memory\n").unwrap_err().starts_with("the cpu cgroup"));
+        assert!(Cgroups::default().check_controllers().unwrap_err().starts_with("no cgroup"));
     }
 }

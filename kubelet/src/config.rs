@@ -36,6 +36,9 @@ pub struct KubeletConfig {
     /// Socket of the container runtime.
     #[arg(skip = "unix:///run/containerd/containerd.sock")]
     pub container_runtime_endpoint: String,
+    /// Directory of the CNI plugins, if the node runs its own containerd.
+    #[arg(skip)]
+    pub managed_runtime_cni_dir: Option<PathBuf>,
     /// Address of this node that pods and the API server reach it by; one of each family, parted by a comma,
     /// where the cluster has both.
     #[arg(long, env = "RKUBE_NODE_IP")]
@@ -158,6 +161,7 @@ impl Default for KubeletConfig {
             data_dir: "/var/lib/rkube/agent".into(),
             kubelet_root_dir: KUBELET_ROOT.into(),
             container_runtime_endpoint: "unix:///run/containerd/containerd.sock".into(),
+            managed_runtime_cni_dir: None,
             node_ip: None,
             node_labels: Vec::new(),
             max_pods: 110,

@@ -37,6 +37,10 @@ pub trait PodNetwork: Send + Sync + 'static {
     async fn guard(&self, pod_uid: &str) -> Result<(), String>;
     /// Forgets the pod and takes away what it had.
     async fn clear(&self, pod_uid: &str) -> Result<(), String>;
+    /// Why the network could not be set up since the agent started.
+    fn setup_error(&self) -> Option<String> {
+        None
+    }
 }
 
 /// Nothing at all, for where nothing may be changed on the machine.

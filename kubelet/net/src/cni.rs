@@ -6,16 +6,56 @@ use rkube_api::family::{Dual, Family};
 use rkube_process::file;
 use serde_json::json;
 use std::path::Path;
+use std::time::Duration;
+use tokio::process::Command;
 
 /// Where a container runtime that nobody has told otherwise looks for its network.
 pub const STOCK_CONF_DIR: &str = "/etc/cni/net.d";
 /// Where the plugins are: with Debian, with Fedora, SUSE and Alpine, and as their makers ship them.
 pub const PLUGIN_DIRS: [&str; 3] = ["/usr/lib/cni", "/usr/libexec/cni", "/opt/cni/bin"];
 const FILE: &str = "10-rkube.conflist";
+/// The version of the specification. Plugins support it from release 0.8 on; 1.0.0 requires release 1.0
+/// and adds nothing that this configuration uses.
+const SPEC_VERSION: &str = "0.4.0";
+const PLUGIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The folder in which this machine has the plugins.
 pub fn plugin_dir() -> Option<&'static str> {
     PLUGIN_DIRS.into_iter().find(|dir| Path::new(dir).join("ptp").exists())
+}
+
+/// Checks that `dir` has every plugin that pods need, in a release that accepts [`conflist`].
+///
+/// # Errors
+/// The cause and the remedy.
+pub async fn check_plugins(dir: &Path, has_ipv6: bool) -> Result<(), String> {
+    for name in ["ptp", "host-local", "loopback"].into_iter().chain(has_ipv6.then_some("tuning")) {
+        let plugin = dir.join(name);
+        check_plugin(&plugin).await.map_err(|cause| {
+            format!(
+                "the CNI plugin {} {cause}; install release 0.8 or later of the CNI plugins \
+                 (the package containernetworking-plugins) in that directory",
+                plugin.display()
+            )
+        })?;
+    }
+    Ok(())
+}
+
+async fn check_plugin(plugin: &Path) -> Result<(), String> {
+    let mut command = Command::new(plugin);
+    command.env("CNI_COMMAND", "VERSION").stdin(std::process::Stdio::null()).kill_on_drop(true);
+    let output = tokio::time::timeout(PLUGIN_TIMEOUT, command.output()).await;
+    let output = output.map_err(|_| "does not respond")?;
+    let output = output.map_err(|error| format!("cannot be run: {error}"))?;
+    if !output.status.success() {
+        return Err(format!("failed: {}", rkube_process::child::failure(&output)));
+    }
+    let response: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+    match response["supportedVersions"].as_array() {
+        Some(versions) if versions.contains(&SPEC_VERSION.into()) => Ok(()),
+        _ => Err(format!("does not support version {SPEC_VERSION} of the CNI specification")),
+    }
 }
 
 /// The network list of a node.
@@ -45,7 +85,8 @@ pub fn conflist(node: &str, pod_cidrs: Dual<IpNet>, mtu: u32, ipam_dir: &Path) -
             "routes": Vec::from_iter(pod_cidrs.iter().map(route)),
         },
     }));
-    let list = json!({"cniVersion": "1.0.0", "name": format!("rkube-{node}"), "plugins": plugins});
+    let list =
+        json!({"cniVersion": SPEC_VERSION, "name": format!("rkube-{node}"), "plugins": plugins});
     format!("{list:#}\n")
 }
 

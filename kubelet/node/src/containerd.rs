@@ -323,6 +323,11 @@ fn nri(dir: &Path) -> String {
     format!("[plugins.\"{NRI}\"]\n  socket_path = \"{}/nri/nri.sock\"\n", dir.display())
 }
 
+/// The directory in which containerd looks for CNI plugins.
+pub fn plugin_dir() -> &'static str {
+    cni::plugin_dir().unwrap_or(cni::PLUGIN_DIRS[0])
+}
+
 /// The configuration file. Nothing is shared with another containerd on the machine.
 ///
 /// `restrict_oom_score_adj` keeps containers at or above containerd's own score, which is `oom_score` unless the
@@ -330,7 +335,7 @@ fn nri(dir: &Path) -> String {
 fn config(dir: &Path, selinux: bool) -> String {
     let d = dir.display();
     let pause = pause::IMAGE;
-    let plugins = cni::plugin_dir().unwrap_or(cni::PLUGIN_DIRS[0]);
+    let plugins = plugin_dir();
     format!(
         r#"version = 2
 root = "{d}/root"

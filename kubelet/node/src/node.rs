@@ -2,7 +2,7 @@
 
 use crate::certificate::Certificate;
 use crate::clear::clear_node;
-use crate::containerd::Containerd;
+use crate::containerd::{Containerd, plugin_dir};
 use crate::files::{Membership, NodeFiles};
 use crate::ingress::IngressArgs;
 use crate::network::{self, NodeNetwork, PodNetworkArgs};
@@ -292,7 +292,9 @@ impl Node {
         cgroup_root: String,
         Joined { membership, ips }: &Joined,
     ) -> KubeletConfig {
+        let is_managed = self.args.container_runtime_endpoint.is_none();
         KubeletConfig {
+            managed_runtime_cni_dir: is_managed.then(|| plugin_dir().into()),
             node_name: self.name.clone(),
             node_ip: Some(*ips),
             kubelet_address: ips.listen_address(self.args.kubelet.kubelet_address),

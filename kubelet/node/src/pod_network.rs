@@ -24,6 +24,8 @@ pub struct Pods {
     /// Wakes who keeps the policies.
     pub changed: Notify,
     in_force: watch::Sender<InForce>,
+    /// Why the network could not be set up since the agent started.
+    pub setup_error: Mutex<Option<String>>,
 }
 
 /// Pods that were started here, by uid.
@@ -111,5 +113,9 @@ impl PodNetwork for Pods {
     async fn clear(&self, pod_uid: &str) -> Result<(), String> {
         self.change(|pods| drop(pods.remove(pod_uid)));
         self.ports.clear(pod_uid).await.map_err(|e| e.to_string())
+    }
+
+    fn setup_error(&self) -> Option<String> {
+        self.setup_error.lock().clone()
     }
 }

@@ -3,5 +3,6 @@
 pub mod images;
 pub mod lease;
 pub mod machine;
+mod prerequisites;
 pub mod register;
 pub mod status;

@@ -8,11 +8,11 @@
 //! How much may still be promised to claims goes with it, and alone only when it has changed by so much
 //! that it matters to a scheduler, or because a volume came or went.
 
-use super::lease;
 use super::machine::{Free, Machine};
 use super::status::{
     POD_START_STALLED, View, allocatable_changes, node_status, not_ready, says_the_same,
 };
+use super::{lease, prerequisites};
 use crate::config::KubeletConfig;
 use crate::context::{Context, Leaving};
 use jiff::Timestamp;
@@ -33,6 +33,8 @@ const EAGER: Duration = Duration::from_millis(10);
 const EAGER_FOR: Duration = Duration::from_secs(30);
 /// Not Ready for long, or the runtime has just not answered.
 const WAITING: Duration = Duration::from_millis(500);
+/// While the host lacks a prerequisite.
+const PREREQUISITES_INTERVAL: Duration = Duration::from_secs(2);
 /// While all is well.
 const CALM: Duration = Duration::from_secs(10);
 /// A status that says nothing new is sent this often.
@@ -145,6 +147,17 @@ async fn look(context: &Context, view: &mut View) {
     }
     let answer = runtime.status().await.map_err(|error| error.to_string());
     view.on_runtime(answer, Instant::now());
+    // Not repeated after a success, so that upgrading a package does not make a working node NotReady.
+    if view.prerequisites != Some(Ok(())) {
+        let result = prerequisites::check(context).await;
+        if let Err(why) = &result
+            && view.prerequisites.as_ref() != Some(&result)
+        {
+            tracing::error!(why, "the node cannot run pods");
+        }
+        view.prerequisites = Some(result);
+    }
+    view.network_error = context.network.setup_error();
     let stall = context.starts.stall(Instant::now());
     if let Some(why) = stall.as_ref().filter(|_| stall != view.start_stall) {
         tracing::error!(why, "failed to start pods");
@@ -243,6 +256,8 @@ impl Reporter {
         match not_ready(view) {
             None if view.is_unanswered => WAITING,
             None => CALM,
+            // The check starts processes.
+            Some(_) if view.prerequisites != Some(Ok(())) => PREREQUISITES_INTERVAL,
             Some(_) if self.began.elapsed() < EAGER_FOR => EAGER,
             Some(_) => WAITING,
         }

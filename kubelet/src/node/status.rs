@@ -42,6 +42,10 @@ pub struct View {
     pub answered: Option<Instant>,
     /// The last question to the runtime was left without an answer.
     pub is_unanswered: bool,
+    /// The result of checking the host's prerequisites; `None` before the first check.
+    pub prerequisites: Option<Result<(), String>>,
+    /// Why the pod network could not be set up.
+    pub network_error: Option<String>,
     /// Describes the stall while starts make no progress.
     pub start_stall: Option<String>,
     /// The machine shuts down.
@@ -228,6 +232,12 @@ pub fn not_ready(view: &View) -> Option<String> {
     if view.is_leaving {
         return Some("node is shutting down".to_owned());
     }
+    if let Some(Err(why)) = &view.prerequisites {
+        return Some(why.clone());
+    }
+    if let Some(why) = &view.network_error {
+        return Some(format!("failed to set up the pod network: {why}"));
+    }
     let status = match &view.runtime {
         None => {
             return Some("container runtime status check may not have completed yet".to_owned());
@@ -274,6 +284,8 @@ mod tests {
             View { runtime: None, ..full.clone() },
             View { runtime: Some(Err("x".into())), ..full.clone() },
             View { pod_cidr: None, ..full.clone() },
+            View { prerequisites: Some(Err("x".into())), ..full.clone() },
+            View { network_error: Some("x".into()), ..full.clone() },
             View { runtime: Some(Ok(RuntimeStatus::default())), ..full },
         ];
         assert!(without.iter().all(|view| not_ready(view).is_some()));

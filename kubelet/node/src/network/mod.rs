@@ -151,7 +151,11 @@ impl NodeNetwork {
                 }
                 None => {}
             }
-            patience = match self.apply(&client, &mut state).await {
+            let applied = self.apply(&client, &mut state).await;
+            // A later failure is retried without making the node NotReady, because its pods keep running.
+            let error = applied.as_ref().err().filter(|_| self.own_range.borrow().is_none());
+            *self.pods.setup_error.lock() = error.map(summary);
+            patience = match applied {
                 Ok(()) => Duration::MAX,
                 Err(error) => {
                     tracing::error!("the pod network of this node: {error:#}");
@@ -260,6 +264,17 @@ impl NodeNetwork {
                 _ = range.wait_for(|now| *now != own) => {}
             }
         }
+    }
+}
+
+/// An error without the script that failed, which is too long for a node condition.
+fn summary(error: &anyhow::Error) -> String {
+    match error.downcast_ref() {
+        Some(rkube_net::NetError::Refused { tool, message, .. }) => format!(
+            "{tool} failed: {}; check that the modules of the running kernel are installed",
+            message.lines().next().unwrap_or_default()
+        ),
+        _ => rkube_client::chain(&**error),
     }
 }
 
