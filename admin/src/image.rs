@@ -16,8 +16,10 @@ use tokio::process::Command;
 
 /// Carries out a subcommand.
 pub async fn run(command: ImageCommand) -> Result<()> {
-    let (ImageCommand::Load { on, .. } | ImageCommand::Push { on, .. } | ImageCommand::List { on }) =
-        &command;
+    let (ImageCommand::Load { on, .. }
+    | ImageCommand::Push { on, .. }
+    | ImageCommand::Remove { on, .. }
+    | ImageCommand::List { on }) = &command;
     let client = client::admin(&on.admin).await?;
     let mut names = on.nodes.clone();
     if names.is_empty() {
@@ -39,6 +41,11 @@ pub async fn run(command: ImageCommand) -> Result<()> {
                 nodes.load(&image, saved(&image).await?).await;
             }
         }
+        ImageCommand::Remove { images, .. } => {
+            for image in images {
+                nodes.remove(&image).await;
+            }
+        }
         ImageCommand::List { .. } => nodes.list().await?,
     }
     ensure!(nodes.is_whole, "it failed on the nodes named above");
@@ -54,11 +61,11 @@ struct Nodes {
 
 impl Nodes {
     /// The answers by node; one that fails keeps no other from being asked.
-    async fn ask(&mut self, method: Method, body: Bytes) -> BTreeMap<String, Bytes> {
+    async fn ask(&mut self, method: Method, query: &str, body: Bytes) -> BTreeMap<String, Bytes> {
         let mut answers = BTreeMap::new();
         for name in &self.names {
             let answer = async {
-                let path = format!("/api/v1/nodes/{}/proxy/images", escape(name));
+                let path = format!("/api/v1/nodes/{}/proxy/images{query}", escape(name));
                 let request =
                     http::Request::builder().method(&method).uri(path).body(body.clone().into())?;
                 anyhow::Ok(client::ask(&self.client, request).await?.collect_bytes().await?)
@@ -75,14 +82,28 @@ impl Nodes {
     }
 
     async fn load(&mut self, what: &str, archive: Vec<u8>) {
-        for node in self.ask(Method::POST, archive.into()).await.keys() {
-            println!("{node}: loaded {what}");
+        for (node, response) in self.ask(Method::POST, "", archive.into()).await {
+            match image_names(&response) {
+                Some(names) => println!("{node}: loaded {what} as {names}"),
+                // An agent of an earlier version.
+                None => println!("{node}: loaded {what}"),
+            }
+        }
+    }
+
+    async fn remove(&mut self, image: &str) {
+        let query = format!("?name={}", escape(image));
+        for (node, response) in self.ask(Method::DELETE, &query, Bytes::new()).await {
+            match image_names(&response) {
+                Some(names) => println!("{node}: removed {names}"),
+                None => println!("{node}: {image} is not present"),
+            }
         }
     }
 
     async fn list(&mut self) -> Result<()> {
         let mut images: BTreeMap<(String, u64), Vec<String>> = BTreeMap::new();
-        for (node, answer) in self.ask(Method::GET, Bytes::new()).await {
+        for (node, answer) in self.ask(Method::GET, "", Bytes::new()).await {
             for image in serde_json::from_slice::<BTreeMap<String, u64>>(&answer)? {
                 images.entry(image).or_default().push(node.clone());
             }
@@ -94,6 +115,11 @@ impl Nodes {
         print!("{}", member::columns(&rows));
         Ok(())
     }
+}
+
+/// The lines of a response, comma-separated.
+fn image_names(response: &[u8]) -> Option<String> {
+    (!response.is_empty()).then(|| String::from_utf8_lossy(response).replace('\n', ", "))
 }
 
 fn read(file: &Path) -> std::io::Result<Vec<u8>> {

@@ -122,11 +122,7 @@ fn place_of_entry(key: &str) -> Place {
 
 /// An image's place without tag and digest; names without a registry belong to Docker Hub.
 fn place_of_image(image: &str) -> Place {
-    let name = image.split('@').next().unwrap_or(image);
-    let name = match name.rsplit_once(':') {
-        Some((name, tag)) if !tag.contains('/') => name,
-        _ => name,
-    };
+    let name = crate::images::repository(image);
     let (address, path) = match name.split_once('/') {
         Some((first, path)) if first.contains(['.', ':']) || first == "localhost" => (first, path),
         _ => (DOCKER_HUB, name),

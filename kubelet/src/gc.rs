@@ -1,6 +1,7 @@
 //! Housekeeping: images that nobody uses when the disk fills, log rotation.
 
 use crate::context::Context;
+use crate::images::is_collectable;
 use crate::log_files;
 use crate::node::machine::storage;
 use crate::pod::labels::{CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID};
@@ -105,7 +106,7 @@ fn surplus(
         last_used.get(&image.id).map_or(0, |seen| now.duration_since(*seen).as_secs())
     };
     let mut candidates: Vec<&Image> =
-        images.iter().filter(|i| !i.pinned && age(i) >= MIN_IMAGE_AGE_SECONDS).collect();
+        images.iter().filter(|i| is_collectable(i) && age(i) >= MIN_IMAGE_AGE_SECONDS).collect();
     candidates.sort_by_key(|image| std::cmp::Reverse(age(image)));
     let mut freed = 0;
     candidates
@@ -172,5 +173,21 @@ mod tests {
         assert!(surplus(&images, &used, 0, now).is_empty());
         assert_eq!(to_free(1000, 200, 85, 80), 0);
         assert_eq!(to_free(1000, 100, 85, 80), 100);
+    }
+
+    #[test]
+    fn images_that_cannot_be_pulled_again_are_kept() {
+        let image = |id: &str, tags: &[&str], digests: &[&str]| {
+            let [tags, digests] = [tags, digests].map(|l| l.iter().map(|&s| s.into()).collect());
+            Image { id: id.into(), tags, digests, ..Image::default() }
+        };
+        let images = [
+            image("pulled", &["r:5000/a:1"], &["r:5000/a@sha256:0"]),
+            image("loaded", &["r:5000/a:2"], &[]),
+            image("both", &["r:5000/a:3", "localhost/a:3"], &["r:5000/a@sha256:1"]),
+            image("replaced", &[], &[]),
+        ];
+        let used = images.iter().map(|image| (image.id.clone(), Timestamp::UNIX_EPOCH)).collect();
+        assert_eq!(surplus(&images, &used, 1, Timestamp::MAX), ["pulled", "replaced"]);
     }
 }

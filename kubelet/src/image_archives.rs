@@ -1,9 +1,11 @@
 //! Images that come as archives instead of from a registry. CRI has no call for that, so `ctr` does it.
 
+use crate::images::{is_valid, repository};
 use async_compression::tokio::bufread::GzipDecoder;
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, BufReader};
 use tokio::process::Command;
 
@@ -11,18 +13,89 @@ const GZIP: [u8; 2] = [0x1f, 0x8b];
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// Imports a tar in Docker's or OCI's form, gzipped or not, into the containerd behind `socket`.
+/// Returns the names under which pods find its images.
 ///
 /// # Errors
-/// What `ctr` says.
-pub async fn import(socket: &Path, archive: impl AsyncRead + Unpin) -> io::Result<()> {
-    let mut child = Command::new("ctr")
-        .arg("--address")
-        .arg(socket)
-        .args(["--namespace", "k8s.io", "images", "import", "-"])
+/// What `ctr` reports.
+pub async fn import(socket: &Path, archive: impl AsyncRead + Unpin) -> io::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for stored in imported_names(&unpack(socket, archive).await?) {
+        let usable = usable_names(stored);
+        if usable.is_empty() {
+            run(socket, &["remove", "--", stored]).await?;
+            return Err(io::Error::other(format!("{stored:?} is not a valid image name")));
+        }
+        for name in usable.iter().filter(|name| *name != stored) {
+            run(socket, &["tag", "--force", "--", stored, name]).await?;
+        }
+        if !usable.iter().any(|name| name == stored) {
+            run(socket, &["remove", "--", stored]).await?;
+        }
+        names.extend(usable);
+    }
+    if names.is_empty() {
+        return Err(io::Error::other("no image in it has a name such as example.com/app:1"));
+    }
+    Ok(names)
+}
+
+/// The names in the output of `ctr images import`.
+fn imported_names(output: &str) -> BTreeSet<&str> {
+    output.lines().filter_map(|line| line.strip_prefix("unpacking ")?.split(' ').next()).collect()
+}
+
+/// The names that an image needs. CRI looks up only fully qualified names, and Podman qualifies the
+/// name of a local build with `localhost/`, which its users do not write.
+fn usable_names(stored: &str) -> Vec<String> {
+    let names = [Some(stored), stored.strip_prefix("localhost/")].into_iter().flatten();
+    names.filter(|name| is_valid(name)).map(qualified).collect()
+}
+
+/// A name with its registry, and with either a tag or a digest.
+fn qualified(name: &str) -> String {
+    let repository = repository(name);
+    let version = match (name.find('@'), &name[repository.len()..]) {
+        (Some(at), _) => &name[at..],
+        (None, "") => ":latest",
+        (None, tag) => tag,
+    };
+    let (registry, path) = match repository.split_once('/') {
+        Some(("index.docker.io", path)) => ("docker.io", path),
+        Some((first, path)) if first.contains(['.', ':']) || first == "localhost" => (first, path),
+        _ => ("docker.io", repository),
+    };
+    let library = if registry == "docker.io" && !path.contains('/') { "library/" } else { "" };
+    format!("{registry}/{library}{path}{version}")
+}
+
+fn ctr(socket: &Path, args: &[&str]) -> Command {
+    let mut command = Command::new("ctr");
+    command.arg("--address").arg(socket).args(["--namespace", "k8s.io", "images"]).args(args);
+    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+    command
+}
+
+/// Runs a subcommand of `ctr images` and returns its output.
+async fn run(socket: &Path, args: &[&str]) -> io::Result<String> {
+    let output = ctr(socket, args).output().await;
+    stdout(&output.map_err(|e| io::Error::new(e.kind(), format!("failed to run ctr: {e}")))?)
+}
+
+fn stdout(output: &Output) -> io::Result<String> {
+    match output.status.success() {
+        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
+        false => Err(io::Error::other(rkube_process::child::failure(output))),
+    }
+}
+
+/// Runs `ctr images import` and returns its output.
+async fn unpack(socket: &Path, archive: impl AsyncRead + Unpin) -> io::Result<String> {
+    // Without --local, containerd 2 prints progress bars with truncated names. Version 1.6 lacks the flag.
+    let has_local = run(socket, &["import", "--help"]).await?.contains("--local");
+    let mut child = ctr(socket, &["import"])
+        .args(has_local.then_some("--local"))
+        .arg("-")
         .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .kill_on_drop(true)
         .spawn()
         .map_err(|e| io::Error::new(e.kind(), format!("failed to run ctr: {e}")))?;
     let mut input = child.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?;
@@ -32,13 +105,7 @@ pub async fn import(socket: &Path, archive: impl AsyncRead + Unpin) -> io::Resul
     match fed {
         // It reads no further than it needs.
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error),
-        _ if !output.status.success() => {
-            Err(io::Error::other(rkube_process::child::failure(&output)))
-        }
-        _ if output.stdout.is_empty() => {
-            Err(io::Error::other("no image in it has a name such as example.com/app:1"))
-        }
-        _ => Ok(()),
+        _ => stdout(&output),
     }
 }
 
@@ -69,7 +136,7 @@ pub async fn import_folder(socket: &Path, folder: &Path) {
     {
         let imported = async { import(socket, tokio::fs::File::open(&path).await?).await };
         match imported.await {
-            Ok(()) => tracing::info!(file = %path.display(), "images imported"),
+            Ok(names) => tracing::info!(file = %path.display(), ?names, "images imported"),
             Err(error) => {
                 tracing::error!(file = %path.display(), %error, "importing images failed")
             }
@@ -108,5 +175,21 @@ mod tests {
         archive[checksum] ^= 1;
         let error = decompressed(&archive).await.unwrap_err().to_string();
         assert!(error.starts_with("failed to decompress the archive"), "{error}");
+    }
+
+    #[test]
+    fn stored_names_are_qualified_as_cri_looks_them_up() {
+        let digest = format!("@sha256:{}", "0".repeat(64));
+        for (stored, expected) in [
+            ("app:1", "docker.io/library/app:1"),
+            ("team/app", "docker.io/team/app:latest"),
+            ("docker.io/app:1", "docker.io/library/app:1"),
+            ("localhost/app:1", "localhost/app:1 docker.io/library/app:1"),
+            ("localhost:5000/app", "localhost:5000/app:latest"),
+            (&format!("example.com/app:1{digest}"), &format!("example.com/app{digest}")),
+            ("App:1", ""),
+        ] {
+            assert_eq!(usable_names(stored).join(" "), expected);
+        }
     }
 }

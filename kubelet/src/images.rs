@@ -256,6 +256,19 @@ pub fn policy(container: &Container) -> &str {
     }
 }
 
+/// A name without its tag and digest.
+pub fn repository(image: &str) -> &str {
+    let name = image.split('@').next().unwrap_or(image);
+    name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(name, _)| name)
+}
+
+/// Whether garbage collection may remove an image once it is unused. The runtime records a digest in the
+/// repository from which it pulls, so a tag without one came from an archive and cannot be pulled again.
+pub fn is_collectable(image: &Image) -> bool {
+    let is_pulled = |tag: &String| image.digests.iter().any(|d| repository(d) == repository(tag));
+    !image.pinned && image.tags.iter().all(is_pulled)
+}
+
 /// Whether a name has the form `[registry[:port]/]path[:tag][@digest]`.
 pub fn is_valid(image: &str) -> bool {
     let (name, digest) = image.split_once('@').map_or((image, None), |(n, d)| (n, Some(d)));

@@ -20,6 +20,7 @@ mod failures;
 mod families;
 mod firewalls;
 mod gateway;
+mod hosts;
 mod image_volumes;
 mod ingress;
 mod ingress_load;
@@ -121,6 +122,7 @@ fn trials(cluster: Option<Arc<Cluster>>) -> Vec<Trial> {
         ("gateway", gateway::TESTS),
         ("browser", browser::TESTS),
         ("ingress_load", ingress_load::TESTS),
+        ("hosts", hosts::TESTS),
         ("cleanup", cleanup::TESTS),
         ("operations", operations::TESTS),
         ("lost_nodes", lost_nodes::TESTS),

@@ -23,6 +23,14 @@ pub enum ImageCommand {
         #[arg(required = true)]
         images: Vec<String>,
     },
+    /// Remove images that no container uses; garbage collection never removes loaded images
+    Remove {
+        #[command(flatten)]
+        on: OnNodes,
+        /// As in app:1
+        #[arg(required = true)]
+        images: Vec<String>,
+    },
     /// Show the images, and which nodes have them
     List {
         #[command(flatten)]

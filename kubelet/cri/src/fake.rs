@@ -230,8 +230,8 @@ impl State {
     }
 
     fn add_image(&mut self, name: &str) {
-        let image =
-            Image { id: format!("sha256:{name}"), tags: vec![name.to_owned()], ..Image::default() };
+        let (id, tags) = (format!("sha256:{name}"), vec![name.to_owned()]);
+        let image = Image { digests: vec![format!("{name}@{id}")], id, tags, ..Image::default() };
         self.images.insert(name.to_owned(), image);
     }
 

@@ -236,7 +236,8 @@ impl Containerd {
         }
         image_archives::import(&self.socket(), pause::oci_archive().as_slice())
             .await
-            .context("importing the pause image")
+            .context("importing the pause image")?;
+        Ok(())
     }
 
     /// Writes its files; says whether the main one was another before.

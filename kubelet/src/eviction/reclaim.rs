@@ -3,6 +3,7 @@
 
 use crate::context::Context;
 use crate::gc::is_of;
+use crate::images::is_collectable;
 use crate::pod::containers::specs;
 use crate::pod::labels::POD_UID;
 use crate::pod::status::already_terminal;
@@ -84,7 +85,7 @@ fn unused<'a>(
 ) -> impl Iterator<Item = &'a Image> {
     images.iter().filter(move |image| {
         let is_used = containers.iter().any(|container| is_of(container, image));
-        !image.pinned && !is_used && !wanted.contains(&image.id)
+        is_collectable(image) && !is_used && !wanted.contains(&image.id)
     })
 }
 
@@ -120,6 +121,7 @@ mod tests {
             image("pause", true),
             image("next", false),
             image("old", false),
+            Image { tags: vec!["localhost/app:1".into()], ..image("loaded", false) },
         ];
         let wanted = ["next".to_owned()].into();
         let found: Vec<&str> =

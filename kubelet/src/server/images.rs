@@ -1,11 +1,13 @@
 //! The node's images, for `rkube image`.
 
 use super::{Body, Shared, json, text};
-use crate::image_archives;
+use crate::pod::volumes;
+use crate::{gc, image_archives};
 use futures::TryStreamExt;
 use http::{Request, Response, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
+use rkube_cri::CriError;
 use std::collections::BTreeMap;
 use std::path::Path;
 use tokio_util::io::StreamReader;
@@ -22,7 +24,7 @@ pub async fn list(shared: &Shared) -> Response<Body> {
     }
 }
 
-/// Imports the archive that is the body.
+/// Imports the archive that is the body, and responds with the names of its images, one a line.
 pub async fn load(shared: &Shared, request: Request<Incoming>) -> Response<Body> {
     let body = request.into_body().into_data_stream().map_err(std::io::Error::other);
     let mut archive = StreamReader::new(body);
@@ -31,7 +33,31 @@ pub async fn load(shared: &Shared, request: Request<Incoming>) -> Response<Body>
     // A client that is still sending would hear a reset instead of the answer.
     let _ = tokio::io::copy(&mut archive, &mut tokio::io::sink()).await;
     match imported {
-        Ok(()) => text(StatusCode::OK, ""),
+        Ok(names) => {
+            shared.context.images.note_change();
+            text(StatusCode::OK, names.join("\n"))
+        }
         Err(error) => text(StatusCode::BAD_REQUEST, error.to_string()),
     }
+}
+
+/// Removes an image with all of its names, unless a container uses it. Responds with those names, one a line.
+pub async fn remove(shared: &Shared, name: &str) -> Result<Response<Body>, CriError> {
+    let (context, runtime) = (&shared.context, &shared.context.runtime);
+    let id = runtime.image_status(name).await?.map(|image| image.id);
+    // Only the list marks the sandbox image as pinned.
+    let images = runtime.list_images().await?;
+    let Some(image) = images.iter().find(|image| Some(&image.id) == id.as_ref()) else {
+        return Ok(text(StatusCode::OK, ""));
+    };
+    if image.pinned
+        || runtime.list_containers().await?.iter().any(|container| gc::is_of(container, image))
+        || volumes::image::in_use(&context.config.pods_dir()).contains(&image.id)
+    {
+        return Ok(text(StatusCode::CONFLICT, format!("the image {name} is in use")));
+    }
+    runtime.remove_image(&image.id).await?;
+    context.images.note_change();
+    let names = if image.tags.is_empty() { image.id.clone() } else { image.tags.join("\n") };
+    Ok(text(StatusCode::OK, names))
 }

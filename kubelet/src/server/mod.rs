@@ -178,6 +178,12 @@ async fn handle(request: Request<Incoming>, shared: Shared) -> Response<Body> {
         ["volumes", name] => volumes::serve(&shared, name, request).await,
         ["images"] if is_get => images::list(&shared).await,
         ["images"] if request.method() == Method::POST => images::load(&shared, request).await,
+        ["images"] if request.method() == Method::DELETE => match Query::of(&request).get("name") {
+            Some(name) if !name.is_empty() => images::remove(&shared, name)
+                .await
+                .unwrap_or_else(|error| text(StatusCode::BAD_GATEWAY, error.to_string())),
+            _ => text(StatusCode::BAD_REQUEST, "the parameter name is required\n"),
+        },
         ["pods"] | ["pods", ""] if is_get => metrics::pods(&shared),
         ["runningpods"] | ["runningpods", ""] if is_get => metrics::running_pods(&shared).await,
         ["logs", ..] if Query::of(&request).get("query").is_some() => {

@@ -1,0 +1,135 @@
+//! Hosts with old or missing prerequisites, loaded images, and what node-level DaemonSets expect of a node.
+
+use crate::Test;
+use crate::cluster::{Cluster, demo_images};
+use crate::machine::Machine;
+use crate::run::eventually;
+
+pub const TESTS: &[Test] = &[
+    ("pods_start_with_cni_plugins_before_1_0", old_cni_plugins),
+    ("a_node_without_prerequisites_is_not_ready_and_names_the_remedy", missing_prerequisites),
+    ("oom_scores_are_lowered_or_the_failure_is_logged", oom_scores),
+    ("loaded_images_run_under_the_printed_names_and_survive_disk_pressure", loaded_images),
+];
+
+/// Replaces the plugins by scripts that reject every version of the specification except `version`.
+fn restrict_plugins(machine: &Machine, version: &str) {
+    let script = format!(
+        r#"if [ ! -d real ]; then mkdir real; mount --bind /usr/lib/cni real; mount -t tmpfs own /usr/lib/cni; fi
+        cat >plugin <<END
+#!/bin/sh
+[ \$CNI_COMMAND = VERSION ] && exec echo '{{"supportedVersions": ["0.3.1", "{version}"]}}'
+config=\$(cat)
+echo "\$config" | grep -Eq '"cniVersion": ?"(0.3.1|{version})"' || exit 1
+echo "\$config" | $PWD/real/\${{0##*/}}
+END
+        for name in ptp host-local loopback; do install plugin /usr/lib/cni/$name; done"#
+    );
+    machine.shell(&script).ok();
+}
+
+fn old_cni_plugins(_: &Cluster) {
+    let machine = Machine::start();
+    restrict_plugins(&machine, "0.4.0");
+    machine.serve(&[]);
+    machine.container_after("");
+    machine.cleanup();
+}
+
+fn wait_until_not_ready(machine: &Machine, message: &str) {
+    let ready = "{.status.conditions[?(@.type=='Ready')]";
+    let path = format!("jsonpath={ready}.status}} {ready}.message}}");
+    eventually(message, 60, || {
+        let condition = machine.rkubectl(&["get", "node", "m", "-o", &path]).stdout;
+        (condition.starts_with("False") && condition.contains(message)).then_some(())
+    });
+}
+
+fn missing_prerequisites(_: &Cluster) {
+    let machine = Machine::start();
+    let shell = |script: &str| machine.shell(script).ok();
+    // Only the mount namespace of the machine changes.
+    shell(
+        "if [ -d /sys/fs/cgroup/memory ]; then umount /sys/fs/cgroup/memory
+        else echo cpu pids >controllers; mount --bind controllers /sys/fs/cgroup/cgroup.controllers; fi",
+    );
+    machine.serve(&[]);
+    wait_until_not_ready(&machine, "add \"cgroup_enable=memory cgroup_memory=1\" to the kernel");
+    machine.cleanup();
+
+    let machine = Machine::start();
+    let shell = |script: &str| machine.shell(script).ok();
+    restrict_plugins(&machine, "0.3.0");
+    shell(
+        "rm /usr/lib/cni/host-local
+        printf '#!/bin/sh\\necho Protocol not supported >&2; exit 1' >nft; chmod +x nft
+        command -v nft >nft.path; mount --bind nft $(cat nft.path)",
+    );
+    machine.serve(&[]);
+    wait_until_not_ready(&machine, "ptp does not support version 0.4.0");
+    shell("cp real/ptp /usr/lib/cni/new; mv /usr/lib/cni/new /usr/lib/cni/ptp");
+    wait_until_not_ready(&machine, "host-local cannot be run");
+    shell("umount --lazy /usr/lib/cni");
+    wait_until_not_ready(&machine, "pod network: nft failed: Protocol not supported");
+    shell("umount --lazy $(cat nft.path)");
+    machine.container_after("");
+    machine.cleanup();
+}
+
+fn oom_scores(_: &Cluster) {
+    let machine = Machine::start();
+    machine.serve(&[]);
+    machine.container_after("");
+    let scores =
+        "for name in rkube containerd; do cat /proc/$(pgrep -ox $name)/oom_score_adj; done";
+    if machine.shell("echo -999 >/proc/self/oom_score_adj").code == 0 {
+        assert_eq!(machine.shell(scores).ok(), "-999\n-999\n");
+    } else {
+        machine.shell("grep 'failed to lower oom_score_adj' log").ok();
+    }
+    machine.cleanup();
+}
+
+fn loaded_images(_: &Cluster) {
+    let machine = Machine::start();
+    let shell = |script: &str| machine.shell(script).ok();
+    machine.serve(&[]);
+    machine.container_after("");
+    shell(&format!(
+        "skopeo copy -q oci:{0}/web_1 docker-archive:podman.tar:localhost/built:1
+        skopeo copy -q oci:{0}/web_2 oci-archive:oci.tar:short:2
+        skopeo copy -q oci:{0}/web_2 oci-archive:invalid.tar:Upper:2",
+        demo_images().display()
+    ));
+    assert_eq!(
+        shell("rkube image load podman.tar oci.tar"),
+        "m: loaded podman.tar as localhost/built:1, docker.io/library/built:1\n\
+         m: loaded oci.tar as docker.io/library/short:2\n"
+    );
+    let rejected = machine.shell("rkube image load invalid.tar").fails();
+    assert!(rejected.contains("\"Upper:2\" is not a valid image name"), "{rejected}");
+
+    // The agent removes unused images before it evicts a pod.
+    machine.cleanup();
+    machine.serve(&["--eviction-hard=nodefs.available<1Ei", "--eviction-transition-seconds=0"]);
+    shell("rkubectl wait --for=jsonpath={.status.reason}=Evicted pod/p --timeout=60s");
+    machine.cleanup();
+    machine.serve(&[]);
+    shell(
+        "n=0; for image in built:1 localhost/built:1 short:2; do n=$((n + 1))
+            rkubectl run loaded$n -l loaded=yes --image=$image --image-pull-policy=Never
+        done
+        rkubectl wait --for=condition=Ready pod -l loaded --timeout=60s",
+    );
+    for image in ["short:2", "rkube.local/pause:1"] {
+        let rejected = machine.shell(&format!("rkube image remove {image}")).fails();
+        assert!(rejected.contains("is in use"), "{rejected}");
+    }
+    shell("rkubectl delete pod loaded3 --grace-period=1");
+    let removed = eventually("the image is unused", 30, || {
+        Some(machine.shell("rkube image remove short:2")).filter(|ran| ran.code == 0)
+    });
+    assert_eq!(removed.stdout, "m: removed docker.io/library/short:2\n");
+    assert_eq!(shell("rkube image remove short:2"), "m: short:2 is not present\n");
+    machine.cleanup();
+}
