@@ -5,7 +5,7 @@ use crate::common::{after, name, phase, pod_condition};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container, ResourceRequirements};
 use rkube_api::quantity::Quantity;
-use rkube_runtime::Pod;
+use rkube_runtime::{Pod, is_terminal};
 use std::{collections::BTreeMap, sync::Arc};
 
 /// For so long after its start a pod's cpu usage may be that of its start alone.
@@ -55,7 +55,7 @@ impl Counted {
 
     fn add(&mut self, pod: &Pod, samples: &BTreeMap<String, Sample>, is_cpu: bool, now: Timestamp) {
         let pod_name = name(&pod.metadata);
-        if pod.metadata.deletion_timestamp.is_some() || phase(pod) == "Failed" {
+        if pod.metadata.deletion_timestamp.is_some() || is_terminal(pod) {
             self.usage.remove(pod_name);
             return;
         }
@@ -85,7 +85,7 @@ fn is_starting(pod: &Pod, sample: &Sample, now: Timestamp) -> bool {
     }
 }
 
-/// What each pod requests of a resource, in thousandths: all of it, or one container.
+/// What each pod that has not finished requests of a resource, in thousandths: all of it, or one container.
 ///
 /// # Errors
 /// When one of them requests nothing.
@@ -94,7 +94,7 @@ pub(super) fn requests(
     container: Option<&str>,
     resource: &str,
 ) -> Result<BTreeMap<String, i64>, String> {
-    let each = pods.iter().map(|pod| {
+    let each = pods.iter().filter(|pod| !is_terminal(pod)).map(|pod| {
         let request = match (container, of_whole_pod(pod)) {
             (None, Some(whole)) => whole_request(pod, whole, resource),
             _ => containers_request(pod, container, resource),

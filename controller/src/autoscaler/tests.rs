@@ -358,3 +358,17 @@ fn two_autoscalers_of_the_same_pods_both_stand_still() {
     ];
     assert_eq!(seen.decide(), Decision { actions, rescale: None });
 }
+
+#[test]
+fn finished_pods_need_no_requests_and_do_not_count_as_missing_metrics() {
+    for phase in ["Succeeded", "Failed"] {
+        let hook = json!({"metadata": {"name": "hook"}, "spec": {"containers": [{"name": "c"}]},
+            "status": {"phase": phase}});
+        for (usage, replicas) in [(100, 4), (20, 1)] {
+            let mut seen = seen(&[cpu(50)], vec![samples(&[("a", usage), ("b", usage)])]);
+            seen.pods.push(Arc::new(serde_json::from_value(hook.clone()).unwrap()));
+            seen.pods.push(pod("job", json!({"phase": phase})));
+            assert_eq!(seen.scaled_to(), Some(replicas), "{phase}");
+        }
+    }
+}
