@@ -86,3 +86,11 @@ fn output(program: &str, args: &[&str]) -> Result<String> {
     );
     Ok(String::from_utf8_lossy(&ran.stdout).trim().to_owned())
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_unit_is_protected_from_the_oom_killer() {
+        assert!(super::unit("rkube agent").contains("\nOOMScoreAdjust=-999\n"));
+    }
+}

@@ -27,7 +27,7 @@ async fn an_images_files_are_let_go_though_nobody_saw_its_pod_go() {
     );
     let running = node.api.until(&pod, "running", |pod| phase(pod) == "Running").await;
     let status = &container(Some(&running), 0)["volumeMounts"][0]["volumeStatus"];
-    assert_eq!(*status, json!({"image": {"imageRef": "sha256:tools:1"}}));
+    assert_eq!(*status, json!({"image": {"imageRef": "tools:1@sha256:tools:1"}}));
     let uid = running["metadata"]["uid"].as_str().unwrap();
     let home = node.dir.join("pods").join(uid);
     let file = home.join("volumes/tools/name");
