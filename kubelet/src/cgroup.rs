@@ -5,9 +5,11 @@
 
 pub mod names;
 mod pressure;
+mod statistics;
 mod systemd;
 mod usage;
 
+pub use statistics::{DeviceIo, Statistics};
 pub use usage::{Limits, Usage};
 
 use crate::pod::resize;

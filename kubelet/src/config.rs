@@ -216,6 +216,11 @@ impl KubeletConfig {
         self.data_dir.join("logs")
     }
 
+    /// Directory with a symbolic link to the log of each container; see [`crate::var_log`].
+    pub fn log_links_dir(&self) -> PathBuf {
+        self.data_dir.join("log-links")
+    }
+
     /// Folder of one pod's logs.
     pub fn log_dir(&self, namespace: &str, name: &str, uid: &str) -> PathBuf {
         self.log_root().join(format!("{namespace}_{name}_{uid}"))

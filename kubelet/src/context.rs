@@ -9,6 +9,7 @@ use crate::dra::Dra;
 use crate::eviction::signal::Pressure;
 use crate::images::Images;
 use crate::local::Volumes;
+use crate::metrics::ProbeResults;
 use crate::node::machine::boot_id;
 use crate::objects::Objects;
 use crate::owners::Owners;
@@ -110,6 +111,8 @@ pub struct Context {
     pub network: Arc<dyn PodNetwork>,
     /// Probes and hooks.
     pub prober: Prober,
+    /// Results of probes, for `/metrics/probes`.
+    pub probe_results: ProbeResults,
     /// The node's addresses and size.
     pub place: Place,
     /// What the pods have taken of the node.
@@ -151,6 +154,7 @@ impl Context {
             starts: Starts::new(config.start_stall_timeout),
             allocations: Allocations::default(),
             owners: Mutex::default(),
+            probe_results: ProbeResults::default(),
             config,
             client,
             runtime,

@@ -1,11 +1,11 @@
-//! Housekeeping: images that nobody uses when the disk fills, log rotation.
+//! Housekeeping: images that nobody uses when the disk fills, log rotation and the links to logs.
 
 use crate::context::Context;
 use crate::images::is_collectable;
-use crate::log_files;
 use crate::node::machine::storage;
 use crate::pod::labels::{CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID};
 use crate::pod::volumes::image;
+use crate::{files, log_files, var_log};
 use jiff::Timestamp;
 use rkube_cri::{Container, ContainerState, Image};
 use rkube_runtime::EventType;
@@ -30,7 +30,7 @@ pub async fn run(context: Arc<Context>) {
     loop {
         tokio::select! {
             _ = logs.tick() => {
-                rotate_logs(&context).await;
+                maintain_logs(&context).await;
                 context.images.list_if_changed().await;
             }
             _ = images.tick() => collect_images(&context, &mut last_used).await,
@@ -122,8 +122,11 @@ fn surplus(
 
 // --- logs ---
 
-async fn rotate_logs(context: &Context) {
+async fn maintain_logs(context: &Context) {
+    let links = Vec::from_iter(files::names(&context.config.log_links_dir()));
     let Ok(containers) = context.runtime.list_containers().await else { return };
+    let logs = containers.iter().filter_map(|c| Some((c.id.as_str(), log_of(context, c)?)));
+    var_log::sync_links(&context.config, &links, &Vec::from_iter(logs));
     for container in containers.iter().filter(|c| c.state == ContainerState::Running) {
         let Some(log) = log_of(context, container) else { continue };
         match fs::metadata(&log) {

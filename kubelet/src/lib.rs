@@ -22,6 +22,7 @@ mod images;
 pub mod leftovers;
 pub mod local;
 mod log_files;
+mod metrics;
 pub mod mounts;
 pub mod node;
 mod notices;
@@ -37,6 +38,7 @@ pub mod shutdown;
 mod starts;
 mod turns;
 mod usage;
+pub mod var_log;
 
 pub use cgroup::names::as_slice;
 pub use config::KubeletConfig;
@@ -110,10 +112,11 @@ async fn run_node(
 ) -> Result<(), KubeletError> {
     let config = config.with_defaults_of_host();
     eviction::thresholds::thresholds(&config).map_err(KubeletError::Setting)?;
-    for dir in [config.pods_dir(), config.log_root()] {
+    for dir in [config.pods_dir(), config.log_root(), config.log_links_dir()] {
         std::fs::create_dir_all(&dir)
             .map_err(|source| KubeletError::Io { what: dir.display().to_string(), source })?;
     }
+    rkube_cri::OBSERVER.get_or_init(|| metrics::observe_runtime_call);
     let machine = Machine::look(&config);
     let place = Place {
         node: config.node_name.clone(),

@@ -16,6 +16,7 @@ pub mod file;
 pub mod folder;
 #[cfg(target_os = "linux")]
 pub mod host;
+pub mod metrics;
 #[cfg(target_os = "linux")]
 pub mod oom;
 pub mod revocable;

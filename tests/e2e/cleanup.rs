@@ -29,6 +29,7 @@ fn clean_and_use_again(_: &Cluster) {
     machine.run(&["rm", "-rf", &agent]);
     machine.serve(&[]);
     machine.container_after(&second);
+    machine.shell("test /var/log/pods -ef data/agent/logs").ok();
     let containerds = machine.run(&["pgrep", "-r", "DRSt", "-xc", "containerd"]).stdout;
     assert_eq!(containerds.trim(), "1");
     machine.cleanup();

@@ -10,6 +10,9 @@ pub const TESTS: &[Test] = &[
     ("a_node_without_prerequisites_is_not_ready_and_names_the_remedy", missing_prerequisites),
     ("oom_scores_are_lowered_or_the_failure_is_logged", oom_scores),
     ("loaded_images_run_under_the_printed_names_and_survive_disk_pressure", loaded_images),
+    ("log_mounts_leave_the_files_of_other_programs_alone", foreign_logs),
+    ("a_collector_reads_logs_through_var_log_containers", log_collector),
+    ("a_host_path_receives_later_mounts_of_the_node", mount_propagation),
 ];
 
 /// Replaces the plugins by scripts that reject every version of the specification except `version`.
@@ -113,6 +116,9 @@ fn loaded_images(_: &Cluster) {
     machine.cleanup();
     machine.serve(&["--eviction-hard=nodefs.available<1Ei", "--eviction-transition-seconds=0"]);
     shell("rkubectl wait --for=jsonpath={.status.reason}=Evicted pod/p --timeout=60s");
+    shell(
+        r#"rkubectl get --raw /api/v1/nodes/m/proxy/metrics | grep 'kubelet_evictions{eviction_signal="nodefs.available"} 1'"#,
+    );
     machine.cleanup();
     machine.serve(&[]);
     shell(
@@ -132,4 +138,72 @@ fn loaded_images(_: &Cluster) {
     assert_eq!(removed.stdout, "m: removed docker.io/library/short:2\n");
     assert_eq!(shell("rkube image remove short:2"), "m: short:2 is not present\n");
     machine.cleanup();
+}
+
+fn foreign_logs(_: &Cluster) {
+    let machine = Machine::start();
+    let shell = |script: &str| machine.shell(script).ok();
+    shell("mkdir -p /var/log/pods/other_pod_uid");
+    machine.serve(&[]);
+    let first = machine.container_after("");
+    shell("grep '/var/log/pods holds files or a mount of another program' log");
+    machine.cleanup();
+    shell("rmdir /var/log/pods/other_pod_uid");
+    machine.serve(&["--no-log-mounts"]);
+    machine.container_after(&first);
+    assert_eq!(shell("ls /var/log/pods"), "");
+    machine.cleanup();
+}
+
+/// Starts a privileged pod on `node-1` that has a path of the node at `/var/log`.
+fn host_path_pod(cluster: &Cluster, ns: &str, name: &str, path: &str, propagation: &str) {
+    cluster.apply(&format!(
+        "apiVersion: v1\nkind: Pod\nmetadata: {{name: {name}, namespace: {ns}}}\n\
+         spec:\n  nodeName: node-1\n  terminationGracePeriodSeconds: 0\n  \
+         volumes: [{{name: host, hostPath: {{path: '{path}'}}}}]\n  containers:\n  - name: c\n    \
+         image: registry.rkube.local/web:1\n    command: [sh, -c, 'echo I am {name}; exec sleep 1000']\n    \
+         securityContext: {{privileged: true}}\n    \
+         volumeMounts: [{{name: host, mountPath: /var/log, mountPropagation: {propagation}}}]\n"
+    ));
+    cluster
+        .rkubectl(&["-n", ns, "wait", "--for=condition=Ready", "pod", name, "--timeout=60s"])
+        .ok();
+}
+
+fn log_collector(cluster: &Cluster) {
+    let namespace = cluster.namespace("collector");
+    let ns = namespace.name.as_str();
+    host_path_pod(cluster, ns, "collector", "/var/log", "None");
+    host_path_pod(cluster, ns, "app", "/var/log", "None");
+    let exec =
+        |script: &str| cluster.rkubectl(&["-n", ns, "exec", "collector", "--", "sh", "-c", script]);
+    let uid = cluster.get(&["-n", ns, "pod", "app"], "{.metadata.uid}");
+    let id = cluster.get(&["-n", ns, "pod", "app"], "{.status.containerStatuses[0].containerID}");
+    let link = format!("/var/log/containers/app_{ns}_c-{}.log", id.replace("containerd://", ""));
+    let target = exec(&format!("readlink {link}")).ok();
+    assert_eq!(target, format!("/var/log/pods/{ns}_app_{uid}/c/0.log\n"));
+    eventually("the line is read", 30, || {
+        exec(&format!("cat {link}")).stdout.ends_with(" stdout F I am app\n").then_some(())
+    });
+    cluster.rkubectl(&["-n", ns, "delete", "pod", "app"]).ok();
+    eventually("the link is removed", 60, || {
+        (exec(&format!("test ! -L {link}")).code == 0).then_some(())
+    });
+}
+
+fn mount_propagation(cluster: &Cluster) {
+    let namespace = cluster.namespace("propagation");
+    let ns = namespace.name.as_str();
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::create_dir(dir.path().join("disk")).unwrap();
+    let path = dir.path().display().to_string();
+    host_path_pod(cluster, ns, "exporter", "/", "HostToContainer");
+    host_path_pod(cluster, ns, "mounter", &path, "Bidirectional");
+    let exec = |pod, script: &str| {
+        cluster.rkubectl(&["-n", ns, "exec", pod, "--", "sh", "-c", script]).ok()
+    };
+    exec("mounter", "mount -t tmpfs own /var/log/disk && echo mounted >/var/log/disk/file");
+    assert_eq!(exec("exporter", &format!("cat /var/log{path}/disk/file")), "mounted\n");
+    assert!(!dir.path().join("disk/file").exists(), "the mount propagated to the host");
+    exec("mounter", "umount /var/log/disk");
 }

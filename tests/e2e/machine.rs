@@ -24,7 +24,7 @@ impl Machine {
     pub fn start() -> Self {
         let dir = tempfile::Builder::new().prefix("rkube-machine-").tempdir().unwrap();
         let network =
-            "for dir in kubelet cni; do mount --mkdir -t tmpfs own /var/lib/$dir || exit; done
+            "for dir in lib/kubelet lib/cni log; do mount --mkdir -t tmpfs own /var/$dir || exit; done
             ip link set lo up && ip link add eth9 type bridge && \
             ip addr add 10.9.0.1/24 dev eth9 && ip link set eth9 up && \
             iptables -P FORWARD DROP && iptables -A INPUT -i lo -j ACCEPT && echo ready && cat";
@@ -145,6 +145,7 @@ impl Machine {
         none("routes", self.run(&["ip", "route", "show", "table", "all", "proto", "142"]).ok());
         let mounts = self.run(&["cat", "/proc/mounts"]).ok();
         none("mounts", mounts.lines().filter(|line| line.contains(&*own)).collect());
+        none("log mounts", mounts.lines().filter(|line| line.contains(" /var/log/")).collect());
         let path = format!("*/{own}*");
         none("cgroups", run("find", &["/sys/fs/cgroup", "-type", "d", "-path", &path]).stdout);
     }

@@ -236,7 +236,8 @@ fn installed(_: &Cluster) {
         mkdir -p data/agent/images; gzip -1 <folder.tar >data/agent/images/a.tar.gz; echo rubbish >data/agent/images/b",
         demo_images().display()
     ));
-    let inventory = || shell("find /etc /usr/local/bin /var/lib/kubelet /var/lib/cni | sort");
+    let inventory =
+        || shell("find /etc /usr/local/bin /var/lib/kubelet /var/lib/cni /var/log | sort");
     let before = inventory();
     assert!(
         machine.shell("rkube install server --secure-prot 1").fails().contains("--secure-port")

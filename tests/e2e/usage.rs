@@ -5,8 +5,11 @@ use crate::cluster::Cluster;
 use crate::kubectls::kubectls;
 use crate::run::{Ran, eventually, run};
 
-pub const TESTS: &[Test] =
-    &[("top_tells_who_burns_cpu", top), ("agents_tell_monitors_what_is_used", monitors)];
+pub const TESTS: &[Test] = &[
+    ("top_tells_who_burns_cpu", top),
+    ("agents_tell_monitors_what_is_used", monitors),
+    ("agents_serve_the_series_of_the_standard_dashboards", dashboards),
+];
 
 /// Two pods: one takes all of the fifth of a core that it may have, the other one sleeps.
 fn pods(cluster: &Cluster, ns: &str) {
@@ -79,6 +82,7 @@ fn monitors(cluster: &Cluster) {
         "container_cpu_usage_seconds_total",
         "container_memory_working_set_bytes",
         "container_memory_rss",
+        "container_oom_events_total",
         "container_network_receive_bytes_total",
         "container_network_transmit_bytes_total",
         "container_spec_cpu_quota",
@@ -99,6 +103,50 @@ fn monitors(cluster: &Cluster) {
     assert!(pod["memory"]["workingSetBytes"].as_u64() > Some(0), "{pod}");
     assert_eq!(pod["network"]["name"], "eth0");
     ask_the_agent(cluster, ns, &node);
+}
+
+fn dashboards(cluster: &Cluster) {
+    let namespace = cluster.namespace("dashboards");
+    let ns = namespace.name.as_str();
+    cluster.apply(&format!(
+        "apiVersion: v1\nkind: Pod\nmetadata: {{name: p, namespace: {ns}}}\n\
+         spec:\n  nodeName: node-1\n  terminationGracePeriodSeconds: 0\n  containers:\n  - name: c\n    \
+         image: registry.rkube.local/web:1\n    command: [sh, -c, 'while :; do :; done']\n    \
+         resources: {{limits: {{cpu: 100m}}}}\n    \
+         readinessProbe: {{tcpSocket: {{port: 1}}, periodSeconds: 1}}\n"
+    ));
+    let of_pod = &*format!(r#"namespace="{ns}",pod="p""#);
+    for (path, name, labels) in [
+        ("/cadvisor", "container_cpu_cfs_periods_total", of_pod),
+        ("/cadvisor", "container_cpu_cfs_throttled_periods_total", of_pod),
+        ("/cadvisor", "container_cpu_cfs_throttled_seconds_total", of_pod),
+        ("/cadvisor", "container_threads", of_pod),
+        ("/cadvisor", "container_memory_cache", r#"id="/""#),
+        ("/probes", "prober_probe_total", r#"probe_type="Readiness",result="failed""#),
+        ("/slis", "kubernetes_healthcheck", ""),
+        ("", "kubelet_node_name", r#"node="node-1""#),
+        ("", "kubelet_running_pods", ""),
+        ("", "kubelet_runtime_operations_total", "run_podsandbox"),
+        ("", "kubelet_runtime_operations_duration_seconds_count", "start_container"),
+        ("", "kubelet_cgroup_manager_duration_seconds_count", "create"),
+        ("", "kubelet_pod_start_duration_seconds_count", ""),
+        ("", "kubelet_certificate_manager_client_ttl_seconds", ""),
+        ("", "kubernetes_build_info", r#"major="1""#),
+        ("", "process_cpu_seconds_total", ""),
+        ("", "process_resident_memory_bytes", ""),
+    ] {
+        let path = format!("/api/v1/nodes/node-1/proxy/metrics{path}");
+        eventually(&format!("{name} is positive"), 60, || {
+            let text = cluster.rkubectl(&["get", "--raw", &path]).ok();
+            let mut samples = text.lines().filter_map(|line| line.split_once(' '));
+            let found = samples.any(|(series, value)| {
+                series.split('{').next() == Some(name)
+                    && series.contains(labels)
+                    && value.split(' ').next().and_then(|value| value.parse().ok()) > Some(0.0)
+            });
+            found.then_some(())
+        });
+    }
 }
 
 /// As Prometheus does: at the agent itself, with the token of a service account that has a role.

@@ -10,6 +10,7 @@ use nix::sys::signal::{SigSet, Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, sethostname};
 use rkube_kubelet::config::KUBELET_ROOT;
+use rkube_kubelet::var_log;
 use std::io::Write;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -26,9 +27,15 @@ pub fn run(args: &NodeInitArgs) -> Result<()> {
     signals.thread_block().context("blocking signals")?;
     sethostname(&args.hostname).context("setting the host name")?;
     for dir in ["/run/containerd", "/run/wireguard", "/var/lib/cni"] {
-        mount_empty(dir)?;
+        mount_empty(dir, "mode=0711")?;
     }
-    share(args.kubelet_dir.as_deref())?;
+    mount_empty(var_log::ROOT, "mode=0755")?;
+    mount_kubelet_dir(args.kubelet_dir.as_deref())?;
+    // As systemd does at boot, for volumes with mountPropagation. The namespace was created with private
+    // mounts, so nothing propagates to the host. This comes last, so that no two mounts become peers.
+    let none = None::<&str>;
+    mount(none, "/", none, MsFlags::MS_SHARED | MsFlags::MS_REC, none)
+        .context("making the node's mounts shared")?;
     println!("ready");
     std::io::stdout().flush()?;
     loop {
@@ -42,29 +49,20 @@ pub fn run(args: &NodeInitArgs) -> Result<()> {
 }
 
 /// Gives the node a folder of its own that a boot empties.
-fn mount_empty(dir: &str) -> Result<()> {
+fn mount_empty(dir: &str, options: &str) -> Result<()> {
     std::fs::create_dir_all(dir).with_context(|| format!("creating {dir}"))?;
-    mount(Some("tmpfs"), dir, Some("tmpfs"), MsFlags::empty(), Some("mode=0711"))
+    mount(Some("tmpfs"), dir, Some("tmpfs"), MsFlags::empty(), Some(options))
         .with_context(|| format!("mounting {dir}"))
 }
 
-/// Puts the node's folder for storage drivers where they look for it. What they mount there in a container
-/// is seen on the node. There is one mount at that place: containerd wants the lowest to be shared.
-fn share(folder: Option<&Path>) -> Result<()> {
-    let none = None::<&str>;
-    match folder {
-        None => mount_empty(KUBELET_ROOT)?,
-        Some(folder) => {
-            for dir in [folder, Path::new(KUBELET_ROOT)] {
-                std::fs::create_dir_all(dir)
-                    .with_context(|| format!("creating {}", dir.display()))?;
-            }
-            mount(Some(folder), KUBELET_ROOT, none, MsFlags::MS_BIND, none)
-                .with_context(|| format!("mounting {} at {KUBELET_ROOT}", folder.display()))?;
-        }
+/// Puts the node's directory for storage drivers where they look for it.
+fn mount_kubelet_dir(source: Option<&Path>) -> Result<()> {
+    let Some(source) = source else { return mount_empty(KUBELET_ROOT, "mode=0711") };
+    for dir in [source, Path::new(KUBELET_ROOT)] {
+        std::fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
     }
-    mount(none, KUBELET_ROOT, none, MsFlags::MS_SHARED, none)
-        .with_context(|| format!("sharing {KUBELET_ROOT}"))
+    mount(Some(source), KUBELET_ROOT, None::<&str>, MsFlags::MS_BIND, None::<&str>)
+        .with_context(|| format!("mounting {} at {KUBELET_ROOT}", source.display()))
 }
 
 /// Reaps all that has died; says whether any child is left.

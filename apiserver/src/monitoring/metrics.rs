@@ -4,11 +4,10 @@ use crate::http::body::Body;
 use crate::http::response;
 use crate::monitoring::diagnostics::Diagnostics;
 use http::{Response, StatusCode};
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, EncodeMetric};
-use prometheus_client::metrics::counter::{ConstCounter, Counter};
+use prometheus_client::encoding::EncodeLabelSet;
+use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
+use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
@@ -40,6 +39,21 @@ pub struct LatencyLabels {
     pub resource: String,
 }
 
+/// Labels of a latency that has an objective.
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+pub struct SliLabels {
+    /// `GET`, `LIST`, …
+    pub verb: String,
+    /// The group.
+    pub group: String,
+    /// The plural.
+    pub resource: String,
+    /// The subresource.
+    pub subresource: String,
+    /// `resource`, `namespace` or `cluster`
+    pub scope: &'static str,
+}
+
 /// Labels of a kind of request.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 pub struct FlightLabels {
@@ -63,6 +77,8 @@ pub struct Metrics {
     pub requests: Family<RequestLabels, Counter>,
     /// Seconds a request took.
     pub durations: Family<LatencyLabels, Histogram>,
+    /// The same for resource requests, with the labels and buckets of upstream's latency objectives.
+    pub sli_durations: Family<SliLabels, Histogram>,
     /// Requests being served.
     pub inflight: Family<FlightLabels, Gauge>,
     /// Watches and other streams being served.
@@ -112,8 +128,23 @@ impl Metrics {
             watch_events.clone(),
         );
         registry.register("apiserver_storage_objects", "Objects in the store", objects.clone());
-        registry.register_collector(Box::new(Process));
-        Metrics { registry, requests, durations, inflight, long_running, watch_events, objects }
+        let sli_durations = Family::new_with_constructor(sli_histogram as fn() -> Histogram);
+        registry.register(
+            "apiserver_request_sli_duration_seconds",
+            "Duration of resource requests, by scope",
+            sli_durations.clone(),
+        );
+        rkube_process::metrics::register(&mut registry, rkube_api::version::FULL);
+        Metrics {
+            registry,
+            requests,
+            durations,
+            sli_durations,
+            inflight,
+            long_running,
+            watch_events,
+            objects,
+        }
     }
 
     /// The text that Prometheus reads; those of this process's components stand first.
@@ -149,67 +180,9 @@ fn histogram() -> Histogram {
     Histogram::new(BUCKETS)
 }
 
-/// `process_*`, read when asked.
-#[derive(Debug)]
-struct Process;
-
-impl Collector for Process {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
-        let Some(stat) = ProcessStat::read() else { return Ok(()) };
-        let cpu = ConstCounter::<f64>::new(stat.cpu_seconds);
-        cpu.encode(encoder.encode_descriptor(
-            "process_cpu_seconds",
-            "User and system CPU time",
-            None,
-            cpu.metric_type(),
-        )?)?;
-        let gauges = [
-            ("process_resident_memory_bytes", "Resident memory", stat.resident_bytes),
-            ("process_virtual_memory_bytes", "Virtual memory", stat.virtual_bytes),
-            ("process_open_fds", "Open file descriptors", stat.open_files),
-            ("process_start_time_seconds", "Start since 1970", stat.start_seconds),
-        ];
-        for (name, help, value) in gauges {
-            let gauge = ConstGauge::<f64>::new(value);
-            gauge.encode(encoder.encode_descriptor(name, help, None, gauge.metric_type())?)?;
-        }
-        Ok(())
-    }
-}
-
-struct ProcessStat {
-    cpu_seconds: f64,
-    resident_bytes: f64,
-    virtual_bytes: f64,
-    open_files: f64,
-    start_seconds: f64,
-}
-
-/// Linux counts in hundredths of a second on every architecture that it reports them for.
-const TICKS: f64 = 100.0;
-const PAGE: f64 = 4096.0;
-
-impl ProcessStat {
-    fn read() -> Option<Self> {
-        let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
-        // The second field, the command in brackets, may hold spaces.
-        let fields: Vec<f64> = stat
-            .rsplit_once(')')?
-            .1
-            .split_whitespace()
-            .skip(1)
-            .filter_map(|f| f.parse().ok())
-            .collect();
-        let boot = std::fs::read_to_string("/proc/stat").ok()?;
-        let boot: f64 = boot.lines().find_map(|l| l.strip_prefix("btime "))?.trim().parse().ok()?;
-        Some(ProcessStat {
-            cpu_seconds: (fields.get(10)? + fields.get(11)?) / TICKS,
-            start_seconds: boot + fields.get(18)? / TICKS,
-            virtual_bytes: *fields.get(19)?,
-            resident_bytes: fields.get(20)? * PAGE,
-            open_files: std::fs::read_dir("/proc/self/fd").map_or(0.0, |d| d.count() as f64),
-        })
-    }
+/// Recording rules select the buckets of 1, 5 and 30 seconds.
+fn sli_histogram() -> Histogram {
+    Histogram::new([0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 5.0, 30.0, 60.0])
 }
 
 /// Counts down when dropped.

@@ -14,7 +14,9 @@ use crate::http::request_info::{self, RequestInfo};
 use crate::http::{pretty, response};
 use crate::identity::{Identity, Peer, unauthorized};
 use crate::membership::requests;
-use crate::monitoring::metrics::{Flight, FlightLabels, KindLabels, LatencyLabels, RequestLabels};
+use crate::monitoring::metrics::{
+    Flight, FlightLabels, KindLabels, LatencyLabels, RequestLabels, SliLabels,
+};
 use crate::server::routes;
 use crate::{ids, join};
 use futures::FutureExt;
@@ -131,11 +133,14 @@ fn account(
     took: Duration,
 ) {
     // Names from the outside must not make series without bound.
-    let known = !info.is_resource
-        || api.served.now().registry.resource(&info.group, &info.version, &info.resource).is_some();
-    let (group, version, resource, subresource) = match (info.is_resource, known) {
-        (true, true) => (&*info.group, &*info.version, &*info.resource, &*info.subresource),
-        _ => ("", "", "", ""),
+    let served = api.served.now();
+    let kind = served.registry.resource(&info.group, &info.version, &info.resource);
+    let (group, version, resource, subresource) = match kind.filter(|_| info.is_resource) {
+        Some(kind) => {
+            let subresource = kind.subresource(&info.subresource).map_or("", |_| &info.subresource);
+            (&*info.group, &*info.version, &*info.resource, subresource)
+        }
+        None => ("", "", "", ""),
     };
     let verb = metric_verb(info.verb);
     api.metrics
@@ -149,6 +154,16 @@ fn account(
             code: code.as_u16(),
         })
         .inc();
+    if !info.is_long_running() && !resource.is_empty() {
+        let scope = match &*info.namespace {
+            _ if !info.name.is_empty() || info.verb == "create" => "resource",
+            "" => "cluster",
+            _ => "namespace",
+        };
+        let [group, resource, subresource] = [group, resource, subresource].map(String::from);
+        let labels = SliLabels { verb: verb.clone(), group, resource, subresource, scope };
+        api.metrics.sli_durations.get_or_create(&labels).observe(took.as_secs_f64());
+    }
     if !info.is_long_running() {
         let labels = LatencyLabels { verb, group: group.into(), resource: resource.into() };
         api.metrics.durations.get_or_create(&labels).observe(took.as_secs_f64());

@@ -153,6 +153,27 @@ async fn the_timeout_parameter_must_be_a_duration() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn request_metrics_have_a_scope_and_only_known_subresources() {
+    let h = Harness::start().await;
+    h.admin().get("/api/v1/namespaces/default/pods").await.expect(200);
+    for subresource in ["status", "invented"] {
+        h.admin()
+            .get(&format!("/api/v1/namespaces/default/pods/p/{subresource}"))
+            .await
+            .expect(404);
+    }
+    let text = h.admin().get("/metrics").await.text();
+    for labels in [
+        r#"verb="LIST",group="",resource="pods",subresource="",scope="namespace""#,
+        r#"verb="GET",group="",resource="pods",subresource="status",scope="resource""#,
+    ] {
+        let series = format!("apiserver_request_sli_duration_seconds_count{{{labels}}} 1\n");
+        assert!(text.contains(&series), "{series} in {text}");
+    }
+    assert!(text.contains("kubernetes_build_info{git_version=") && !text.contains("invented"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn health_checks_are_metrics() {
     let h = Harness::start().await;
     let text = h.admin().get("/metrics/slis").await.text();

@@ -107,7 +107,13 @@ macro_rules! call {
     ($client:expr, $method:ident, $name:expr, $subject:expr, $timeout:expr, $message:expr) => {{
         let mut client = $client.clone();
         let limit = $timeout;
-        match tokio::time::timeout(limit + MARGIN, client.$method(request($message, limit))).await {
+        let began = std::time::Instant::now();
+        let call = client.$method(request($message, limit));
+        let response = tokio::time::timeout(limit + MARGIN, call).await;
+        if let Some(observe) = $crate::OBSERVER.get() {
+            observe(stringify!($method), began.elapsed(), !matches!(response, Ok(Ok(_))));
+        }
+        match response {
             Ok(answer) => answer
                 .map(tonic::Response::into_inner)
                 .map_err(|status| CriError::from_status($name, $subject, &status)),

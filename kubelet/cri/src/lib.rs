@@ -28,6 +28,10 @@ use config::{AuthConfig, ContainerConfig, LinuxContainerResources, PodSandboxCon
 /// The result of a call to the runtime.
 pub type Result<T> = std::result::Result<T, CriError>;
 
+/// Receives the method, the duration and whether it failed, for each call to containerd in this process.
+pub static OBSERVER: std::sync::OnceLock<fn(&'static str, Duration, bool)> =
+    std::sync::OnceLock::new();
+
 /// What the kubelet needs of a container runtime.
 ///
 /// Every call is safe to repeat; stops and removes of what is gone succeed.

@@ -5,7 +5,7 @@ use crate::files::NodeFiles;
 use crate::stock;
 use anyhow::{Context, Result};
 use rkube_kubelet::leftovers::{Machine, Stopped};
-use rkube_kubelet::{KubeletConfig, as_slice};
+use rkube_kubelet::{KubeletConfig, as_slice, var_log};
 use rkube_net::cni;
 use std::path::Path;
 
@@ -28,6 +28,9 @@ pub async fn clear_node(dir: &Path, cgroup_root: &str, forget: bool) -> Result<V
         let stopped = tokio::task::spawn_blocking(move || machine.stop_all()).await?;
         done.extend(told(stopped.context("ending the node's containers")?));
     }
+    let logs = var_log::withdraw(&config, Path::new(var_log::ROOT));
+    let logs = logs.context("unmounting the logs of containers")?;
+    done.extend(logs.iter().map(|path| format!("unmounted {}", path.display())));
     let network = rkube_net::teardown::remove(dns, pods).await;
     let network = network.context("taking the pod network down")?;
     done.extend(network.into_iter().map(|what| format!("removed {what}")));

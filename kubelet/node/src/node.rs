@@ -15,7 +15,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use rkube_api::family::{Dual, Family};
 use rkube_client::Endpoints;
-use rkube_kubelet::{KubeletConfig, image_archives};
+use rkube_kubelet::{KubeletConfig, image_archives, var_log};
 use rkube_net::{cni, devices};
 use rkube_process::{Tasks, folder, host};
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
@@ -40,6 +40,9 @@ pub struct NodeArgs {
     /// Have the node's own containerd confine containers by SELinux; the machine needs a policy for containers
     #[arg(long, env = "RKUBE_SELINUX")]
     pub selinux: bool,
+    /// Do not mount the logs of containers at /var/log/pods and /var/log/containers
+    #[arg(long, env = "RKUBE_NO_LOG_MOUNTS")]
+    pub no_log_mounts: bool,
     #[command(flatten)]
     pub pod_network: PodNetworkArgs,
     #[command(flatten)]
@@ -123,6 +126,7 @@ impl Node {
                 return Ok(());
             };
             let config = self.kubelet_config(&endpoint, root?, &joined);
+            self.update_log_mounts(&config);
             image_archives::import_folder(&endpoint, &self.dir.join("images")).await;
             let servers = servers::connect(&self.servers, &self.files, &joined.membership)?;
             self.work(config, &joined, servers, token, tasks, stop).await
@@ -160,6 +164,18 @@ impl Node {
         match clear_node(&self.dir, &self.args.kubelet.cgroup_root, false).await {
             Ok(done) => done.iter().for_each(|what| tracing::info!("of an earlier node: {what}")),
             Err(error) => tracing::warn!("clearing what an earlier node left: {error:#}"),
+        }
+    }
+
+    /// Pods run without these mounts, so a failure does not stop the node.
+    fn update_log_mounts(&self, config: &KubeletConfig) {
+        let root = Path::new(var_log::ROOT);
+        if self.args.no_log_mounts {
+            if let Err(error) = var_log::withdraw(config, root) {
+                tracing::warn!(%error, "failed to unmount the logs of containers");
+            }
+        } else if let Err(error) = var_log::publish(config, root) {
+            tracing::warn!(%error, "failed to mount the logs of containers for log collectors");
         }
     }
 

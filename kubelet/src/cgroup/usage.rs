@@ -96,12 +96,12 @@ fn shares(weight: u64) -> u64 {
 }
 
 /// A file with one number; none if it says `max` or -1.
-fn number(dir: &Path, file: &str) -> Option<u64> {
+pub(super) fn number(dir: &Path, file: &str) -> Option<u64> {
     fs::read_to_string(dir.join(file)).ok()?.trim().parse().ok()
 }
 
 /// One of a file's lines of a name and a number.
-fn field(dir: &Path, file: &str, name: &str) -> Option<u64> {
+pub(super) fn field(dir: &Path, file: &str, name: &str) -> Option<u64> {
     let text = fs::read_to_string(dir.join(file)).ok()?;
     let mut fields = text.lines().filter_map(|line| line.split_once(' '));
     fields.find(|(key, _)| *key == name)?.1.trim().parse().ok()

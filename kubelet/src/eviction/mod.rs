@@ -167,6 +167,7 @@ impl Manager {
         let message = rank::message(threshold, seen, &first);
         let eviction = Eviction { reason: "Evicted", message, grace_seconds, is_disruption: true };
         self.orders.send((first.uid.clone(), News::Evicted(eviction))).await.ok()?;
+        crate::metrics::count_eviction(threshold.signal.to_string());
         Some(first.uid)
     }
 

@@ -15,6 +15,7 @@ use crate::cgroup::Cgroups;
 use crate::cni_results;
 use crate::context::Context;
 use crate::files::remove_dir_if_there;
+use crate::metrics::time_cgroup;
 use crate::mounts::unmount_below;
 use crate::node::machine::most_tasks;
 use crate::pod::containers::{Role, find_any};
@@ -227,9 +228,11 @@ impl Job {
     async fn create_sandbox(&self, attempt: u32, handler: &str) -> Result<String, String> {
         let (context, uid) = (&self.context, self.uid());
         let limits = resources::pod_limits(&self.pod);
-        self.change_cgroup(move |cgroups, pod| cgroups.create(pod, &limits))
-            .await
-            .map_err(|e| format!("make cgroup of pod {uid}: {e}"))?;
+        self.change_cgroup(move |cgroups, pod| {
+            time_cgroup("create", || cgroups.create(pod, &limits))
+        })
+        .await
+        .map_err(|e| format!("make cgroup of pod {uid}: {e}"))?;
         self.limit_pids().await.map_err(|e| format!("limit processes of pod {uid}: {e}"))?;
         let resolv = fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
         let config = sandbox_config(&self.pod, attempt, &context.config, &resolv)?;
@@ -248,7 +251,11 @@ impl Job {
     }
 
     async fn limit(&self, limits: PodLimits) -> Result<(), String> {
-        let set = self.change_cgroup(move |cgroups, pod| cgroups.limit(pod, &limits)).await;
+        let set = self
+            .change_cgroup(move |cgroups, pod| {
+                time_cgroup("update", || cgroups.limit(pod, &limits))
+            })
+            .await;
         set.map_err(|error| format!("set limits of pod {}: {error}", self.uid()))
     }
 
@@ -416,6 +423,7 @@ impl Job {
             });
             return Err(failure);
         }
+        crate::var_log::link(&context.config, &id, &self.log_of(&spec.name, attempt));
         event("Started", format!("Container started: {}", spec.name));
         Ok(id)
     }
@@ -706,6 +714,7 @@ pub async fn clean(
 ) -> Result<(), String> {
     context.objects.track(&uid, &Default::default());
     context.disown(&uid);
+    context.probe_results.forget(&uid);
     release(&context, &uid).await?;
     context.dra.release(&uid).await?;
     volumes::image::let_go(context.runtime.as_ref(), &context.config.pod_dir(&uid), &uid).await?;
@@ -718,7 +727,8 @@ pub async fn clean(
             remove_dir_if_there(&logs).map_err(|e| format!("remove {}: {e}", logs.display()))?;
         }
         let cgroup = config.cgroup_of(&uid);
-        context.cgroups.remove(&cgroup).map_err(|e| format!("remove cgroup {cgroup}: {e}"))
+        time_cgroup("destroy", || context.cgroups.remove(&cgroup))
+            .map_err(|e| format!("remove cgroup {cgroup}: {e}"))
     };
     tokio::task::spawn_blocking(remove).await.map_err(|e| e.to_string())?
 }

@@ -130,6 +130,7 @@ pub fn spawn(context: Arc<Context>, begin: Begin, ended: mpsc::Sender<End>) -> H
     let past: Vec<_> = ids.filter(|id| context.own(id, &state.uid())).cloned().collect();
     let mut worker = Worker {
         room: context.allocations.watch(),
+        pending_since: state.sandbox.is_none().then(std::time::Instant::now),
         context,
         node,
         state,
@@ -189,6 +190,8 @@ struct Worker {
     /// See [`Job::terminating`].
     terminating: CancellationToken,
     probes: BTreeMap<(String, Kind), Probing>,
+    /// When a new pod was first seen, until it is reported as Running.
+    pending_since: Option<std::time::Instant>,
     /// Ends of processes whose start has not come back to us yet.
     early: BTreeSet<String>,
     /// Tells when another pod gives back some of the node.
@@ -529,7 +532,13 @@ impl Worker {
             Outcome::SandboxStopped { id, result } => self.on_sandbox_stopped(id, result),
             Outcome::SandboxRemoved { id, result } => self.on_sandbox_removed(&id, result),
             Outcome::Reported { status, result } => match result {
-                Ok(pod) => self.state.on_reported(*status, Some(&pod), now),
+                Ok(pod) => {
+                    let is_running = status.phase.as_deref() == Some("Running");
+                    if let Some(since) = self.pending_since.take_if(|_| is_running) {
+                        crate::metrics::observe_pod_start(since.elapsed());
+                    }
+                    self.state.on_reported(*status, Some(&pod), now);
+                }
                 // The watch says the rest.
                 Err(ReportError::Gone) => self.state.on_reported(*status, None, now),
                 Err(ReportError::Failed(error)) => {
@@ -728,7 +737,7 @@ impl Worker {
         let sandbox_ip = self.state.sandbox.as_ref().and_then(|s| s.ips.first());
         let ip = if host { self.node.ips.first() } else { sandbox_ip }.cloned().unwrap_or_default();
         let (context, news) = (self.context.clone(), self.own_news.clone());
-        let (container, id) = (name.to_owned(), id.to_owned());
+        let (uid, container, id) = (self.state.uid(), name.to_owned(), id.to_owned());
         tokio::spawn(async move {
             let Some(probe) = kind.of(&spec) else { return };
             let timing = Timing::from(probe);
@@ -741,6 +750,7 @@ impl Worker {
                     Ok(check) => probes::ask(&context.prober, &check, &id, timing.timeout).await,
                     Err(error) => Err(Failure::Unable(error)),
                 };
+                context.probe_results.count(&uid, &container, kind, &result);
                 let (container, id) = (container.clone(), id.clone());
                 if news.send(News::Probe { container, id, kind, result }).await.is_err() {
                     return;

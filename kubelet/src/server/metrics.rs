@@ -6,11 +6,11 @@ use crate::usage::{self, measure};
 use http::{Response, StatusCode};
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
 use rkube_cri::ContainerState;
 use serde_json::{Value, json as value};
-use std::sync::atomic::AtomicU64;
+use std::path::Path;
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 const PLAIN: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -61,27 +61,63 @@ pub async fn metrics(shared: &Shared) -> Response<Body> {
         running.get_or_create(&vec![("container_state".to_owned(), state.to_owned())]).inc();
     }
     registry.register("kubelet_running_containers", "Containers by state", running);
-    let pods: Gauge = Gauge::default();
-    pods.set(i64::try_from(shared.known.all().len()).unwrap_or(i64::MAX));
-    registry.register("kubelet_desired_pods", "Pods bound to this node", pods);
-    let resident: Gauge<f64, AtomicU64> = Gauge::default();
-    #[allow(clippy::cast_precision_loss)]
-    resident.set(resident_bytes() as f64);
-    registry.register("process_resident_memory_bytes", "Resident memory of the agent", resident);
+    let count = |count: usize| ConstGauge::new(i64::try_from(count).unwrap_or(i64::MAX));
+    registry.register(
+        "kubelet_desired_pods",
+        "Pods bound to this node",
+        count(shared.known.all().len()),
+    );
+    if let Ok(sandboxes) = shared.context.runtime.list_sandboxes().await {
+        let ready = sandboxes.iter().filter(|sandbox| sandbox.ready).count();
+        registry.register("kubelet_running_pods", "Pods with a running sandbox", count(ready));
+    }
+    let config = &shared.context.config;
+    let name = Family::<[(&str, String); 1], Gauge>::default();
+    name.get_or_create(&[("node", config.node_name.clone())]).set(1);
+    registry.register("kubelet_node_name", "The name of the node", name);
+    // One certificate serves in both roles.
+    if let Some(seconds) = config.tls_cert_file.as_deref().and_then(seconds_until_expiry) {
+        for role in ["client", "server"] {
+            let name = format!("kubelet_certificate_manager_{role}_ttl_seconds");
+            registry.register(name, "Time until the certificate expires", ConstGauge::new(seconds));
+        }
+    }
+    crate::metrics::register(&mut registry);
+    rkube_process::metrics::register(&mut registry, crate::VERSION);
     shared.context.tasks.register(&mut registry);
     rkube_runtime::metrics::register_undecodable(&mut registry);
-    let mut body = String::new();
     usage::register(&usage::volumes(&shared.context, &shared.known).await, &mut registry);
-    match encode(&mut body, &registry) {
+    encoded(&registry)
+}
+
+pub fn probes(shared: &Shared) -> Response<Body> {
+    let mut registry = Registry::default();
+    shared.context.probe_results.register(&shared.known.all(), &mut registry);
+    encoded(&registry)
+}
+
+/// The result of `/healthz`.
+pub fn slis(shared: &Shared) -> Response<Body> {
+    let (mut registry, checks) =
+        (Registry::default(), Family::<[(&str, &str); 2], Gauge>::default());
+    let is_healthy = shared.context.tasks.fault().is_none();
+    checks.get_or_create(&[("name", "tasks"), ("type", "healthz")]).set(is_healthy.into());
+    registry.register("kubernetes_healthcheck", "Whether a health check passes", checks);
+    encoded(&registry)
+}
+
+fn encoded(registry: &Registry) -> Response<Body> {
+    let mut body = String::new();
+    match encode(&mut body, registry) {
         Ok(()) => with_type(StatusCode::OK, OPEN_METRICS, full(body)),
         Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
     }
 }
 
-fn resident_bytes() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let line = status.lines().find(|line| line.starts_with("VmRSS"));
-    line.and_then(|line| line.split_whitespace().nth(1)?.parse::<u64>().ok()).unwrap_or(0) * 1024
+fn seconds_until_expiry(certificate: &Path) -> Option<i64> {
+    let (_, pem) = x509_parser::pem::parse_x509_pem(&std::fs::read(certificate).ok()?).ok()?;
+    let expiry = pem.parse_x509().ok()?.validity().not_after.timestamp();
+    Some(expiry - jiff::Timestamp::now().as_second())
 }
 
 pub async fn resource(shared: &Shared) -> Response<Body> {
@@ -90,11 +126,14 @@ pub async fn resource(shared: &Shared) -> Response<Body> {
 }
 
 pub async fn cadvisor(shared: &Shared) -> Response<Body> {
-    match measure(&shared.context, &shared.known).await {
-        Ok(measured) => {
-            let body = usage::cadvisor(&measured, &shared.context.cgroups);
-            with_type(StatusCode::OK, PLAIN, full(body))
-        }
+    let body = async {
+        let measured = measure(&shared.context, &shared.known).await?;
+        let cgroups = shared.context.cgroups.clone();
+        let read = tokio::task::spawn_blocking(move || usage::cadvisor(&measured, &cgroups));
+        read.await.map_err(|error| error.to_string())
+    };
+    match body.await {
+        Ok(body) => with_type(StatusCode::OK, PLAIN, full(body)),
         Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, error),
     }
 }

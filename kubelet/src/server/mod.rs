@@ -190,7 +190,7 @@ async fn handle(request: Request<Incoming>, shared: Shared) -> Response<Body> {
             text(StatusCode::BAD_REQUEST, "log queries are not supported; request a file\n")
         }
         ["logs", path @ ..] if is_get => {
-            match node_logs::read(node_logs::ROOT.as_ref(), &path.join("/")) {
+            match node_logs::read(crate::var_log::ROOT.as_ref(), &path.join("/")) {
                 Ok(content) => {
                     with_type(StatusCode::OK, "text/plain; charset=utf-8", streamed(content))
                 }
@@ -200,6 +200,8 @@ async fn handle(request: Request<Incoming>, shared: Shared) -> Response<Body> {
         ["metrics"] if is_get => metrics::metrics(&shared).await,
         ["metrics", "resource"] if is_get => metrics::resource(&shared).await,
         ["metrics", "cadvisor"] if is_get => metrics::cadvisor(&shared).await,
+        ["metrics", "probes"] if is_get => metrics::probes(&shared),
+        ["metrics", "slis"] if is_get => metrics::slis(&shared),
         ["stats", "summary"] if is_get => metrics::summary(&shared).await,
         _ => text(StatusCode::NOT_FOUND, "404 page not found\n"),
     }

@@ -1,14 +1,13 @@
 //! `/logs/`: the files and directories below the node's `/var/log`, as plain text.
 
 use crate::pod::volumes::open_beneath;
+use crate::var_log::ROOT;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt};
 use http::StatusCode;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use tokio_util::io::ReaderStream;
-
-pub const ROOT: &str = "/var/log";
 
 type Content = BoxStream<'static, io::Result<Bytes>>;
 

@@ -2,7 +2,7 @@
 
 use super::exposition::{Exposition, labels, number, seconds};
 use super::measure::{Measured, Traffic};
-use crate::cgroup::{Cgroups, Limits, Usage};
+use crate::cgroup::{Cgroups, DeviceIo, Limits, Statistics, Usage};
 use crate::node::machine::meminfo;
 use jiff::Timestamp;
 use std::collections::BTreeMap;
@@ -13,6 +13,8 @@ pub fn cadvisor(measured: &Measured, cgroups: &Cgroups) -> String {
     let groups = groups(measured, cgroups);
     usage(&mut out, &groups);
     limits(&mut out, &groups);
+    statistics(&mut out, &groups);
+    block_io(&mut out, &groups);
     network(&mut out, measured);
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     out.gauge("machine_cpu_cores", "CPUs of the machine.", [("", number(cores as u64), None)]);
@@ -31,6 +33,7 @@ struct Group<'a> {
     at: Timestamp,
     usage: &'a Usage,
     limits: Option<Limits>,
+    statistics: Statistics,
     started_at: Option<Timestamp>,
     writable_bytes: Option<u64>,
 }
@@ -62,6 +65,7 @@ fn groups<'a>(measured: &'a Measured, cgroups: &Cgroups) -> Vec<Group<'a>> {
         at,
         usage,
         limits: cgroups.limits(names.id),
+        statistics: cgroups.statistics(names.id),
         started_at: None,
         writable_bytes: None,
     };
@@ -124,6 +128,65 @@ fn limits(out: &mut Exposition, groups: &[Group<'_>]) {
     }
 }
 
+fn statistics(out: &mut Exposition, groups: &[Group<'_>]) {
+    let throttling: [Family<Statistics, Option<f64>>; 3] = [
+        ("periods", "Elapsed periods of the CPU quota.", |s| s.periods.map(number)),
+        ("throttled_periods", "Throttled periods.", |s| s.throttled_periods.map(number)),
+        ("throttled_seconds", "Time spent throttled.", |s| s.throttled_nanoseconds.map(seconds)),
+    ];
+    for (name, help, value) in throttling {
+        let limited = groups.iter().filter(|g| g.limits.is_some_and(|l| l.quota.is_some()));
+        let all = limited.filter_map(|g| Some((&*g.labels, value(&g.statistics)?, Some(g.at))));
+        out.counter(&format!("container_cpu_cfs_{name}_total"), help, all);
+    }
+    let samples = |value: fn(&Statistics) -> Option<u64>| {
+        groups
+            .iter()
+            .filter_map(move |g| Some((&*g.labels, number(value(&g.statistics)?), Some(g.at))))
+    };
+    out.gauge("container_memory_cache", "Page cache, in bytes.", samples(|s| s.cache));
+    out.gauge("container_memory_swap", "Swap in use, in bytes.", samples(|s| s.swap));
+    out.gauge("container_threads", "Threads of all processes.", samples(|s| s.threads));
+    let help = "Processes killed by the OOM killer.";
+    out.counter("container_oom_events_total", help, samples(|s| s.oom_kills));
+    let seen =
+        groups.iter().map(|g| (&*g.labels, g.at.as_duration().as_secs_f64().floor(), Some(g.at)));
+    out.gauge("container_last_seen", "When it was last measured, in seconds since 1970.", seen);
+}
+
+fn block_io(out: &mut Exposition, groups: &[Group<'_>]) {
+    let (mut paths, mut devices) = (BTreeMap::new(), Vec::new());
+    for group in groups {
+        for (device, io) in &group.statistics.io {
+            let path = paths.entry(device).or_insert_with(|| device_path(device));
+            let device = labels(&[("device", path)]);
+            // Joins two sets of labels in braces.
+            devices.push((
+                format!("{},{}", group.labels.trim_end_matches('}'), &device[1..]),
+                io,
+                group.at,
+            ));
+        }
+    }
+    let families: [Family<DeviceIo, u64>; 4] = [
+        ("reads", "Completed reads.", |io| io.reads),
+        ("reads_bytes", "Bytes read.", |io| io.read_bytes),
+        ("writes", "Completed writes.", |io| io.writes),
+        ("writes_bytes", "Bytes written.", |io| io.written_bytes),
+    ];
+    for (name, help, value) in families {
+        let all = devices.iter().map(|(labels, io, at)| (&**labels, number(value(io)), Some(*at)));
+        out.counter(&format!("container_fs_{name}_total"), help, all);
+    }
+}
+
+/// `/dev/sda` for `8:0`.
+fn device_path(number: &str) -> String {
+    let link = std::fs::read_link(format!("/sys/dev/block/{number}")).unwrap_or_default();
+    link.file_name()
+        .map_or(format!("/dev/block/{number}"), |name| format!("/dev/{}", name.display()))
+}
+
 /// What goes through a device one way, in each of its units.
 fn units(traffic: &Traffic) -> [(&'static str, u64); 4] {
     [
@@ -152,5 +215,43 @@ fn network(out: &mut Exposition, measured: &Measured) {
     for (name, samples) in families {
         let all = samples.iter().map(|(labels, value)| (&**labels, *value, Some(measured.at)));
         out.counter(&name, "What went through the pod's devices.", all);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn block_io_has_a_device_label_and_throttling_needs_a_quota() {
+        let io = DeviceIo { reads: 1, read_bytes: 10, writes: 2, written_bytes: 20 };
+        let io = [("0:0".to_owned(), io)].into();
+        let groups = [Group {
+            labels: labels(&[("pod", "p")]),
+            labels_of_cpu: String::new(),
+            at: Timestamp::UNIX_EPOCH,
+            usage: &Usage::default(),
+            limits: Some(Limits::default()),
+            statistics: Statistics {
+                io,
+                periods: Some(0),
+                oom_kills: Some(3),
+                ..Statistics::default()
+            },
+            started_at: None,
+            writable_bytes: None,
+        }];
+        let mut out = Exposition::default();
+        statistics(&mut out, &groups);
+        block_io(&mut out, &groups);
+        let expected = [
+            r#"container_oom_events_total{pod="p"} 3 0"#,
+            r#"container_last_seen{pod="p"} 0 0"#,
+            r#"container_fs_reads_total{pod="p",device="/dev/block/0:0"} 1 0"#,
+            r#"container_fs_reads_bytes_total{pod="p",device="/dev/block/0:0"} 10 0"#,
+            r#"container_fs_writes_total{pod="p",device="/dev/block/0:0"} 2 0"#,
+            r#"container_fs_writes_bytes_total{pod="p",device="/dev/block/0:0"} 20 0"#,
+        ];
+        assert_eq!(Vec::from_iter(out.0.lines().filter(|line| !line.starts_with('#'))), expected);
     }
 }
