@@ -167,7 +167,7 @@ impl Cluster {
         let mut nodes = ListWatch::<NodeObject>::new(Api::all(client));
         let deadline = Instant::now() + START_TIMEOUT;
         let began = self.began;
-        let mut pressed = BTreeMap::new();
+        let (mut pressed, mut causes) = (BTreeMap::new(), BTreeMap::new());
         while ready.values().any(|is| !is) {
             tokio::select! {
                 event = nodes.next() => for node in event.applied().context("watching nodes")? {
@@ -175,6 +175,7 @@ impl Cluster {
                     if let Some(is) = node.metadata.name.as_ref().and_then(|n| ready.get_mut(n)) {
                         *is = is_ready(&node) && is_fresh(&node, began);
                         pressed.insert(node.name_any(), pressures(&node));
+                        causes.insert(node.name_any(), not_ready_cause(&node));
                     }
                 },
                 () = tokio::time::sleep(Duration::from_millis(200)) => {
@@ -184,7 +185,8 @@ impl Cluster {
                     if Instant::now() > deadline {
                         let late: Vec<&String> =
                             ready.iter().filter(|(_, is)| !**is).map(|(n, _)| n).collect();
-                        bail!("not Ready in time: {late:?}; see their logs in {}",
+                        let causes: String = causes.into_values().flatten().collect();
+                        bail!("not Ready in time: {late:?}; see their logs in {}{causes}",
                             self.names.log("").parent().unwrap_or(&self.names.log("")).display());
                     }
                 }
@@ -379,6 +381,12 @@ fn conditions(node: &NodeObject) -> impl Iterator<Item = &NodeCondition> {
 
 fn is_ready(node: &NodeObject) -> bool {
     conditions(node).any(|c| c.type_ == "Ready" && c.status == "True")
+}
+
+/// A line with the message of the Ready condition, if the node is not Ready.
+fn not_ready_cause(node: &NodeObject) -> Option<String> {
+    let condition = conditions(node).find(|c| c.type_ == "Ready" && c.status != "True")?;
+    Some(format!("\n{}: {}", node.name_any(), condition.message.as_ref()?))
 }
 
 /// What the node is short of, each with its numbers.
