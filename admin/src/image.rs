@@ -83,10 +83,10 @@ impl Nodes {
 
     async fn load(&mut self, what: &str, archive: Vec<u8>) {
         for (node, response) in self.ask(Method::POST, "", archive.into()).await {
-            match image_names(&response) {
-                Some(names) => println!("{node}: loaded {what} as {names}"),
-                // An agent of an earlier version.
-                None => println!("{node}: loaded {what}"),
+            // Scripts read standard output, so the names go to standard error.
+            println!("{node}: loaded {what}");
+            if let Some(names) = image_names(&response) {
+                eprintln!("{node}: available as {names}");
             }
         }
     }

@@ -105,9 +105,9 @@ fn loaded_images(_: &Cluster) {
         demo_images().display()
     ));
     assert_eq!(
-        shell("rkube image load podman.tar oci.tar"),
-        "m: loaded podman.tar as localhost/built:1, docker.io/library/built:1\n\
-         m: loaded oci.tar as docker.io/library/short:2\n"
+        shell("rkube image load podman.tar oci.tar 2>&1"),
+        "m: loaded podman.tar\nm: available as localhost/built:1, docker.io/library/built:1\n\
+         m: loaded oci.tar\nm: available as docker.io/library/short:2\n"
     );
     let rejected = machine.shell("rkube image load invalid.tar").fails();
     assert!(rejected.contains("\"Upper:2\" is not a valid image name"), "{rejected}");

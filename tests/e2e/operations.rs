@@ -256,7 +256,7 @@ fn installed(_: &Cluster) {
 
     assert_eq!(
         shell("rkube image load file.tar - <piped.tar"),
-        "m: loaded file.tar as docker.io/library/file:1\nm: loaded - as docker.io/library/piped:1\n"
+        "m: loaded file.tar\nm: loaded -\n"
     );
     shell(
         r#"printf '#!/bin/sh\n[ "$*" = "save -- engine:1" ] && cat engine.tar' >docker; chmod +x docker

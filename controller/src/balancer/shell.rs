@@ -16,7 +16,7 @@ use k8s_openapi::api::{
 use kube::api::Patch;
 use rkube_api::balancer::{CONDITION, SETTINGS, Settings, ingress, own_addresses};
 use rkube_api::family::Dual;
-use rkube_api::ingress::{class_of, is_ours};
+use rkube_api::ingress::{Classes, class_of};
 use rkube_runtime::{
     ActError, Change, Controller, EventType, Index, ObjectKey, Recorder, Store, WorkQueue,
 };
@@ -153,10 +153,10 @@ impl Balancers {
     }
 
     fn oldest_ingress(&self) -> Option<(Timestamp, ObjectKey)> {
+        let mut classes = Classes::default();
+        self.classes.list().iter().for_each(|class| classes.insert(class));
         let is_served = |ingress: &Arc<Ingress>| {
-            let class = class_of(ingress).and_then(|name| self.classes.named("", name));
-            class.is_some_and(|class| is_ours(&class))
-                && ingress.metadata.deletion_timestamp.is_none()
+            classes.serve(ingress) && ingress.metadata.deletion_timestamp.is_none()
         };
         let served = self.ingresses.list().into_iter().filter(is_served);
         served
