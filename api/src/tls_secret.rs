@@ -1,5 +1,6 @@
 //! Secrets that hold a certificate with its key.
 
+use base64::{Engine, engine::general_purpose::STANDARD};
 use k8s_openapi::api::core::v1::Secret;
 use rustls::Error;
 use rustls::crypto::ring;
@@ -9,6 +10,12 @@ use rustls::sign::CertifiedKey;
 
 /// Their type.
 pub const TYPE: &str = "kubernetes.io/tls";
+
+/// Encodes a DER certificate as PEM.
+pub fn to_pem(der: &[u8]) -> String {
+    let lines: String = der.chunks(48).map(|line| STANDARD.encode(line) + "\n").collect();
+    format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
+}
 
 /// What a server needs to show the certificate.
 ///

@@ -4,6 +4,7 @@
 //! stands for any text within one label; the path is how an image's path begins. All entries that
 //! fit are tried: a longer path before a shorter one, then a whole name before a pattern.
 
+use crate::images;
 use base64::Engine;
 use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
@@ -122,11 +123,7 @@ fn place_of_entry(key: &str) -> Place {
 
 /// An image's place without tag and digest; names without a registry belong to Docker Hub.
 fn place_of_image(image: &str) -> Place {
-    let name = crate::images::repository(image);
-    let (address, path) = match name.split_once('/') {
-        Some((first, path)) if first.contains(['.', ':']) || first == "localhost" => (first, path),
-        _ => (DOCKER_HUB, name),
-    };
+    let (address, path) = images::registry_and_path(images::repository(image));
     let place = Place::new(address, &format!("/{path}"));
     match place.host == DOCKER_HUB && !path.contains('/') {
         true => Place { path: format!("/library/{path}"), ..place },

@@ -1,6 +1,6 @@
 //! Images that come as archives instead of from a registry. CRI has no call for that, so `ctr` does it.
 
-use crate::images::{is_valid, repository};
+use crate::images::{is_valid, registry_and_path, repository};
 use async_compression::tokio::bufread::GzipDecoder;
 use std::collections::BTreeSet;
 use std::io;
@@ -59,11 +59,8 @@ fn qualified(name: &str) -> String {
         (None, "") => ":latest",
         (None, tag) => tag,
     };
-    let (registry, path) = match repository.split_once('/') {
-        Some(("index.docker.io", path)) => ("docker.io", path),
-        Some((first, path)) if first.contains(['.', ':']) || first == "localhost" => (first, path),
-        _ => ("docker.io", repository),
-    };
+    let (registry, path) = registry_and_path(repository);
+    let registry = if registry == "index.docker.io" { "docker.io" } else { registry };
     let library = if registry == "docker.io" && !path.contains('/') { "library/" } else { "" };
     format!("{registry}/{library}{path}{version}")
 }

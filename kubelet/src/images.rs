@@ -262,6 +262,14 @@ pub fn repository(image: &str) -> &str {
     name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(name, _)| name)
 }
 
+/// The registry and the path of a repository. A name without a registry belongs to Docker Hub.
+pub fn registry_and_path(repository: &str) -> (&str, &str) {
+    match repository.split_once('/') {
+        Some((first, path)) if first.contains(['.', ':']) || first == "localhost" => (first, path),
+        _ => ("docker.io", repository),
+    }
+}
+
 /// Whether garbage collection may remove an image once it is unused. The runtime records a digest in the
 /// repository from which it pulls, so a tag without one came from an archive and cannot be pulled again.
 pub fn is_collectable(image: &Image) -> bool {

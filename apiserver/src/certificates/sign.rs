@@ -4,14 +4,13 @@
 
 use super::request::Request;
 use crate::pki::{Pki, PkiError};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use rcgen::{
     KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_ED25519, PKCS_RSA_SHA256,
     SignatureAlgorithm, SigningKey,
 };
+use rkube_api::tls_secret::to_pem;
 use rkube_transport::der::{SEQUENCE, sequence, tlv};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -152,7 +151,7 @@ pub fn sign(
     ]);
     let signature = pki.ca_key().sign(&body).map_err(|e| failed(&e))?;
     let signature = tlv(BITS, &[&[0][..], &signature].concat());
-    Ok(pem(&sequence(&[&body, &algorithm, &signature])))
+    Ok(to_pem(&sequence(&[&body, &algorithm, &signature])))
 }
 
 /// The extension that names the CA's key, if the CA says how it is called.
@@ -164,21 +163,12 @@ fn authority(ca: &X509Certificate<'_>) -> Option<Vec<u8>> {
     Some(extension(35, false, &tlv(SEQUENCE, &tlv(0x80, own))))
 }
 
-fn pem(der: &[u8]) -> String {
-    let text = STANDARD.encode(der);
-    let mut out = String::from("-----BEGIN CERTIFICATE-----\n");
-    for line in text.as_bytes().chunks(64) {
-        out.push_str(&String::from_utf8_lossy(line));
-        out.push('\n');
-    }
-    out.push_str("-----END CERTIFICATE-----\n");
-    out
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::config::ApiServerConfig;
+    use base64::Engine;
+    use base64::engine::general_purpose::STANDARD;
     use rcgen::{CertificateParams, CustomExtension, DnType, SanType};
     use std::time::SystemTime;
 

@@ -1,6 +1,7 @@
 //! Where the nodes' proxy is reached, for the status of Ingresses and Gateways.
 
 use crate::balancer::{settings, settings_store};
+use crate::common::annotation;
 use crate::context::Context;
 use crate::node::entrances;
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
@@ -58,9 +59,5 @@ impl Addresses {
 }
 
 fn closed_ports(node: &Node) -> &str {
-    node.metadata
-        .annotations
-        .as_ref()
-        .and_then(|all| all.get(CLOSED_PORTS))
-        .map_or("", String::as_str)
+    annotation(&node.metadata, CLOSED_PORTS).unwrap_or_default()
 }

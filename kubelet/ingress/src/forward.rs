@@ -66,6 +66,7 @@ pub async fn forward(
     let mut failed: Vec<SocketAddr> = Vec::new();
     let mut why = Failure::Nobody;
     let preferred = delivery.endpoint.take().filter(|endpoint| !pool.avoids(endpoint));
+    let timeout = delivery.connect_timeout.unwrap_or(CONNECT_TIMEOUT);
     let is_upgrade = request.headers().contains_key(UPGRADE);
     let is_bulk =
         is_upgrade || request.body().size_hint().upper().is_none_or(|size| size > MAX_SMALL_BODY);
@@ -78,29 +79,21 @@ pub async fn forward(
         let any = || choose(running, delivery.client, &failed, |e| pool.avoids(e));
         let Some(endpoint) = preferred.filter(|e| !failed.contains(e)).or_else(any) else { break };
         let place = Place { endpoint, speech, is_bulk };
+        let source = running.upstream.source(endpoint);
         let kept = pool.take(place);
         let is_new = kept.is_none();
         let mut sender = match kept {
             Some(sender) => sender,
-            None => {
-                match connect(
-                    place,
-                    running.upstream.source(endpoint),
-                    &pool.tls,
-                    delivery.connect_timeout.unwrap_or(CONNECT_TIMEOUT),
-                )
-                .await
-                {
-                    Ok(sender) => sender,
-                    Err(error) => {
-                        // As in each rolling update.
-                        pool.avoid(endpoint);
-                        why = Failure::Unreachable(format!("{endpoint}: {error}"));
-                        failed.push(endpoint);
-                        continue;
-                    }
+            None => match connect(place, source, &pool.tls, timeout).await {
+                Ok(sender) => sender,
+                Err(error) => {
+                    // As in each rolling update.
+                    pool.avoid(endpoint);
+                    why = Failure::Unreachable(format!("{endpoint}: {error}"));
+                    failed.push(endpoint);
+                    continue;
                 }
-            }
+            },
         };
         if is_new {
             pool.share(place, &sender);

@@ -2,6 +2,7 @@
 //! its machine, and runs the kubelet.
 
 mod addresses;
+mod annotate;
 mod certificate;
 mod clear;
 mod clock;

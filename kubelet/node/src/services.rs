@@ -3,15 +3,15 @@
 //! from what is watched here once.
 
 use crate::addresses;
+use crate::annotate::annotate;
 use crate::files::Membership;
 use crate::ingress::{self, IngressArgs};
 use crate::names;
 use crate::serving::Serving;
 use crate::words::Words;
 use futures::FutureExt;
-use k8s_openapi::api::core::v1::{Node, Service};
+use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kube::api::{Patch, PatchParams};
 use kube::{Api, Client};
 use parking_lot::RwLock;
 use rkube_api::balancer::INGRESS_PORTS;
@@ -110,14 +110,11 @@ async fn publish_ingress_ports(
 ) -> Infallible {
     let ports = (args.ingress_http_port, args.ingress_https_port);
     let value = (ports != (80, 443)).then(|| format!("{},{}", ports.0, ports.1));
-    let patch =
-        Patch::Merge(serde_json::json!({"metadata": {"annotations": {INGRESS_PORTS: value}}}));
-    let nodes = Api::<Node>::all(client);
     loop {
         // The Node has addresses once it is registered.
         let is_registered = !here.borrow_and_update().addresses.is_empty();
         if is_registered
-            && let Err(error) = nodes.patch(node, &PatchParams::default(), &patch).await
+            && let Err(error) = annotate(&client, node, INGRESS_PORTS, value.as_deref()).await
         {
             tracing::warn!(%error, "failed to annotate the node with its Ingress ports, will retry");
             tokio::time::sleep(RETRY).await;

@@ -5,7 +5,7 @@ mod template;
 mod values;
 
 pub(super) use supported::{PREFIX, SUPPORTED};
-pub use template::{Template, Variables, escaped};
+pub use template::{Template, Variables};
 pub use values::{AuthUrl, Expression, range};
 
 use http::{HeaderName, HeaderValue, Method, StatusCode};

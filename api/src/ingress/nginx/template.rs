@@ -1,18 +1,10 @@
 //! Annotation values that contain nginx variables, such as `https://$host/oauth2/start` and `/$2`.
 
 use super::super::path::{NOT_IN_PATH, canonical};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use crate::uri::{RESERVED, escape};
+use percent_encoding::utf8_percent_encode;
 use std::borrow::Cow;
 use std::net::IpAddr;
-
-/// All but the unreserved characters of RFC 3986.
-const NOT_IN_COMPONENT: &AsciiSet =
-    &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-
-/// Percent-encodes text for use as the value of a query parameter.
-pub fn escaped(text: &str) -> Cow<'_, str> {
-    utf8_percent_encode(text, NOT_IN_COMPONENT).into()
-}
 
 /// The properties of a request that variables refer to.
 #[derive(Clone, Copy, Debug)]
@@ -50,7 +42,7 @@ pub(super) const VARIABLES: [(&str, Expand); 11] = [
     ("http_host", |v| v.authority.into()),
     ("best_http_host", |v| v.authority.into()),
     ("request_uri", |v| v.request_uri.into()),
-    ("escaped_request_uri", |v| escaped(v.request_uri)),
+    ("escaped_request_uri", |v| escape(v.request_uri).into()),
     ("uri", |v| {
         utf8_percent_encode(&canonical(v.path_and_query().0), NOT_IN_PATH).to_string().into()
     }),
@@ -115,7 +107,7 @@ impl Template {
                 Part::Text(text) => result += text,
                 Part::Variable(index) => result += &VARIABLES[*index].1(variables),
                 Part::Group(index) => {
-                    let set = if result.contains('?') { NOT_IN_COMPONENT } else { NOT_IN_PATH };
+                    let set = if result.contains('?') { RESERVED } else { NOT_IN_PATH };
                     result.extend(utf8_percent_encode(groups.get(*index).unwrap_or(&""), set));
                 }
             }

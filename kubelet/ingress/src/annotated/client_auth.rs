@@ -2,10 +2,10 @@
 //! verifies the chain, because one connection can carry requests for hosts with different authorities.
 
 use super::{Edits, Exchange, Step, redirect, reject};
-use base64::{Engine, engine::general_purpose::STANDARD};
 use http::{HeaderName, StatusCode};
-use rkube_api::ingress::nginx::{ClientAuth, VerifyClient, escaped};
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rkube_api::ingress::nginx::{ClientAuth, VerifyClient};
+use rkube_api::{tls_secret::to_pem, uri::escape};
+use rustls::pki_types::UnixTime;
 use rustls::server::danger::ClientCertVerifier;
 use x509_parser::objects::{oid_registry, oid2abbrev};
 use x509_parser::prelude::{AttributeTypeAndValue, X509Name, parse_x509_certificate};
@@ -80,7 +80,7 @@ impl Exchange<'_> {
             Some(if is_valid { "SUCCESS" } else { "FAILED:certificate verify failed" }.into()),
             Some(subject),
             Some(distinguished_name(parsed.issuer())),
-            auth.pass_certificate.then(|| escaped(&pem(leaf)).into_owned()),
+            auth.pass_certificate.then(|| escape(&to_pem(leaf))),
         ])
     }
 }
@@ -106,9 +106,4 @@ fn distinguished_name(name: &X509Name<'_>) -> String {
     );
     parts.reverse();
     parts.join(",")
-}
-
-fn pem(certificate: &CertificateDer<'_>) -> String {
-    let lines: String = certificate.chunks(48).map(|line| STANDARD.encode(line) + "\n").collect();
-    format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
 }

@@ -1,20 +1,19 @@
 //! External authentication: a subrequest without a body, whose status allows or denies the request.
 
 use super::{Edits, Exchange, Step, redirect, reject};
-use crate::body::Upload;
+use crate::body::{AnyError, Upload};
 use crate::connect::connect_by_name;
 use crate::forward::{Delivery, forward};
 use crate::headers;
 use crate::routing::Running;
 use http::header::{CONTENT_LENGTH, HOST, SET_COOKIE, TRANSFER_ENCODING, WWW_AUTHENTICATE};
 use http::{HeaderName, Request, StatusCode, Uri, request::Parts, response};
-use rkube_api::ingress::nginx::{AuthUrl, ExternalAuth, escaped};
+use rkube_api::ingress::nginx::{AuthUrl, ExternalAuth};
+use rkube_api::uri::escape;
 use std::time::Duration;
 
 /// The time that the service has for its response.
 const TIMEOUT: Duration = Duration::from_secs(60);
-
-type Error = Box<dyn std::error::Error + Send + Sync>;
 
 impl Exchange<'_> {
     pub(super) async fn check_externally(
@@ -35,8 +34,8 @@ impl Exchange<'_> {
         let response = response.map_err(|error| failed(&error))?.map_err(|error| failed(&error))?;
         let all =
             |name: &HeaderName| Vec::from_iter(response.headers.get_all(name).iter().cloned());
-        let mut reply = match (response.status, self.signin_url(auth)) {
-            (status, _) if status.is_success() => {
+        let mut reply = match response.status {
+            status if status.is_success() => {
                 for name in &auth.response_headers {
                     edits
                         .request
@@ -47,12 +46,12 @@ impl Exchange<'_> {
                     .extend(all(&SET_COOKIE).into_iter().map(|c| (c, auth.always_set_cookie)));
                 return Ok(());
             }
-            (StatusCode::UNAUTHORIZED, Some(url)) => redirect(StatusCode::FOUND, &url),
-            (StatusCode::UNAUTHORIZED, None) => {
-                reject(response.status, "authentication is required")
-            }
-            (StatusCode::FORBIDDEN, _) => reject(response.status, "access is denied"),
-            (status, _) => return Err(failed(&format!("unexpected status {status}"))),
+            StatusCode::UNAUTHORIZED => match self.signin_url(auth) {
+                Some(url) => redirect(StatusCode::FOUND, &url),
+                None => reject(response.status, "authentication is required"),
+            },
+            StatusCode::FORBIDDEN => reject(response.status, "access is denied"),
+            status => return Err(failed(&format!("unexpected status {status}"))),
         };
         for name in [WWW_AUTHENTICATE, SET_COOKIE] {
             all(&name).into_iter().for_each(|value| _ = reply.headers_mut().append(&name, value));
@@ -69,7 +68,7 @@ impl Exchange<'_> {
             return Some(url);
         }
         let separator = if url.contains('?') { '&' } else { '?' };
-        Some(format!("{url}{separator}{parameter}={}", escaped(&self.variables.url())))
+        Some(format!("{url}{separator}{parameter}={}", escape(&self.variables.url())))
     }
 
     async fn subrequest(
@@ -78,7 +77,7 @@ impl Exchange<'_> {
         url: &AuthUrl,
         auth: &ExternalAuth,
         original: &Parts,
-    ) -> Result<response::Parts, Error> {
+    ) -> Result<response::Parts, AnyError> {
         let (mut head, ()) = Request::new(()).into_parts();
         (head.method, head.headers) = (auth.method.clone(), original.headers.clone());
         head.uri = url.path.expand(&self.variables, &[]).parse()?;
@@ -122,7 +121,7 @@ impl Exchange<'_> {
         ingress: usize,
         url: &AuthUrl,
         uri: &mut Uri,
-    ) -> Result<Option<&Running>, Error> {
+    ) -> Result<Option<&Running>, AnyError> {
         let (routing, table) = (self.routing, &self.routing.table);
         let service = table.auth_backends.get(&ingress).map(|backend| &routing.running[*backend]);
         if let Some(service) = service.filter(|service| service.upstream.exists) {

@@ -3,10 +3,9 @@
 
 use super::IngressArgs;
 use super::certificates::Secrets;
-use k8s_openapi::api::core::v1::Node;
+use crate::annotate::annotate;
 use k8s_openapi::api::networking::v1::Ingress;
-use kube::api::{Patch, PatchParams};
-use kube::{Api, Client};
+use kube::Client;
 use rkube_api::gateway::Object;
 use rkube_api::ingress::CLOSED_PORTS;
 use rkube_ingress::{Metrics, Proxy, Settings, Socket, Table, Upstream};
@@ -15,7 +14,6 @@ use rkube_net::services::{Here, Name, Services};
 use rkube_process::Tasks;
 use rkube_runtime::event::reference;
 use rkube_runtime::{EventType, Recorder};
-use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Error;
 use std::sync::Arc;
@@ -68,7 +66,7 @@ pub struct Door {
     shown: Option<(Arc<Table>, Vec<Upstream>, u64)>,
     /// The ports that can't be opened, and the uids of those who were told.
     told: BTreeSet<(Socket, Option<String>)>,
-    nodes: Api<Node>,
+    client: Client,
     /// The value of [`CLOSED_PORTS`], and the value that the Node has; None if that is unknown.
     closed: String,
     published: Option<String>,
@@ -89,8 +87,8 @@ impl Door {
             trusted_proxies: args.ingress_trusted_proxies.clone(),
             proxy_protocol: args.ingress_proxy_protocol,
         };
-        let (nodes, closed, published) = (Api::all(client.clone()), String::new(), None);
-        let recorder = Recorder::alone(client, "ingress", node);
+        let (closed, published) = (String::new(), None);
+        let recorder = Recorder::alone(client.clone(), "ingress", node);
         let (node, tasks) = (node.to_owned(), tasks.clone());
         let (proxy, shown, told) = (None, None, BTreeSet::new());
         Door {
@@ -102,7 +100,7 @@ impl Door {
             proxy,
             shown,
             told,
-            nodes,
+            client,
             closed,
             published,
         }
@@ -156,12 +154,9 @@ impl Door {
     /// Records the closed ports on the Node, so that Ingresses do not list its address. Returns false if that fails.
     pub async fn publish(&mut self) -> bool {
         if self.published.as_ref() != Some(&self.closed) {
-            let value = Some(&self.closed).filter(|closed| !closed.is_empty());
-            let patch = Patch::Merge(json!({"metadata": {"annotations": {(CLOSED_PORTS): value}}}));
-            let params = PatchParams::default();
-            let result =
-                tokio::time::timeout(PATCH_TIMEOUT, self.nodes.patch(&self.node, &params, &patch))
-                    .await;
+            let value = Some(self.closed.as_str()).filter(|closed| !closed.is_empty());
+            let update = annotate(&self.client, &self.node, CLOSED_PORTS, value);
+            let result = tokio::time::timeout(PATCH_TIMEOUT, update).await;
             let result = result.map_err(anyhow::Error::from).and_then(|result| Ok(result?));
             let result = result.inspect_err(|error| tracing::warn!(%error, "failed to record the closed Ingress ports, will retry"));
             self.published = result.is_ok().then(|| self.closed.clone());

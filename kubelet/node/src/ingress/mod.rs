@@ -123,7 +123,7 @@ async fn serve(
     let maps = Api::<ConfigMap>::namespaced(client.clone(), namespace);
     let mut settings = ListWatch::new(maps).fields(&format!("metadata.name={name}"));
     let mut secrets = Secrets::new(client.clone(), tasks.clone());
-    let (begun, mut patience) = (Instant::now(), PATIENCE);
+    let (begun, mut retry_delay) = (Instant::now(), PATIENCE);
     while !wanted.is_empty() {
         tokio::select! {
             () = watches.next(wanted) => {}
@@ -132,7 +132,7 @@ async fn serve(
             () = secrets.next() => {}
             // Who tells is there as long as this is.
             _ = known.news.changed() => {}
-            () = tokio::time::sleep(patience) => {}
+            () = tokio::time::sleep(retry_delay) => {}
         }
         // What has come meanwhile is served at once too.
         while watches.next(wanted).now_or_never().is_some() {}
@@ -153,7 +153,7 @@ async fn serve(
             )
         };
         show(known.address, wanted.address.filter(|_| door.is_open()));
-        patience = if door.publish().await && is_well { Duration::MAX } else { RETRY };
+        retry_delay = if door.publish().await && is_well { Duration::MAX } else { RETRY };
     }
     show(known.address, None);
 }

@@ -121,7 +121,7 @@ impl NodeNetwork {
         let mut nodes = ListWatch::<Node>::new(Api::all(client.clone()));
         let (mut rules, mut ways) =
             (Guard::of_families(self.ips.families(), nft::NAME), RouteNotices::open());
-        let mut patience = Duration::MAX;
+        let mut retry_delay = Duration::MAX;
         loop {
             let event = tokio::select! {
                 event = nodes.next() => Some(event),
@@ -134,7 +134,7 @@ impl NodeNetwork {
                     None
                 }
                 // What failed is tried again.
-                () = tokio::time::sleep(patience) => None,
+                () = tokio::time::sleep(retry_delay) => None,
             };
             match event {
                 Some(Event::Listed { items, skipped, .. }) => {
@@ -155,7 +155,7 @@ impl NodeNetwork {
             // A later failure is retried without making the node NotReady, because its pods keep running.
             let error = applied.as_ref().err().filter(|_| self.own_range.borrow().is_none());
             *self.pods.setup_error.lock() = error.map(summary);
-            patience = match applied {
+            retry_delay = match applied {
                 Ok(()) => Duration::MAX,
                 Err(error) => {
                     tracing::error!("the pod network of this node: {error:#}");

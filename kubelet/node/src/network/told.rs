@@ -1,5 +1,6 @@
 //! What nodes tell each other of the way to their pods, by their objects.
 
+use crate::annotate::annotate;
 use k8s_openapi::api::core::v1::Node;
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Client, ResourceExt};
@@ -81,11 +82,11 @@ pub async fn announce_wireguard(
     end: Option<&WireguardEnd>,
 ) -> kube::Result<()> {
     let end = end.map(ToString::to_string);
-    patch(client, node, json!({"metadata": {"annotations": {(WIREGUARD): end}}})).await
+    annotate(client, node, WIREGUARD, end.as_deref()).await
 }
 
 async fn say(client: &Client, node: &str, word: &str) -> kube::Result<()> {
-    patch(client, node, json!({"metadata": {"annotations": {(ANNOTATION): word}}})).await
+    annotate(client, node, ANNOTATION, Some(word)).await
 }
 
 /// Says why pods of another node can't be reached, or that they can.
