@@ -1,5 +1,7 @@
 //! The command line: global flags and, from each verb's module, its own.
 
+mod examples;
+
 use crate::cmd;
 use crate::flags::GlobalFlags;
 use clap::{Arg, ArgAction, Command, CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -26,51 +28,74 @@ pub struct Cli {
 #[derive(Subcommand, Debug)]
 pub enum Verb {
     /// Display one or many resources
+    #[command(after_help = examples::GET)]
     Get(cmd::get::GetArgs),
     /// Show details of a resource or a group of resources
+    #[command(after_help = examples::DESCRIBE)]
     Describe(cmd::describe::DescribeArgs),
     /// Create a resource from a file or from stdin
+    #[command(after_help = examples::CREATE)]
     Create(cmd::create::CreateArgs),
     /// Apply a configuration to a resource by file name or stdin
+    #[command(after_help = examples::APPLY)]
     Apply(cmd::apply::ApplyArgs),
     /// Diff the live version against a would-be applied version
+    #[command(after_help = examples::DIFF)]
     Diff(cmd::diff::DiffArgs),
     /// Delete resources by file names, stdin, names, or by label selector
+    #[command(after_help = examples::DELETE)]
     Delete(cmd::delete::DeleteArgs),
     /// Edit a resource on the server
+    #[command(after_help = examples::EDIT)]
     Edit(cmd::edit::EditArgs),
     /// Replace a resource by file name or stdin
+    #[command(after_help = examples::REPLACE)]
     Replace(cmd::replace::ReplaceArgs),
     /// Update fields of a resource
+    #[command(after_help = examples::PATCH)]
     Patch(cmd::patch::PatchArgs),
     /// Update the labels on a resource
+    #[command(after_help = examples::LABEL)]
     Label(cmd::label::LabelArgs),
     /// Update the annotations on a resource
+    #[command(after_help = examples::ANNOTATE)]
     Annotate(cmd::label::AnnotateArgs),
     /// Set a new size for a deployment or replica set
+    #[command(after_help = examples::SCALE)]
     Scale(cmd::scale::ScaleArgs),
     /// Set specific features on objects
+    #[command(after_help = examples::SET)]
     Set(cmd::set::SetArgs),
     /// Manage the rollout of a resource
+    #[command(after_help = examples::ROLLOUT)]
     Rollout(cmd::rollout::RolloutArgs),
     /// Print the logs of a container in a pod
     #[command(alias = "log")]
+    #[command(after_help = examples::LOGS)]
     Logs(cmd::logs::LogsArgs),
     /// Execute a command in a container
+    #[command(after_help = examples::EXEC)]
     Exec(cmd::exec::ExecArgs),
     /// Attach to a running container
+    #[command(after_help = examples::ATTACH)]
     Attach(cmd::exec::AttachArgs),
     /// Forward one or more local ports to a pod
+    #[command(after_help = examples::PORT_FORWARD)]
     PortForward(cmd::port_forward::PortForwardArgs),
-    /// Copy files and folders to and from containers
+    /// Copy files and directories to and from containers
+    #[command(after_help = examples::CP)]
     Cp(cmd::cp::CpArgs),
     /// Run a particular image on the cluster
+    #[command(after_help = examples::RUN)]
     Run(cmd::run::RunArgs),
     /// Expose a resource as a new service
+    #[command(after_help = examples::EXPOSE)]
     Expose(cmd::expose::ExposeArgs),
     /// List events
+    #[command(after_help = examples::EVENTS)]
     Events(cmd::events::EventsArgs),
     /// Get documentation for a resource
+    #[command(after_help = examples::EXPLAIN)]
     Explain(cmd::explain::ExplainArgs),
     /// Print the supported resources on the server
     ApiResources(cmd::api::ApiResourcesArgs),
@@ -79,36 +104,46 @@ pub enum Verb {
     /// Display addresses of the control plane
     ClusterInfo(cmd::cluster_dump::ClusterInfoArgs),
     /// Autoscale a deployment, replica set, stateful set, or replication controller
+    #[command(after_help = examples::AUTOSCALE)]
     Autoscale(cmd::autoscale::AutoscaleArgs),
     /// Modify certificate resources
     Certificate(cmd::certificate::CertificateArgs),
     /// Create debugging sessions for troubleshooting workloads and nodes
+    #[command(after_help = examples::DEBUG)]
     Debug(cmd::debug::DebugArgs),
     /// Build a kustomization target from a directory
     Kustomize(cmd::kustomize::KustomizeArgs),
-    /// Provides utilities for interacting with plugins
+    /// Inspect the installed plugins
     Plugin(cmd::plugin::PluginArgs),
     /// Run a proxy to the Kubernetes API server
     Proxy(cmd::proxy::ProxyArgs),
     /// Display resource (CPU/memory) usage
+    #[command(after_help = examples::TOP)]
     Top(cmd::top::TopArgs),
-    /// Tell why something isn't ready (kubectl has no such verb)
+    /// Explain why a resource is not ready (kubectl has no such command)
+    #[command(after_help = examples::WHY)]
     Why(cmd::why::WhyArgs),
     /// Print the client and server version information
     Version(cmd::api::VersionArgs),
     /// Wait for a specific condition on one or many resources
+    #[command(after_help = examples::WAIT)]
     Wait(cmd::wait::WaitArgs),
     /// Mark node as unschedulable
+    #[command(after_help = examples::CORDON)]
     Cordon(cmd::drain::CordonArgs),
     /// Mark node as schedulable
+    #[command(after_help = examples::UNCORDON)]
     Uncordon(cmd::drain::CordonArgs),
     /// Drain node in preparation for maintenance
+    #[command(after_help = examples::DRAIN)]
     Drain(cmd::drain::DrainArgs),
     /// Update the taints on one or more nodes
+    #[command(after_help = examples::TAINT)]
     Taint(cmd::taint::TaintArgs),
     /// Inspect authorization
     Auth(cmd::auth::AuthArgs),
     /// Modify kubeconfig files
+    #[command(after_help = examples::CONFIG)]
     Config(cmd::config::ConfigArgs),
     /// Output shell completion code for the specified shell (bash, zsh, fish)
     Completion(cmd::completion::CompletionArgs),

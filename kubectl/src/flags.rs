@@ -4,6 +4,7 @@ use clap::Args;
 
 /// Flags that every verb takes.
 #[derive(Args, Clone, Debug, Default)]
+#[command(next_help_heading = "Global options")]
 pub struct GlobalFlags {
     /// Path to the kubeconfig file to use
     #[arg(long, global = true, value_name = "FILE")]
@@ -26,7 +27,7 @@ pub struct GlobalFlags {
     /// Bearer token for authentication to the API server
     #[arg(long, global = true, value_name = "TOKEN")]
     pub token: Option<String>,
-    /// Path to a file with certificates of authorities
+    /// Path to a file with trusted CA certificates
     #[arg(long, global = true, value_name = "FILE")]
     pub certificate_authority: Option<String>,
     /// Path to a client certificate file for TLS
@@ -41,7 +42,7 @@ pub struct GlobalFlags {
     /// Do not check the server's certificate; this makes the connection insecure
     #[arg(long, global = true)]
     pub insecure_skip_tls_verify: bool,
-    /// How long to wait for one request (1s, 2m); 0 waits for ever
+    /// Timeout of one request, such as 1s or 2m; 0 means no limit
     #[arg(long, global = true, value_name = "DURATION")]
     pub request_timeout: Option<String>,
     /// Log level: 6 shows requests, 8 their bodies
@@ -65,19 +66,20 @@ pub struct GlobalFlags {
     /// Treat warnings from the server as errors: exit with a non-zero exit code
     #[arg(long, global = true)]
     pub warnings_as_errors: bool,
-    /// Accepted for kubectl's sake: answers are compressed if the server wants to
+    /// Ignored; accepted for compatibility with kubectl: the server decides whether to compress
+    /// responses
     #[arg(long, global = true, hide = true)]
     pub disable_compression: bool,
-    /// Accepted for kubectl's sake: nothing is profiled
+    /// Ignored; accepted for compatibility with kubectl: nothing is profiled
     #[arg(long, global = true, value_name = "NAME", hide = true)]
     pub profile_output: Option<String>,
-    /// Accepted for kubectl's sake: logs are not buffered
+    /// Ignored; accepted for compatibility with kubectl: logs are not buffered
     #[arg(long, global = true, value_name = "DURATION", hide = true)]
     pub log_flush_frequency: Option<String>,
-    /// Accepted for kubectl's sake
+    /// Ignored; accepted for compatibility with kubectl
     #[arg(long, global = true, value_name = "PATTERNS", hide = true)]
     pub vmodule: Option<String>,
-    /// Accepted for kubectl's sake: nothing is cached
+    /// Ignored; accepted for compatibility with kubectl: nothing is cached
     #[arg(long, global = true, value_name = "DIR", hide = true)]
     pub cache_dir: Option<String>,
 }

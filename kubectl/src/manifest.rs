@@ -14,14 +14,14 @@ const MAX_BYTES: usize = 64 << 20;
 /// The flags that name manifests.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub struct FileFlags {
-    /// Files, folders, URLs or - for stdin
+    /// Files, directories, URLs, or - for stdin
     #[arg(long, short = 'f', value_name = "FILE", value_delimiter = ',')]
     pub filename: Vec<String>,
-    /// Look into folders within folders
+    /// Read the directories of -f recursively
     #[arg(long, short = 'R')]
     pub recursive: bool,
-    /// A folder with a kustomization, whose result is taken
-    #[arg(long, short = 'k', value_name = "FOLDER", default_value = "", hide_default_value = true)]
+    /// Kustomization directory whose output is used
+    #[arg(long, short = 'k', value_name = "DIR", default_value = "", hide_default_value = true)]
     pub kustomize: String,
 }
 

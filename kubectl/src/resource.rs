@@ -300,7 +300,7 @@ pub struct TargetFlags {
     pub files: FileFlags,
     #[command(flatten)]
     pub select: SelectFlags,
-    /// All objects of the type
+    /// Select all objects of the type
     #[arg(long)]
     pub all: bool,
 }

@@ -11,28 +11,28 @@ use std::collections::HashSet;
 /// Print the supported resources on the server.
 #[derive(clap::Args, Debug)]
 pub struct ApiResourcesArgs {
-    /// name or wide
+    /// Output format: name or wide
     #[arg(long, short = 'o', default_value = "", hide_default_value = true)]
     output: String,
-    /// Only of this group
+    /// API group to list
     #[arg(long)]
     api_group: Option<String>,
-    /// Only those in namespaces, or with =false only the others
+    /// List only namespaced resources, or with =false only cluster-scoped ones
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", action = clap::ArgAction::Set)]
     namespaced: Option<bool>,
-    /// Accepted for kubectl's sake: nothing is cached
+    /// Ignored; accepted for compatibility with kubectl: discovery is not cached
     #[arg(long, hide = true)]
     cached: bool,
-    /// Only those with all of these verbs
+    /// Verbs that a listed resource must all support
     #[arg(long, value_delimiter = ',')]
     verbs: Vec<String>,
-    /// Only those of all of these categories
+    /// Categories that a listed resource must all belong to
     #[arg(long, value_delimiter = ',')]
     categories: Vec<String>,
-    /// name or kind
+    /// Sort key: name or kind
     #[arg(long, default_value = "", hide_default_value = true)]
     sort_by: String,
-    /// No headings
+    /// Omit the column headers
     #[arg(long)]
     no_headers: bool,
 }
@@ -40,10 +40,10 @@ pub struct ApiResourcesArgs {
 /// Print the client and server version information.
 #[derive(clap::Args, Debug)]
 pub struct VersionArgs {
-    /// Only the client's
+    /// Print only the client version
     #[arg(long)]
     client: bool,
-    /// yaml or json
+    /// Output format: yaml or json
     #[arg(long, short = 'o', default_value = "", hide_default_value = true)]
     output: String,
 }

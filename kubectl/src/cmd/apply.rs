@@ -22,27 +22,28 @@ pub struct ApplyArgs {
     change: ChangeFlags,
     #[command(flatten)]
     validate: ValidateFlag,
-    /// Let the server merge
+    /// Use server-side apply
     #[arg(long)]
     server_side: bool,
-    /// Take over fields that others manage
+    /// Take ownership of fields that other field managers own
     #[arg(long)]
     force_conflicts: bool,
-    /// Only objects that this selects
+    /// Label selector that filters the objects
     #[arg(long, short = 'l', value_name = "SELECTOR")]
     selector: Option<String>,
-    /// Delete and create again what can't be changed
+    /// Delete and recreate objects that cannot be patched
     #[arg(long)]
     force: bool,
     #[command(flatten)]
     prune: PruneFlags,
-    /// Apply to this subresource; with --server-side
+    /// Subresource to apply to; requires --server-side
     #[arg(long, value_name = "NAME")]
     subresource: Option<String>,
-    /// Accepted for kubectl's sake: what the manifest says always wins
+    /// Ignored; accepted for compatibility with kubectl: the manifest always takes precedence
     #[arg(long, hide = true, num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true", action = clap::ArgAction::Set)]
     overwrite: bool,
-    /// Accepted for kubectl's sake: patches are made by the types that are compiled in
+    /// Ignored; accepted for compatibility with kubectl: patches are computed from the built-in
+    /// types
     #[arg(long, hide = true, num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true", action = clap::ArgAction::Set)]
     openapi_patch: bool,
     #[command(subcommand)]

@@ -17,28 +17,34 @@ pub struct AuthArgs {
 #[derive(clap::Subcommand, Debug)]
 enum Sub {
     /// Check whether an action is allowed
+    #[command(after_help = "Examples:
+  # Check whether you may delete secrets in a namespace
+  rkubectl auth can-i delete secrets -n shop
+
+  # List the permissions of another user
+  rkubectl auth can-i --list --as=alice")]
     CanI {
         /// VERB TYPE[/NAME] [NAME], or VERB /PATH
         args: Vec<String>,
-        /// In all namespaces
+        /// Include all namespaces
         #[arg(long, short = 'A')]
         all_namespaces: bool,
-        /// Say nothing, only exit with 0 or 1
+        /// Print nothing; exit with 0 if the action is allowed and 1 otherwise
         #[arg(long, short = 'q')]
         quiet: bool,
-        /// A subresource
+        /// Subresource to check
         #[arg(long, default_value = "", hide_default_value = true)]
         subresource: String,
-        /// Show all that is allowed
+        /// List all allowed actions
         #[arg(long)]
         list: bool,
-        /// No headings
+        /// Omit the column headers
         #[arg(long)]
         no_headers: bool,
     },
-    /// Reconciles rules for RBAC role, role binding, cluster role, and cluster role binding objects
+    /// Reconcile the rules and subjects of RBAC roles and bindings with a manifest
     Reconcile(super::reconcile::ReconcileArgs),
-    /// Show who the server takes us for
+    /// Show the user and groups that the server authenticates you as
     Whoami {
         #[command(flatten)]
         output: OutputFlags,

@@ -18,19 +18,19 @@ pub struct AutoscaleArgs {
     resources: Vec<String>,
     #[command(flatten)]
     files: FileFlags,
-    /// The fewest pods
+    /// Minimum number of replicas
     #[arg(long, default_value_t = -1, allow_negative_numbers = true, hide_default_value = true)]
     min: i32,
-    /// The most pods
+    /// Maximum number of replicas
     #[arg(long, default_value_t = -1, allow_negative_numbers = true, hide_default_value = true)]
     max: i32,
-    /// The share of requested CPU that is aimed at, in percent
+    /// Target CPU utilization, in percent of the requested CPU
     #[arg(long, default_value_t = -1, allow_negative_numbers = true, hide_default_value = true)]
     cpu_percent: i32,
-    /// The autoscaler's name
+    /// Name of the autoscaler
     #[arg(long, default_value = "", hide_default_value = true)]
     name: String,
-    /// Keep the object's configuration on it, so that apply can go on from it
+    /// Store the configuration in the last-applied annotation, for later use by apply
     #[arg(long)]
     save_config: bool,
     #[command(flatten)]

@@ -25,11 +25,11 @@ enum Sub {
 
 #[derive(clap::Args, Debug)]
 struct DecisionArgs {
-    /// NAME…
+    /// Names of the certificate signing requests
     names: Vec<String>,
     #[command(flatten)]
     files: FileFlags,
-    /// Decide again what is decided
+    /// Update the request even if it is already approved or denied
     #[arg(long)]
     force: bool,
     #[command(flatten)]

@@ -11,22 +11,22 @@ use std::sync::atomic::Ordering;
 /// Whether a change is made, and where it is only tried.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum DryRun {
-    /// The change is made.
+    /// Make the change.
     #[default]
     None,
-    /// Nothing is sent that changes something.
+    /// Send no write requests.
     Client,
-    /// The server does all but store it.
+    /// Have the server process the request without persisting it.
     Server,
 }
 
 /// The flags of verbs that change something.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub struct ChangeFlags {
-    /// Only try it: here (client) or with all of the server's checks (server)
+    /// Dry run mode: client sends no changes; server runs all checks without persisting
     #[arg(long, value_name = "WHERE", num_args = 0..=1, require_equals = true, default_value = "none", default_missing_value = "client")]
     pub dry_run: DryRun,
-    /// The name that the changed fields are tracked under
+    /// Name of the field manager that owns the changed fields
     #[arg(long, value_name = "NAME")]
     pub field_manager: Option<String>,
     #[command(flatten)]
@@ -76,7 +76,7 @@ impl ChangeFlags {
 /// How strictly unknown fields are taken.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub struct ValidateFlag {
-    /// What to do about unknown or doubled fields: strict (or true), warn, ignore (or false)
+    /// Handling of unknown and duplicate fields: strict (or true), warn, ignore (or false)
     #[arg(long, value_name = "HOW", num_args = 0..=1, require_equals = true, default_value = "strict", default_missing_value = "strict")]
     validate: String,
 }

@@ -24,16 +24,16 @@ pub enum Sub {
 
 #[derive(clap::Args, Debug)]
 pub struct DumpArgs {
-    /// Of all namespaces
+    /// Include all namespaces
     #[arg(long, short = 'A')]
     all_namespaces: bool,
-    /// Of these namespaces
+    /// Namespaces to dump
     #[arg(long, value_delimiter = ',')]
     namespaces: Vec<String>,
-    /// A folder for files; stdout if it is left out or -
+    /// Directory to write files to; defaults to stdout, as does -
     #[arg(long, default_value = "", hide_default_value = true)]
     output_directory: String,
-    /// Accepted for kubectl's sake
+    /// Ignored; accepted for compatibility with kubectl
     #[arg(long, hide = true, default_value = "20s")]
     pod_running_timeout: String,
     #[command(flatten)]

@@ -20,16 +20,16 @@ pub struct ConfigArgs {
 enum Sub {
     /// Show the merged kubeconfig
     View {
-        /// With certificates, keys and tokens
+        /// Include certificate data, keys and tokens
         #[arg(long)]
         raw: bool,
-        /// Only what the current context uses
+        /// Show only the entries that the current context uses
         #[arg(long)]
         minify: bool,
-        /// With the content of files in place of their names
+        /// Embed the contents of referenced files
         #[arg(long)]
         flatten: bool,
-        /// Accepted for kubectl's sake: the files are always merged
+        /// Ignored; accepted for compatibility with kubectl: the files are always merged
         #[arg(long, hide = true, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
         merge: Option<bool>,
         #[command(flatten)]
@@ -37,22 +37,27 @@ enum Sub {
     },
     /// Set an individual value: current-context, or SECTION.NAME.FIELD
     Set {
+        /// Property, as current-context or SECTION.NAME.FIELD
         property: String,
+        /// New value
         value: String,
-        /// The value of a field of bytes is given as it is, not in base64
+        /// Take the value of a bytes field literally instead of decoding base64
         #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
         set_raw_bytes: Option<bool>,
     },
     /// Unset an individual value: current-context, or SECTION.NAME.FIELD
-    Unset { property: String },
+    Unset {
+        /// Property, as current-context or SECTION.NAME.FIELD
+        property: String,
+    },
     /// Describe one or many contexts
     GetContexts {
-        /// Only this one
+        /// Name of the context to show; defaults to all
         name: Option<String>,
-        /// name prints only names
+        /// Output format: name prints only the names
         #[arg(long, short = 'o', default_value = "", hide_default_value = true)]
         output: String,
-        /// No headings
+        /// Omit the column headers
         #[arg(long)]
         no_headers: bool,
     },
@@ -60,44 +65,81 @@ enum Sub {
     CurrentContext,
     /// Set the current context
     #[command(alias = "use")]
-    UseContext { name: String },
+    #[command(after_help = "Examples:
+  # Switch to the context staging
+  rkubectl config use-context staging")]
+    UseContext {
+        /// Name of the context
+        name: String,
+    },
     /// Set a context's entry; takes --cluster, --user and --namespace
     SetContext {
-        /// The context
+        /// Name of the context
         name: Option<String>,
-        /// The current one
+        /// Modify the current context
         #[arg(long)]
         current: bool,
     },
     /// Set a cluster's entry; takes --server, --certificate-authority, --tls-server-name and
     /// --insecure-skip-tls-verify
+    #[command(after_help = "Examples:
+  # Add a cluster
+  rkubectl config set-cluster staging --server=https://10.0.0.1:6443")]
     SetCluster {
+        /// Name of the cluster
         name: String,
-        /// Keep the content of the certificate, not its file's name
+        /// Embed the CA certificate instead of storing its path
         #[arg(long)]
         embed_certs: bool,
-        /// The proxy by which the cluster is reached
+        /// URL of the proxy for connections to this cluster
         #[arg(long)]
         proxy_url: Option<String>,
     },
     /// Set a user's entry; takes --token, --username, --password, --client-certificate and
-    /// --client-key, or a command that gives credentials
+    /// --client-key, or a credential plugin
+    #[command(after_help = "Examples:
+  # Add a user with a client certificate
+  rkubectl config set-credentials alice --client-certificate=a.crt --client-key=a.key")]
     SetCredentials {
+        /// Name of the user
         name: String,
-        /// Keep the content of certificate and key, not their files' names
+        /// Embed the certificate and key instead of storing their paths
         #[arg(long)]
         embed_certs: bool,
         #[command(flatten)]
         more: Box<CredentialFlags>,
     },
     /// Delete a context
-    DeleteContext { name: String },
+    #[command(after_help = "Examples:
+  # Remove the context staging
+  rkubectl config delete-context staging")]
+    DeleteContext {
+        /// Name of the context
+        name: String,
+    },
     /// Delete a cluster
-    DeleteCluster { name: String },
+    #[command(after_help = "Examples:
+  # Remove the cluster staging
+  rkubectl config delete-cluster staging")]
+    DeleteCluster {
+        /// Name of the cluster
+        name: String,
+    },
     /// Delete a user
-    DeleteUser { name: String },
+    #[command(after_help = "Examples:
+  # Remove the user alice
+  rkubectl config delete-user alice")]
+    DeleteUser {
+        /// Name of the user
+        name: String,
+    },
     /// Rename a context
-    RenameContext { from: String, to: String },
+    RenameContext {
+        /// Current name of the context
+        from: String,
+        /// New name
+        to: String,
+    },
     /// Display the clusters
     GetClusters,
     /// Display the users

@@ -16,28 +16,29 @@ const BYTES: [&str; 3] =
 /// What of a user is not said by the flags that every verb has.
 #[derive(clap::Args, Debug)]
 pub struct CredentialFlags {
-    /// A command that prints credentials
+    /// Command of the credential plugin
     #[arg(long, value_name = "COMMAND")]
     exec_command: Option<String>,
-    /// An argument of the command; may be repeated
+    /// Argument of the credential plugin; may be repeated
     #[arg(long, value_name = "ARGUMENT", value_delimiter = ',', allow_hyphen_values = true)]
     exec_arg: Vec<String>,
-    /// NAME=VALUE for the command's environment, or NAME- to take it away; may be repeated
+    /// Environment variable of the credential plugin as NAME=VALUE, or NAME- to remove it; may be
+    /// repeated
     #[arg(long, value_name = "NAME=VALUE")]
     exec_env: Vec<String>,
-    /// The version that the command speaks: client.authentication.k8s.io/v1 or …/v1beta1
+    /// API version of the credential plugin: client.authentication.k8s.io/v1 or …/v1beta1
     #[arg(long, value_name = "VERSION")]
     exec_api_version: Option<String>,
-    /// Whether the command may ask the user: Never, IfAvailable or Always
+    /// Whether the credential plugin may prompt the user: Never, IfAvailable or Always
     #[arg(long, value_name = "MODE")]
     exec_interactive_mode: Option<String>,
-    /// Tell the command about the cluster
+    /// Pass cluster information to the credential plugin
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     exec_provide_cluster_info: Option<bool>,
-    /// The name of an auth provider
+    /// Name of the auth provider
     #[arg(long, value_name = "NAME")]
     auth_provider: Option<String>,
-    /// key=value for the auth provider, or key- to take it away; may be repeated
+    /// Auth provider setting as key=value, or key- to remove it; may be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     auth_provider_arg: Vec<String>,
 }

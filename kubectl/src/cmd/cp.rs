@@ -17,15 +17,15 @@ use tokio_util::io::SyncIoBridge;
 /// Copy files and folders to and from containers.
 #[derive(clap::Args, Debug)]
 pub struct CpArgs {
-    /// SOURCE and DESTINATION; [NAMESPACE/]POD:PATH is in a container
+    /// SOURCE and DESTINATION; a path in a container is written [NAMESPACE/]POD:PATH
     paths: Vec<String>,
-    /// The container
+    /// Name of the container
     #[arg(long, short = 'c')]
     container: Option<String>,
-    /// Accepted for kubectl's sake: owners and times are not kept
+    /// Ignored; accepted for compatibility with kubectl: ownership and timestamps are not preserved
     #[arg(long, hide = true)]
     no_preserve: bool,
-    /// How often a copy from a container is tried again when it breaks off; negative for ever
+    /// Number of retries of an interrupted copy from a container; negative means unlimited
     #[arg(long, default_value_t = 0, allow_negative_numbers = true, value_name = "N")]
     retries: i64,
 }

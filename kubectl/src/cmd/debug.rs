@@ -25,25 +25,25 @@ pub struct DebugArgs {
     /// The image of the debug container
     #[arg(long, default_value = "", hide_default_value = true)]
     image: String,
-    /// Always, IfNotPresent or Never
+    /// Image pull policy: Always, IfNotPresent or Never
     #[arg(long, default_value = "", hide_default_value = true)]
     image_pull_policy: String,
     /// The name of the debug container
     #[arg(long, short = 'c', default_value = "", hide_default_value = true)]
     container: String,
-    /// Make a copy of the pod with this name
+    /// Name of a copy of the pod to create and debug
     #[arg(long, default_value = "", hide_default_value = true)]
     copy_to: String,
     /// With --copy-to: delete the original
     #[arg(long)]
     replace: bool,
-    /// With --copy-to: on the same node
+    /// With --copy-to: run the copy on the same node
     #[arg(long)]
     same_node: bool,
-    /// With --copy-to: other images, as name=image
+    /// With --copy-to: images to replace, as name=image
     #[arg(long, value_delimiter = ',')]
     set_image: Vec<String>,
-    /// With --copy-to: containers see each other's processes
+    /// With --copy-to: share the process namespace between the containers
     #[arg(long, num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true", action = clap::ArgAction::Set)]
     share_processes: bool,
     /// With --copy-to: keep the labels
@@ -64,19 +64,19 @@ pub struct DebugArgs {
     /// With --copy-to: run the init containers
     #[arg(long, num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true", action = clap::ArgAction::Set)]
     keep_init_containers: bool,
-    /// The container whose processes are looked at
+    /// Container whose process namespace the debug container joins
     #[arg(long, default_value = "", hide_default_value = true)]
     target: String,
-    /// legacy, general, baseline, netadmin, restricted or sysadmin
+    /// Debugging profile: legacy, general, baseline, netadmin, restricted or sysadmin
     #[arg(long, default_value = "legacy")]
     profile: String,
-    /// A file with parts of a container's spec
+    /// File with a partial container spec for the debug container
     #[arg(long, default_value = "", hide_default_value = true)]
     custom: String,
-    /// NAME=VALUE
+    /// Environment variable as NAME=VALUE
     #[arg(long)]
     env: Vec<String>,
-    /// What stands behind -- are arguments, not a command
+    /// Treat everything after -- as arguments instead of a command
     #[arg(long)]
     arguments_only: bool,
     /// Wait for the container and attach to it
@@ -85,10 +85,10 @@ pub struct DebugArgs {
     /// Keep stdin open
     #[arg(long, short = 'i')]
     stdin: bool,
-    /// With a terminal
+    /// Allocate a terminal
     #[arg(long, short = 't')]
     tty: bool,
-    /// Say less
+    /// Suppress informational messages
     #[arg(long, short = 'q')]
     quiet: bool,
     /// The command of the debug container

@@ -15,40 +15,40 @@ use std::time::Duration;
 pub struct DeleteArgs {
     #[command(flatten)]
     target: TargetFlags,
-    /// In all namespaces
+    /// Include all namespaces
     #[arg(long, short = 'A')]
     all_namespaces: bool,
-    /// Seconds that the object gets to end; -1 leaves it to the object
+    /// Termination grace period in seconds; -1 uses the object's own
     #[arg(long, default_value_t = -1, allow_negative_numbers = true, value_name = "SECONDS")]
     grace_period: i64,
-    /// With --grace-period=0: do not wait for the object's end
+    /// With --grace-period=0: do not wait for the object to terminate
     #[arg(long)]
     force: bool,
-    /// End it as soon as possible (a grace period of 1)
+    /// Terminate as soon as possible (a grace period of 1 second)
     #[arg(long)]
     now: bool,
     /// Wait until the objects are gone
     #[arg(long, num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true", action = clap::ArgAction::Set)]
     wait: bool,
-    /// How long to wait; 0 for as long as the grace period needs
+    /// Time to wait for the deletion; 0 waits as long as the grace period requires
     #[arg(long, value_parser = crate::duration::parse_flag, default_value = "0", value_name = "DURATION")]
     timeout: Duration,
-    /// What happens to what the objects own: background, foreground or orphan
+    /// Deletion policy for dependents: background, foreground or orphan
     #[arg(long, num_args = 0..=1, require_equals = true, default_value = "background", default_missing_value = "background", value_name = "HOW")]
     cascade: String,
-    /// Missing objects are no failure; so it is by default where no object is named
+    /// Do not treat missing objects as an error; the default when no object is named
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     ignore_not_found: Option<bool>,
-    /// Only try it: here (client) or with all of the server's checks (server)
+    /// Dry run mode: client sends no changes; server runs all checks without persisting
     #[arg(long, value_name = "WHERE", num_args = 0..=1, require_equals = true, default_value = "none", default_missing_value = "client")]
     dry_run: DryRun,
-    /// Ask before anything is deleted
+    /// Prompt for confirmation before deleting
     #[arg(long, short = 'i')]
     interactive: bool,
-    /// DELETE this path on the server, as it is
+    /// API path to send a DELETE request to
     #[arg(long, value_name = "PATH", default_value = "", hide_default_value = true)]
     raw: String,
-    /// name prints only what was deleted
+    /// Output format: name prints only the names of the deleted objects
     #[arg(long, short = 'o', default_value = "", hide_default_value = true)]
     output: String,
 }

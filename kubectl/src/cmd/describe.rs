@@ -13,19 +13,19 @@ use serde_json::Value;
 /// Show details of a resource or a group of resources.
 #[derive(clap::Args, Debug)]
 pub struct DescribeArgs {
-    /// TYPE [NAME or its beginning…] or TYPE/NAME…
+    /// TYPE [NAME or name prefix…] or TYPE/NAME…
     resources: Vec<String>,
     #[command(flatten)]
     files: FileFlags,
     #[command(flatten)]
     select: SelectFlags,
-    /// In all namespaces
+    /// Include all namespaces
     #[arg(long, short = 'A')]
     all_namespaces: bool,
-    /// With the events about each object
+    /// Include each object's events
     #[arg(long, num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true", action = clap::ArgAction::Set)]
     show_events: bool,
-    /// Accepted for kubectl's sake
+    /// Ignored; accepted for compatibility with kubectl
     #[arg(long, default_value_t = 500, hide = true)]
     chunk_size: u32,
 }

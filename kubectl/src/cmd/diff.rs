@@ -23,28 +23,28 @@ pub struct DiffArgs {
     files: FileFlags,
     #[command(flatten)]
     validate: ValidateFlag,
-    /// Let the server merge
+    /// Use server-side apply
     #[arg(long)]
     server_side: bool,
-    /// Take over fields that others manage
+    /// Take ownership of fields that other field managers own
     #[arg(long)]
     force_conflicts: bool,
-    /// The name that the changed fields are tracked under
+    /// Name of the field manager that owns the changed fields
     #[arg(long)]
     field_manager: Option<String>,
-    /// With managedFields
+    /// Include managedFields in the diff
     #[arg(long)]
     show_managed_fields: bool,
-    /// Only objects that this selects
+    /// Label selector that filters the objects
     #[arg(long, short = 'l', value_name = "SELECTOR")]
     selector: Option<String>,
-    /// Show too what apply --prune would delete
+    /// Also show what apply --prune would delete
     #[arg(long)]
     prune: bool,
-    /// With --prune: only these kinds, as group/version/Kind (core for the core group)
+    /// With --prune: kinds to prune, as group/version/Kind (core for the core group)
     #[arg(long, value_delimiter = ',')]
     prune_allowlist: Vec<String>,
-    /// How many objects are looked at at once
+    /// Number of objects to process concurrently
     #[arg(long, default_value_t = 1, value_name = "N")]
     concurrency: usize,
 }

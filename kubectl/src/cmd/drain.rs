@@ -13,7 +13,7 @@ use std::time::Duration;
 /// Mark node as (un)schedulable.
 #[derive(clap::Args, Debug)]
 pub struct CordonArgs {
-    /// Nodes
+    /// Names of the nodes
     nodes: Vec<String>,
     #[command(flatten)]
     select: SelectFlags,
@@ -24,38 +24,39 @@ pub struct CordonArgs {
 /// Drain node in preparation for maintenance.
 #[derive(clap::Args, Debug)]
 pub struct DrainArgs {
-    /// Nodes
+    /// Names of the nodes
     nodes: Vec<String>,
     #[command(flatten)]
     select: SelectFlags,
-    /// Also pods that nothing would create again
+    /// Also remove pods that no controller would recreate
     #[arg(long)]
     force: bool,
-    /// Leave pods of daemon sets where they are
+    /// Skip pods that belong to daemon sets
     #[arg(long)]
     ignore_daemonsets: bool,
-    /// Also pods whose emptyDir volumes are lost by it
+    /// Also remove pods with emptyDir volumes, whose data is lost
     #[arg(long)]
     delete_emptydir_data: bool,
-    /// Seconds that each pod gets to end; -1 leaves it to the pod
+    /// Termination grace period of each pod in seconds; -1 uses the pod's own
     #[arg(long, default_value_t = -1, allow_negative_numbers = true)]
     grace_period: i64,
-    /// How long to try; 0 for ever
+    /// Time to keep trying, such as 5m; 0 means no limit
     #[arg(long, value_parser = crate::duration::parse_flag, default_value = "0")]
     timeout: Duration,
-    /// Only pods that this selects
+    /// Label selector of the pods to remove
     #[arg(long)]
     pod_selector: Option<String>,
     /// Delete pods instead of evicting them
     #[arg(long)]
     disable_eviction: bool,
-    /// Don't wait for pods that began to end so many seconds ago; 0 waits for all
+    /// Age in seconds of a pod's deletion timestamp after which the pod is not waited for; 0 waits
+    /// for all pods
     #[arg(long, default_value_t = 0, value_name = "SECONDS")]
     skip_wait_for_delete_timeout: i64,
-    /// Accepted for kubectl's sake: pods are always asked for in pieces
+    /// Ignored; accepted for compatibility with kubectl: pods are always listed in chunks
     #[arg(long, hide = true, default_value_t = 500)]
     chunk_size: u32,
-    /// Only try it
+    /// Dry run mode: report the changes without making them
     #[arg(long, value_name = "WHERE", num_args = 0..=1, require_equals = true, default_value = "none", default_missing_value = "client")]
     dry_run: DryRun,
 }

@@ -25,16 +25,16 @@ pub struct EditArgs {
     files: FileFlags,
     #[command(flatten)]
     select: SelectFlags,
-    /// Edit this subresource
+    /// Subresource to edit
     #[arg(long, value_name = "NAME")]
     subresource: Option<String>,
-    /// Print the patch too
+    /// Also print the patch
     #[arg(long)]
     output_patch: bool,
-    /// Keep the object's configuration on it, so that apply can go on from it
+    /// Store the configuration in the last-applied annotation, for later use by apply
     #[arg(long)]
     save_config: bool,
-    /// End the lines in the editor as Windows does
+    /// Use Windows line endings in the editor
     #[arg(long)]
     windows_line_endings: bool,
     #[command(flatten)]

@@ -13,22 +13,22 @@ use serde_json::Value;
 /// List events.
 #[derive(clap::Args, Debug)]
 pub struct EventsArgs {
-    /// Of all namespaces
+    /// Include all namespaces
     #[arg(long, short = 'A')]
     all_namespaces: bool,
-    /// Accepted for kubectl's sake: all come at once
+    /// Ignored; accepted for compatibility with kubectl: all events are listed in one request
     #[arg(long, hide = true, default_value_t = 500)]
     chunk_size: u32,
-    /// Only about this object, as TYPE/NAME
+    /// Object whose events to list, as TYPE/NAME
     #[arg(long = "for", value_name = "TYPE/NAME")]
     about: Option<String>,
-    /// Only of these types
+    /// Event types to list
     #[arg(long, value_delimiter = ',')]
     types: Vec<String>,
-    /// Go on with new events
+    /// After listing, watch for new events
     #[arg(long, short = 'w')]
     watch: bool,
-    /// No headings
+    /// Omit the column headers
     #[arg(long)]
     no_headers: bool,
     #[command(flatten)]

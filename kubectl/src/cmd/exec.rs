@@ -12,25 +12,25 @@ use crate::stream::{self, Streams};
 pub struct ExecArgs {
     /// POD or TYPE/NAME
     target: Vec<String>,
-    /// The command
+    /// Command to run
     #[arg(last = true)]
     pub command: Vec<String>,
-    /// The container
+    /// Name of the container
     #[arg(long, short = 'c')]
     container: Option<String>,
-    /// Pass stdin on
+    /// Pass stdin to the container
     #[arg(long, short = 'i')]
     pub stdin: bool,
-    /// With a terminal
+    /// Allocate a terminal
     #[arg(long, short = 't')]
     pub tty: bool,
-    /// Print only what the command prints
+    /// Print only the command's output
     #[arg(long, short = 'q')]
     quiet: bool,
-    /// A file with the pod or workload
+    /// File that names the pod or workload
     #[arg(long, short = 'f', value_name = "FILE")]
     filename: Vec<String>,
-    /// How long to wait for the workload's first pod
+    /// Time to wait for the workload's first pod
     #[arg(long, value_parser = crate::duration::parse_flag, default_value = "1m")]
     pod_running_timeout: std::time::Duration,
 }
@@ -40,19 +40,19 @@ pub struct ExecArgs {
 pub struct AttachArgs {
     /// POD or TYPE/NAME
     target: String,
-    /// The container
+    /// Name of the container
     #[arg(long, short = 'c')]
     container: Option<String>,
-    /// Pass stdin on
+    /// Pass stdin to the container
     #[arg(long, short = 'i')]
     stdin: bool,
-    /// With a terminal
+    /// Allocate a terminal
     #[arg(long, short = 't')]
     tty: bool,
-    /// Print only what the process prints
+    /// Print only the process's output
     #[arg(long, short = 'q')]
     quiet: bool,
-    /// How long to wait for the workload's first pod
+    /// Time to wait for the workload's first pod
     #[arg(long, value_parser = crate::duration::parse_flag, default_value = "1m")]
     pod_running_timeout: std::time::Duration,
 }

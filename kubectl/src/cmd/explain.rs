@@ -13,13 +13,13 @@ const WIDTH: usize = 76;
 pub struct ExplainArgs {
     /// TYPE[.FIELD…]
     path: Option<String>,
-    /// All fields of fields, without descriptions
+    /// List all nested fields, without descriptions
     #[arg(long)]
     recursive: bool,
-    /// plaintext or plaintext-openapiv2: both look the same here
+    /// Output format: plaintext or plaintext-openapiv2, which are identical in rkubectl
     #[arg(long, default_value = "plaintext", value_parser = ["plaintext", "plaintext-openapiv2"])]
     output: String,
-    /// Of this version, as group/version
+    /// API version of the resource, as group/version
     #[arg(long)]
     api_version: Option<String>,
 }

@@ -17,46 +17,46 @@ pub struct ExposeArgs {
     resources: Vec<String>,
     #[command(flatten)]
     files: FileFlags,
-    /// The service's name
+    /// Name of the service
     #[arg(long)]
     name: Option<String>,
-    /// The service's port
+    /// Port of the service
     #[arg(long)]
     port: Option<i64>,
-    /// The pods' port, by number or name
+    /// Number or name of the port on the pods
     #[arg(long)]
     target_port: Option<String>,
-    /// TCP, UDP or SCTP
+    /// Protocol: TCP, UDP or SCTP
     #[arg(long, default_value = "TCP")]
     protocol: String,
-    /// ClusterIP, NodePort, LoadBalancer or ExternalName
+    /// Service type: ClusterIP, NodePort, LoadBalancer or ExternalName
     #[arg(long = "type", default_value = "", hide_default_value = true)]
     kind: String,
-    /// The address, or None for a headless service
+    /// Cluster IP, or None for a headless service
     #[arg(long)]
     cluster_ip: Option<String>,
-    /// The pods, as key=value,key=value
+    /// Selector of the pods, as key=value,key=value
     #[arg(long)]
     selector: Option<String>,
-    /// The service's labels, as key=value,key=value
+    /// Labels of the service, as key=value,key=value
     #[arg(long, short = 'l')]
     labels: Option<String>,
-    /// Another address at which it is reached
+    /// Additional external IP of the service
     #[arg(long)]
     external_ip: Option<String>,
-    /// The wanted address of the provider's load balancer
+    /// IP address to request from the load balancer
     #[arg(long)]
     load_balancer_ip: Option<String>,
-    /// None or ClientIP
+    /// Session affinity: None or ClientIP
     #[arg(long)]
     session_affinity: Option<String>,
-    /// JSON that is laid over the object
+    /// JSON patch to apply to the generated object
     #[arg(long)]
     overrides: Option<String>,
-    /// How it is laid over: merge, json or strategic
+    /// Patch type of --overrides: merge, json or strategic
     #[arg(long, default_value = "merge")]
     override_type: String,
-    /// Keep the object's configuration on it, so that apply can go on from it
+    /// Store the configuration in the last-applied annotation, for later use by apply
     #[arg(long)]
     save_config: bool,
     #[command(flatten)]

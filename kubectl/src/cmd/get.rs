@@ -26,7 +26,7 @@ pub struct GetArgs {
     select: SelectFlags,
     #[command(flatten)]
     output: OutputFlags,
-    /// Objects of all namespaces
+    /// Include all namespaces
     #[arg(long, short = 'A')]
     all_namespaces: bool,
     /// After listing, show each change
@@ -35,37 +35,37 @@ pub struct GetArgs {
     /// Show each change, without listing first
     #[arg(long)]
     watch_only: bool,
-    /// Show the kind of each change too
+    /// Also show the event type of each change
     #[arg(long)]
     output_watch_events: bool,
     /// Show all labels in a last column
     #[arg(long)]
     show_labels: bool,
-    /// A column for each of these labels
+    /// Labels to show as columns
     #[arg(long, short = 'L', value_delimiter = ',', value_name = "LABEL")]
     label_columns: Vec<String>,
-    /// Sort by a field, given as a JSONPath
+    /// JSONPath of the field to sort by
     #[arg(long, value_name = "PATH")]
     sort_by: Option<String>,
-    /// No headings
+    /// Omit the column headers
     #[arg(long)]
     no_headers: bool,
-    /// Missing objects are no failure
+    /// Do not treat missing objects as an error
     #[arg(long)]
     ignore_not_found: bool,
-    /// How many objects to ask for at once; 0 for all
+    /// Number of objects per list request; 0 lists all at once
     #[arg(long, default_value_t = 500, value_name = "N")]
     chunk_size: u32,
     /// Show the kind in front of each name
     #[arg(long)]
     show_kind: bool,
-    /// A path on the server to fetch as it is
+    /// API path to fetch and print unmodified
     #[arg(long, value_name = "PATH")]
     raw: Option<String>,
-    /// A subresource to fetch instead
+    /// Subresource to fetch instead of the object
     #[arg(long, value_name = "NAME")]
     subresource: Option<String>,
-    /// Accepted for kubectl's sake: tables always come from the server
+    /// Ignored; accepted for compatibility with kubectl: tables always come from the server
     #[arg(long, hide = true, default_value = "true", num_args = 0..=1, require_equals = true, default_missing_value = "true", action = clap::ArgAction::Set)]
     server_print: bool,
 }

@@ -10,21 +10,24 @@ use std::path::Path;
 /// Build a kustomization target from a directory.
 #[derive(clap::Args, Debug)]
 pub struct KustomizeArgs {
-    /// The folder; this one if it is left out
+    /// Directory with the kustomization; defaults to the current directory
+    #[arg(value_name = "DIR")]
     folder: Option<String>,
-    /// Write the output to this file
+    /// File to write the output to
     #[arg(long, short = 'o', default_value = "", hide_default_value = true)]
     output: String,
-    /// LoadRestrictionsNone lets kustomizations read files outside of their folders
+    /// File access policy; LoadRestrictionsNone lets kustomizations read files outside their
+    /// directories
     #[arg(long, default_value = "LoadRestrictionsRootOnly")]
     load_restrictor: String,
-    /// Accepted for kubectl's sake: Helm charts are not inflated
+    /// Ignored; accepted for compatibility with kubectl: Helm charts are not rendered
     #[arg(long)]
     enable_helm: bool,
-    /// Accepted for kubectl's sake: no plugins are run
+    /// Ignored; accepted for compatibility with kubectl: no plugins are run
     #[arg(long)]
     enable_alpha_plugins: bool,
-    /// Accepted for kubectl's sake: what only plugins and Helm would use
+    /// Ignored; accepted for compatibility with kubectl: only plugins and Helm would use these
+    /// flags
     #[command(flatten)]
     unused: UnusedFlags,
 }
@@ -32,22 +35,31 @@ pub struct KustomizeArgs {
 /// Flags about functions and charts, which this builder does not run.
 #[derive(clap::Args, Debug)]
 struct UnusedFlags {
+    /// Ignored; accepted for compatibility with kubectl
     #[arg(long, hide = true)]
     as_current_user: bool,
+    /// Ignored; accepted for compatibility with kubectl
     #[arg(long, short = 'e', hide = true)]
     env: Vec<String>,
+    /// Ignored; accepted for compatibility with kubectl
     #[arg(long, hide = true)]
     helm_api_versions: Vec<String>,
+    /// Ignored; accepted for compatibility with kubectl
     #[arg(long, hide = true, default_value = "helm")]
     helm_command: String,
+    /// Ignored; accepted for compatibility with kubectl
     #[arg(long, hide = true)]
     helm_debug: bool,
+    /// Ignored; accepted for compatibility with kubectl
     #[arg(long, hide = true)]
     helm_kube_version: Option<String>,
+    /// Ignored; accepted for compatibility with kubectl
     #[arg(long, hide = true)]
     mount: Vec<String>,
+    /// Ignored; accepted for compatibility with kubectl
     #[arg(long, hide = true)]
     network: bool,
+    /// Ignored; accepted for compatibility with kubectl
     #[arg(long, hide = true, default_value = "bridge")]
     network_name: String,
 }

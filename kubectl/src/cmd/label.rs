@@ -31,22 +31,22 @@ struct Common {
     files: FileFlags,
     #[command(flatten)]
     select: SelectFlags,
-    /// All objects of the type
+    /// Select all objects of the type
     #[arg(long)]
     all: bool,
-    /// In all namespaces
+    /// Include all namespaces
     #[arg(long, short = 'A')]
     all_namespaces: bool,
-    /// Replace values that are there
+    /// Replace existing values
     #[arg(long)]
     overwrite: bool,
-    /// Print what is there and change nothing
+    /// Print the current values without changing them
     #[arg(long)]
     list: bool,
-    /// Change only this version of the object
+    /// Resource version that the object must have
     #[arg(long)]
     resource_version: Option<String>,
-    /// Change the given object itself, not the server's
+    /// Modify the given object locally, without contacting the server
     #[arg(long)]
     local: bool,
     #[command(flatten)]

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 pub struct ViewArgs {
     #[command(flatten)]
     target: TargetFlags,
-    /// yaml or json
+    /// Output format: yaml or json
     #[arg(long, short = 'o', default_value = "yaml")]
     output: String,
 }
@@ -23,7 +23,7 @@ pub struct ViewArgs {
 pub struct SetArgs {
     #[command(flatten)]
     files: FileFlags,
-    /// Write it on objects that have none too
+    /// Create the annotation on objects that lack it
     #[arg(long)]
     create_annotation: bool,
     #[command(flatten)]
@@ -38,10 +38,10 @@ pub struct EditArgs {
     files: FileFlags,
     #[command(flatten)]
     change: ChangeFlags,
-    /// Accepted for kubectl's sake: the annotation holds any text
+    /// Ignored; accepted for compatibility with kubectl: the annotation is not validated
     #[arg(long, hide = true, num_args = 0..=1, require_equals = true, default_missing_value = "strict")]
     validate: Option<String>,
-    /// Accepted for kubectl's sake: lines end as they do here
+    /// Ignored; accepted for compatibility with kubectl: the platform's line endings are used
     #[arg(long, hide = true)]
     windows_line_endings: bool,
 }

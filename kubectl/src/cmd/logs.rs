@@ -12,54 +12,54 @@ use std::time::Duration;
 /// Print the logs of a container in a pod.
 #[derive(clap::Args, Debug)]
 pub struct LogsArgs {
-    /// POD or TYPE/NAME, and maybe CONTAINER
+    /// POD or TYPE/NAME, optionally followed by CONTAINER
     args: Vec<String>,
-    /// Go on as more is written
+    /// Stream new log lines
     #[arg(long, short = 'f')]
     follow: bool,
-    /// Of the container's last run
+    /// Print the log of the container's previous instance
     #[arg(long, short = 'p')]
     previous: bool,
-    /// The container
+    /// Name of the container
     #[arg(long, short = 'c')]
     container: Option<String>,
-    /// Of all containers
+    /// Print the logs of all containers
     #[arg(long)]
     all_containers: bool,
-    /// Of all pods that the resource selects
+    /// Print the logs of all pods that the resource selects
     #[arg(long)]
     all_pods: bool,
-    /// Of all pods that this selects
+    /// Label selector of the pods
     #[arg(long, short = 'l')]
     selector: Option<String>,
-    /// Only the last lines; -1 for all
+    /// Number of most recent lines to print; -1 prints all
     #[arg(long, allow_negative_numbers = true)]
     tail: Option<i64>,
-    /// Only what is newer than this (5s, 2m, 3h)
+    /// Maximum age of the lines to print, such as 5s, 2m or 3h
     #[arg(long, value_parser = crate::duration::parse_flag)]
     since: Option<Duration>,
-    /// Only what is newer than this time (RFC 3339)
+    /// Time of the oldest line to print, in RFC 3339 format
     #[arg(long)]
     since_time: Option<String>,
-    /// With the time of each line
+    /// Prefix each line with its timestamp
     #[arg(long)]
     timestamps: bool,
-    /// With pod and container before each line
+    /// Prefix each line with the pod and container name
     #[arg(long)]
     prefix: bool,
-    /// At most so many bytes
+    /// Maximum number of bytes to print
     #[arg(long)]
     limit_bytes: Option<i64>,
-    /// How many logs may be followed at once
+    /// Maximum number of logs to follow concurrently
     #[arg(long, default_value_t = 5)]
     max_log_requests: usize,
-    /// A log that can't be read does not end the others
+    /// Continue with the other logs if one cannot be read
     #[arg(long)]
     ignore_errors: bool,
     /// Do not check the certificate of the kubelet
     #[arg(long)]
     insecure_skip_tls_verify_backend: bool,
-    /// How long to wait for the workload's first pod
+    /// Time to wait for the workload's first pod
     #[arg(long, value_parser = crate::duration::parse_flag, default_value = "20s")]
     pod_running_timeout: std::time::Duration,
 }

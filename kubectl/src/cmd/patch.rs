@@ -19,16 +19,16 @@ pub struct PatchArgs {
     /// The patch, as JSON or YAML
     #[arg(long, short = 'p', allow_hyphen_values = true)]
     patch: Option<String>,
-    /// A file with the patch
+    /// File that contains the patch
     #[arg(long, value_name = "FILE")]
     patch_file: Option<String>,
-    /// strategic, merge or json
+    /// Patch type: strategic, merge or json
     #[arg(long = "type", default_value = "strategic", value_name = "TYPE")]
     kind: String,
-    /// Patch this subresource
+    /// Subresource to patch
     #[arg(long, value_name = "NAME")]
     subresource: Option<String>,
-    /// Work on the files alone, without the server
+    /// Modify the objects in the files locally, without contacting the server
     #[arg(long)]
     local: bool,
     #[command(flatten)]

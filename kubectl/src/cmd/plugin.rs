@@ -21,7 +21,7 @@ pub struct PluginArgs {
 enum Sub {
     /// List all visible plugin executables on a user's PATH
     List {
-        /// Only the names of the files
+        /// Print only the file names
         #[arg(long)]
         name_only: bool,
     },

@@ -23,12 +23,12 @@ const ERROR_GRACE: Duration = Duration::from_millis(200);
 /// Forward one or more local ports to a pod.
 #[derive(clap::Args, Debug)]
 pub struct PortForwardArgs {
-    /// POD or TYPE/NAME, then [LOCAL:]REMOTE… (an empty LOCAL takes any free port)
+    /// POD or TYPE/NAME, then [LOCAL:]REMOTE… (an empty LOCAL selects a free port)
     args: Vec<String>,
     /// The local addresses to listen on
     #[arg(long, value_delimiter = ',', default_value = "localhost")]
     address: Vec<String>,
-    /// How long to wait for the workload's first pod
+    /// Time to wait for the workload's first pod
     #[arg(long, value_parser = crate::duration::parse_flag, default_value = "1m")]
     pod_running_timeout: Duration,
 }

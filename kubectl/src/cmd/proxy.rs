@@ -22,43 +22,43 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Run a proxy to the Kubernetes API server.
 #[derive(clap::Args, Debug)]
 pub struct ProxyArgs {
-    /// The port; 0 for any that is free
+    /// Port to listen on; 0 selects a free port
     #[arg(long, short = 'p', default_value_t = 8001)]
     port: u16,
-    /// The address
+    /// IP address to listen on
     #[arg(long, default_value = "127.0.0.1")]
     address: String,
-    /// A socket's file instead
+    /// Unix socket to listen on instead of a port
     #[arg(long, short = 'u', default_value = "", hide_default_value = true)]
     unix_socket: String,
-    /// The prefix of the API's paths
+    /// Path prefix under which the API is served
     #[arg(long, default_value = "/")]
     api_prefix: String,
-    /// A folder to serve files from
+    /// Directory of static files to serve
     #[arg(long, short = 'w', default_value = "", hide_default_value = true)]
     www: String,
-    /// The prefix of these files
+    /// Path prefix under which the static files are served
     #[arg(long, short = 'P', default_value = "/static/")]
     www_prefix: String,
-    /// Patterns of hosts that are let in
+    /// Regular expressions for the hosts to accept
     #[arg(long, default_value = r"^localhost$,^127\.0\.0\.1$,^\[::1\]$")]
     accept_hosts: String,
-    /// Patterns of paths that are let in
+    /// Regular expressions for the paths to accept
     #[arg(long, default_value = "^.*")]
     accept_paths: String,
-    /// Patterns of paths that are refused all the same
+    /// Regular expressions for the paths to reject, even if --accept-paths matches
     #[arg(long, default_value = "^/api/.*/pods/.*/exec,^/api/.*/pods/.*/attach")]
     reject_paths: String,
-    /// Patterns of methods that are refused
+    /// Regular expressions for the HTTP methods to reject
     #[arg(long, default_value = "^$")]
     reject_methods: String,
-    /// Refuse nothing
+    /// Accept all requests, ignoring the accept and reject patterns
     #[arg(long)]
     disable_filter: bool,
-    /// Accepted for kubectl's sake
+    /// Ignored; accepted for compatibility with kubectl
     #[arg(long, hide = true, default_value = "0s")]
     keepalive: String,
-    /// Put the path of the kubeconfig's server in front
+    /// Prepend the path of the kubeconfig's server URL to each request
     #[arg(long)]
     append_server_path: bool,
 }

@@ -30,25 +30,25 @@ const ALLOWED: [(&str, &str, &str); 16] = [
 
 #[derive(clap::Args, Debug)]
 pub struct PruneFlags {
-    /// Delete what was applied before and is not in the files
+    /// Delete previously applied objects that are not in the files
     #[arg(long)]
     pub prune: bool,
-    /// With --prune: without a selector
+    /// With --prune: consider all objects instead of using a selector
     #[arg(long)]
     pub all: bool,
-    /// With --prune: only these kinds, as group/version/Kind (core for the core group)
+    /// With --prune: kinds to prune, as group/version/Kind (core for the core group)
     #[arg(long, value_delimiter = ',')]
     pub prune_allowlist: Vec<String>,
-    /// What happens to what the pruned objects own: background, foreground or orphan
+    /// Deletion policy for dependents of pruned objects: background, foreground or orphan
     #[arg(long, num_args = 0..=1, require_equals = true, default_value = "background", default_missing_value = "background")]
     pub cascade: String,
-    /// Seconds that a pruned object gets to end; -1 leaves it to the object
+    /// Termination grace period of pruned objects in seconds; -1 uses the object's own
     #[arg(long, default_value_t = -1, allow_negative_numbers = true)]
     pub grace_period: i64,
     /// Wait until pruned objects are gone
     #[arg(long, num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true", action = clap::ArgAction::Set)]
     pub wait: bool,
-    /// How long to wait for an object's end; 0 for as long as it takes
+    /// Time to wait for an object's deletion; 0 means no limit
     #[arg(long, value_parser = crate::duration::parse_flag, default_value = "0")]
     pub timeout: std::time::Duration,
 }

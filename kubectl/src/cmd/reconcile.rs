@@ -12,10 +12,10 @@ use serde_json::{Value, json};
 pub struct ReconcileArgs {
     #[command(flatten)]
     files: FileFlags,
-    /// Take away permissions that the manifest doesn't have
+    /// Remove permissions that are not in the manifest
     #[arg(long)]
     remove_extra_permissions: bool,
-    /// Take away subjects that the manifest doesn't have
+    /// Remove subjects that are not in the manifest
     #[arg(long)]
     remove_extra_subjects: bool,
     #[command(flatten)]

@@ -20,28 +20,28 @@ pub struct ReplaceArgs {
     change: ChangeFlags,
     #[command(flatten)]
     validate: ValidateFlag,
-    /// Delete and create again
+    /// Delete and recreate the object
     #[arg(long)]
     force: bool,
-    /// Seconds that the object gets to end, with --force
+    /// With --force: termination grace period in seconds
     #[arg(long, default_value_t = -1, allow_negative_numbers = true)]
     grace_period: i64,
-    /// How long to wait for its end, with --force; 0 for five minutes
+    /// With --force: time to wait for the deletion; 0 means five minutes
     #[arg(long, value_parser = crate::duration::parse_flag, default_value = "0")]
     timeout: Duration,
-    /// Accepted for kubectl's sake: with --force the end is always waited for
+    /// Ignored; accepted for compatibility with kubectl: --force always waits for the deletion
     #[arg(long, hide = true, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     wait: Option<bool>,
-    /// Keep the manifest on the object, so that apply can go on from it
+    /// Store the manifest in the last-applied annotation, for later use by apply
     #[arg(long)]
     save_config: bool,
-    /// PUT the file to this path on the server, as it is
+    /// API path to PUT the file to, unmodified
     #[arg(long, value_name = "PATH", default_value = "", hide_default_value = true)]
     raw: String,
-    /// With --force: what happens to what the object owns: background, foreground or orphan
+    /// With --force: deletion policy for dependents: background, foreground or orphan
     #[arg(long, num_args = 0..=1, require_equals = true, default_value = "background", default_missing_value = "background")]
     cascade: String,
-    /// Replace this subresource
+    /// Subresource to replace
     #[arg(long, value_name = "NAME")]
     subresource: Option<String>,
 }

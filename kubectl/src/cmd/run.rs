@@ -15,12 +15,12 @@ use std::time::Duration;
 /// Run a particular image on the cluster.
 #[derive(clap::Args, Debug)]
 pub struct RunArgs {
-    /// The pod's name
+    /// Name of the pod
     name: String,
-    /// The image
+    /// Container image
     #[arg(long, required = true)]
     image: String,
-    /// NAME=VALUE; may be repeated
+    /// Environment variable as NAME=VALUE; may be repeated
     #[arg(long)]
     env: Vec<String>,
     /// Labels, as key=value,key=value
@@ -29,52 +29,52 @@ pub struct RunArgs {
     /// Annotations, as key=value; may be repeated
     #[arg(long)]
     annotations: Vec<String>,
-    /// A port that the container listens on
+    /// Port that the container listens on
     #[arg(long)]
     port: Option<i32>,
-    /// Always, OnFailure or Never
+    /// Restart policy: Always, OnFailure or Never
     #[arg(long, default_value = "Always")]
     restart: String,
-    /// Always, IfNotPresent or Never
+    /// Image pull policy: Always, IfNotPresent or Never
     #[arg(long)]
     image_pull_policy: Option<String>,
-    /// The arguments replace the image's command, not its arguments
+    /// Use the arguments as the container's command instead of as its arguments
     #[arg(long)]
     command: bool,
     /// Attach to the container
     #[arg(long)]
     attach: bool,
-    /// Pass stdin on
+    /// Pass stdin to the container
     #[arg(long, short = 'i')]
     stdin: bool,
-    /// With a terminal
+    /// Allocate a terminal
     #[arg(long, short = 't')]
     tty: bool,
-    /// Delete the pod when it has ended
+    /// Delete the pod after it exits
     #[arg(long)]
     rm: bool,
-    /// Print only what the container prints
+    /// Print only the container's output
     #[arg(long, short = 'q')]
     quiet: bool,
-    /// Run as privileged container
+    /// Run the container in privileged mode
     #[arg(long)]
     privileged: bool,
-    /// How long to wait for the container to run when attaching
+    /// Time to wait for the container to run when attaching
     #[arg(long, value_parser = crate::duration::parse_flag, default_value = "60s")]
     pod_running_timeout: Duration,
-    /// JSON that is laid over the object
+    /// JSON patch to apply to the generated object
     #[arg(long)]
     overrides: Option<String>,
-    /// How it is laid over: merge, json or strategic
+    /// Patch type of --overrides: merge, json or strategic
     #[arg(long, default_value = "merge")]
     override_type: String,
-    /// Make a service for the pod's port too
+    /// Also create a service for the pod's port
     #[arg(long)]
     expose: bool,
-    /// Leave stdin open after the first client has gone
+    /// Leave stdin open after the first client detaches
     #[arg(long)]
     leave_stdin_open: bool,
-    /// Keep the object's configuration on it, so that apply can go on from it
+    /// Store the configuration in the last-applied annotation, for later use by apply
     #[arg(long)]
     save_config: bool,
     #[command(flatten)]
@@ -86,17 +86,22 @@ pub struct RunArgs {
     args: Vec<String>,
 }
 
-/// Accepted for kubectl's sake: with --rm the pod is deleted as it wishes, and not waited for.
+/// Ignored: `--rm` deletes the pod with its own grace period and does not wait for the deletion.
 #[derive(clap::Args, Debug)]
 struct RemovalFlags {
+    /// Ignored; accepted for compatibility with kubectl
     #[arg(long, hide = true, num_args = 0..=1, require_equals = true, default_missing_value = "background")]
     cascade: Option<String>,
+    /// Ignored; accepted for compatibility with kubectl
     #[arg(long, hide = true)]
     force: bool,
+    /// Ignored; accepted for compatibility with kubectl
     #[arg(long, hide = true, allow_negative_numbers = true)]
     grace_period: Option<i64>,
+    /// Ignored; accepted for compatibility with kubectl
     #[arg(long, hide = true, value_parser = crate::duration::parse_flag)]
     timeout: Option<Duration>,
+    /// Ignored; accepted for compatibility with kubectl
     #[arg(long, hide = true, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     wait: Option<bool>,
 }

@@ -13,16 +13,16 @@ use std::time::Duration;
 pub struct ScaleArgs {
     #[command(flatten)]
     target: TargetFlags,
-    /// The new size
+    /// New number of replicas
     #[arg(long, required = true, allow_negative_numbers = true)]
     replicas: i64,
-    /// Only if this is the size now
+    /// Number of replicas that the object must currently have
     #[arg(long, allow_negative_numbers = true)]
     current_replicas: Option<i64>,
-    /// Only this version of the object
+    /// Resource version that the object must have
     #[arg(long)]
     resource_version: Option<String>,
-    /// How long to wait for the new size; 0 does not wait
+    /// Time to wait for the new number of replicas; 0 does not wait
     #[arg(long, value_parser = crate::duration::parse_flag, default_value = "0")]
     timeout: Duration,
     #[command(flatten)]

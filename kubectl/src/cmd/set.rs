@@ -32,10 +32,10 @@ enum OfContainers {
     Env {
         #[command(flatten)]
         common: Common,
-        /// Only these containers (* for all)
+        /// Containers to change; * selects all
         #[arg(long, short = 'c', default_value = "*")]
         containers: String,
-        /// Print the variables and change nothing
+        /// Print the variables without changing them
         #[arg(long)]
         list: bool,
         #[command(flatten)]
@@ -45,13 +45,13 @@ enum OfContainers {
     Resources {
         #[command(flatten)]
         common: Common,
-        /// Only these containers (* for all)
+        /// Containers to change; * selects all
         #[arg(long, short = 'c', default_value = "*")]
         containers: String,
-        /// cpu=200m,memory=512Mi
+        /// Resource limits, such as cpu=200m,memory=512Mi
         #[arg(long)]
         limits: Option<String>,
-        /// cpu=100m,memory=256Mi
+        /// Resource requests, such as cpu=100m,memory=256Mi
         #[arg(long)]
         requests: Option<String>,
     },

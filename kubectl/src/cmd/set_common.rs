@@ -17,10 +17,10 @@ pub struct Common {
     pub files: FileFlags,
     #[command(flatten)]
     pub select: SelectFlags,
-    /// All objects of the type
+    /// Select all objects of the type
     #[arg(long)]
     pub all: bool,
-    /// Work on the files alone, without the server
+    /// Modify the objects in the files locally, without contacting the server
     #[arg(long)]
     pub local: bool,
     #[command(flatten)]

@@ -11,22 +11,22 @@ use serde_json::{Value, json};
 /// Where variables come from besides the command line.
 #[derive(clap::Args, Debug, Default)]
 pub struct EnvSource {
-    /// configmap/NAME or secret/NAME
+    /// Source of the variables: configmap/NAME or secret/NAME
     #[arg(long, default_value = "", hide_default_value = true)]
     pub from: String,
-    /// Only these keys of it
+    /// With --from: keys to import
     #[arg(long, value_delimiter = ',')]
     keys: Vec<String>,
-    /// Put in front of each name
+    /// Prefix for the variable names
     #[arg(long, default_value = "", hide_default_value = true)]
     prefix: String,
-    /// NAME=VALUE
+    /// Environment variable as NAME=VALUE
     #[arg(long, short = 'e')]
     pub env: Vec<String>,
-    /// Change what is there already
+    /// Replace existing variables
     #[arg(long, num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true", action = clap::ArgAction::Set)]
     pub overwrite: bool,
-    /// With --list: look up what references say
+    /// With --list: resolve references to their values
     #[arg(long)]
     pub resolve: bool,
 }

@@ -13,13 +13,13 @@ use serde_json::Value;
 pub struct SubjectArgs {
     #[command(flatten)]
     common: Common,
-    /// To these users
+    /// Users to bind
     #[arg(long, value_delimiter = ',')]
     user: Vec<String>,
-    /// To these groups
+    /// Groups to bind
     #[arg(long, value_delimiter = ',')]
     group: Vec<String>,
-    /// To these service accounts, as namespace:name
+    /// Service accounts to bind, as namespace:name
     #[arg(long, value_delimiter = ',')]
     serviceaccount: Vec<String>,
 }
@@ -28,7 +28,7 @@ pub struct SubjectArgs {
 pub struct SelectorArgs {
     #[command(flatten)]
     common: Common,
-    /// Only this version of the object
+    /// Resource version that the object must have
     #[arg(long, default_value = "", hide_default_value = true)]
     resource_version: String,
 }

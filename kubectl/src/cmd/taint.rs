@@ -15,10 +15,10 @@ pub struct TaintArgs {
     args: Vec<String>,
     #[command(flatten)]
     select: SelectFlags,
-    /// All nodes
+    /// Select all nodes
     #[arg(long)]
     all: bool,
-    /// Replace taints that are there
+    /// Replace existing taints
     #[arg(long)]
     overwrite: bool,
     #[command(flatten)]

@@ -37,42 +37,44 @@ struct Common {
     /// Label selector
     #[arg(long, short = 'l', default_value = "", hide_default_value = true)]
     selector: String,
-    /// cpu or memory
+    /// Sort key: cpu or memory
     #[arg(long, default_value = "", hide_default_value = true)]
     sort_by: String,
-    /// No headings
+    /// Omit the column headers
     #[arg(long)]
     no_headers: bool,
-    /// Accepted for kubectl's sake: JSON is what is spoken
+    /// Ignored; accepted for compatibility with kubectl: rkubectl always uses JSON
     #[arg(long, hide = true, num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true", action = clap::ArgAction::Set)]
     use_protocol_buffers: bool,
 }
 
 #[derive(clap::Args, Debug)]
 struct NodeArgs {
+    /// Name of the node; defaults to all
     name: Option<String>,
     #[command(flatten)]
     common: Common,
-    /// Shares of the capacity instead of what pods may use
+    /// Show percentages of the node's capacity instead of its allocatable resources
     #[arg(long)]
     show_capacity: bool,
 }
 
 #[derive(clap::Args, Debug)]
 struct PodArgs {
+    /// Name of the pod; defaults to all
     name: Option<String>,
     #[command(flatten)]
     common: Common,
-    /// Of all namespaces
+    /// Include all namespaces
     #[arg(long, short = 'A')]
     all_namespaces: bool,
-    /// A line for each container
+    /// Print one line per container
     #[arg(long)]
     containers: bool,
     /// Field selector
     #[arg(long, default_value = "", hide_default_value = true)]
     field_selector: String,
-    /// The sum below
+    /// Print the totals in a last line
     #[arg(long)]
     sum: bool,
 }

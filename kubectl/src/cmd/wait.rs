@@ -16,16 +16,17 @@ use std::time::Duration;
 pub struct WaitArgs {
     #[command(flatten)]
     target: TargetFlags,
-    /// In all namespaces
+    /// Include all namespaces
     #[arg(long, short = 'A')]
     all_namespaces: bool,
-    /// delete, create, condition=NAME[=VALUE] or jsonpath='{PATH}'[=VALUE]
+    /// Condition to wait for: delete, create, condition=NAME[=VALUE] or jsonpath='{PATH}'[=VALUE]
     #[arg(long = "for", default_value = "", hide_default_value = true, value_name = "WHAT")]
     condition: String,
-    /// How long to wait for each object; negative for a week
+    /// Time to wait for each object; a negative value means one week
     #[arg(long, default_value = "30s", allow_hyphen_values = true, value_name = "DURATION")]
     timeout: String,
-    /// Accepted for kubectl's sake: what is waited for is at the server
+    /// Ignored; accepted for compatibility with kubectl: conditions are always checked on the
+    /// server
     #[arg(long, hide = true)]
     local: bool,
     #[command(flatten)]

@@ -16,7 +16,7 @@ pub struct OutputFlags {
     /// The template for -o=go-template, or its file for -o=go-template-file
     #[arg(long, value_name = "TEMPLATE", default_value = "", hide_default_value = true)]
     pub template: String,
-    /// A key that is missing is no failure in a template
+    /// Ignore missing keys in templates
     #[arg(long, num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true", action = clap::ArgAction::Set, hide_default_value = true)]
     pub allow_missing_template_keys: bool,
     /// Keep the managedFields when printing json or yaml

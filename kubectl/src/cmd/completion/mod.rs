@@ -21,14 +21,14 @@ const NO_FILES: u8 = 4;
 
 /// Output shell completion code.
 #[derive(clap::Args, Debug)]
-#[command(after_help = "For this session, or in the shell's start-up file:
+#[command(after_help = "Run one of these, or add it to the shell's startup file:
   bash  source <(rkubectl completion bash)
   zsh   source <(rkubectl completion zsh)    # after compinit
   fish  rkubectl completion fish | source
 
-For an alias k in bash: complete -F _rkubectl k")]
+To complete an alias k in bash: complete -F _rkubectl k")]
 pub struct CompletionArgs {
-    /// bash, zsh or fish
+    /// Shell to print the script for: bash, zsh or fish
     shell: Option<String>,
 }
 

@@ -8,17 +8,18 @@ use serde_json::{Value, json};
 
 #[derive(clap::Args, Debug)]
 pub struct DeploymentArgs {
+    /// Name of the object to create
     name: String,
-    /// The image of a container; may be repeated
+    /// Container image; may be repeated, once per container
     #[arg(long, required = true, value_delimiter = ',')]
     image: Vec<String>,
-    /// How many pods
+    /// Number of replicas
     #[arg(long, short = 'r', default_value_t = 1)]
     replicas: i32,
-    /// A port that the container listens on
+    /// Port that the container listens on
     #[arg(long)]
     port: Option<i32>,
-    /// The command of the container
+    /// Command to run in the container
     #[arg(last = true)]
     command: Vec<String>,
     #[command(flatten)]
@@ -27,14 +28,15 @@ pub struct DeploymentArgs {
 
 #[derive(clap::Args, Debug)]
 pub struct JobArgs {
+    /// Name of the object to create
     name: String,
-    /// The image of the container
+    /// Container image
     #[arg(long, default_value = "", hide_default_value = true)]
     image: String,
-    /// The job or cron job to make it from, as cronjob/NAME
+    /// Job or cron job to create the job from, such as cronjob/NAME
     #[arg(long, default_value = "", hide_default_value = true)]
     from: String,
-    /// The command of the container
+    /// Command to run in the container
     #[arg(last = true)]
     command: Vec<String>,
     #[command(flatten)]
@@ -43,17 +45,18 @@ pub struct JobArgs {
 
 #[derive(clap::Args, Debug)]
 pub struct CronJobArgs {
+    /// Name of the object to create
     name: String,
-    /// The image of the container
+    /// Container image
     #[arg(long, required = true)]
     image: String,
-    /// When it runs, in cron's form
+    /// Schedule in cron syntax
     #[arg(long, required = true)]
     schedule: String,
-    /// OnFailure or Never
+    /// Restart policy: OnFailure or Never
     #[arg(long, default_value = "", hide_default_value = true)]
     restart: String,
-    /// The command of the container
+    /// Command to run in the container
     #[arg(last = true)]
     command: Vec<String>,
     #[command(flatten)]

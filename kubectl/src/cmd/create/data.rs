@@ -25,25 +25,29 @@ pub fn hashed(mut object: Value, wished: bool) -> Value {
 
 #[derive(clap::Args, Debug, Default)]
 pub struct DataFlags {
-    /// key=value
+    /// Entry as key=value
     #[arg(long, value_name = "KEY=VALUE")]
     from_literal: Vec<String>,
-    /// A file, key=file, or a folder whose files are taken
+    /// File, key=file, or directory whose files become entries
     #[arg(long, value_name = "[KEY=]PATH")]
     from_file: Vec<String>,
-    /// A file of key=value lines
+    /// File with one key=value entry per line
     #[arg(long, value_name = "PATH")]
     from_env_file: Vec<String>,
 }
 
 #[derive(clap::Subcommand, Debug)]
 pub enum Secret {
-    /// From files, folders or literals
+    /// Create a secret from files, directories or literal values
+    #[command(after_help = "Examples:
+  # Store the contents of a file under the key password
+  rkubectl create secret generic db --from-file=password=./password.txt")]
     Generic {
+        /// Name of the object to create
         name: String,
         #[command(flatten)]
         data: DataFlags,
-        /// The secret's type; the server's default is Opaque
+        /// Type of the secret; the server defaults to Opaque
         #[arg(long = "type", default_value = "", hide_default_value = true)]
         kind: String,
         /// Append a hash of the contents to the name
@@ -52,22 +56,26 @@ pub enum Secret {
         #[command(flatten)]
         flags: MakeFlags,
     },
-    /// Credentials of a registry
+    /// Create a secret with the credentials of an image registry
+    #[command(after_help = "Examples:
+  # Store the credentials of a Docker login
+  rkubectl create secret docker-registry pull --from-file=.dockerconfigjson=config.json")]
     DockerRegistry {
+        /// Name of the object to create
         name: String,
-        /// The registry
+        /// Address of the registry
         #[arg(long, default_value = "https://index.docker.io/v1/")]
         docker_server: String,
-        /// The user
+        /// Username for the registry
         #[arg(long, default_value = "", hide_default_value = true)]
         docker_username: String,
-        /// The password
+        /// Password for the registry
         #[arg(long, default_value = "", hide_default_value = true)]
         docker_password: String,
-        /// The user's mail address
+        /// Email address of the user
         #[arg(long, default_value = "", hide_default_value = true)]
         docker_email: String,
-        /// A Docker configuration file instead
+        /// Docker configuration file to read the credentials from instead
         #[arg(long, value_name = "[KEY=]PATH")]
         from_file: Vec<String>,
         /// Append a hash of the contents to the name
@@ -76,13 +84,17 @@ pub enum Secret {
         #[command(flatten)]
         flags: MakeFlags,
     },
-    /// A key pair
+    /// Create a TLS secret from a certificate and its private key
+    #[command(after_help = "Examples:
+  # Store a certificate for an ingress
+  rkubectl create secret tls shop --cert=shop.crt --key=shop.key")]
     Tls {
+        /// Name of the object to create
         name: String,
-        /// The certificate's file, PEM
+        /// PEM file with the certificate
         #[arg(long, required = true)]
         cert: String,
-        /// The key's file, PEM
+        /// PEM file with the private key
         #[arg(long, required = true)]
         key: String,
         /// Append a hash of the contents to the name

@@ -15,7 +15,7 @@ pub struct MakeFlags {
     pub change: ChangeFlags,
     #[command(flatten)]
     pub validate: ValidateFlag,
-    /// Keep the object's configuration on it, so that apply can go on from it
+    /// Store the configuration in the last-applied annotation, for later use by apply
     #[arg(long)]
     pub save_config: bool,
 }

@@ -30,19 +30,19 @@ pub struct CreateArgs {
     change: ChangeFlags,
     #[command(flatten)]
     validate: ValidateFlag,
-    /// Keep the manifest on the object, so that apply can go on from it
+    /// Store the manifest in the last-applied annotation, for later use by apply
     #[arg(long)]
     save_config: bool,
     /// Open each object in an editor before it is created
     #[arg(long)]
     edit: bool,
-    /// With --edit: end the lines as Windows does
+    /// With --edit: use Windows line endings
     #[arg(long)]
     windows_line_endings: bool,
-    /// Only objects that this selects
+    /// Label selector that filters the objects
     #[arg(long, short = 'l', value_name = "SELECTOR")]
     selector: Option<String>,
-    /// POST the file to this path on the server, as it is
+    /// API path to POST the file to, unmodified
     #[arg(long, value_name = "PATH", default_value = "", hide_default_value = true)]
     raw: String,
 }
@@ -50,12 +50,22 @@ pub struct CreateArgs {
 #[derive(clap::Subcommand, Debug)]
 enum Kind {
     /// Create a cluster role
+    #[command(after_help = "Examples:
+  # Allow reading nodes
+  rkubectl create clusterrole node-viewer --verb=get,list --resource=nodes")]
     Clusterrole(rbac::ClusterRoleArgs),
     /// Create a cluster role binding for a particular cluster role
+    #[command(after_help = "Examples:
+  # Give a group read access to all namespaces
+  rkubectl create clusterrolebinding auditors --clusterrole=view --group=audit")]
     Clusterrolebinding(rbac::BindingArgs),
     /// Create a config map from a local file, directory or literal value
     #[command(alias = "cm")]
+    #[command(after_help = "Examples:
+  # Store a file and a value
+  rkubectl create configmap settings --from-file=app.toml --from-literal=mode=fast")]
     Configmap {
+        /// Name of the object to create
         name: String,
         #[command(flatten)]
         data: DataFlags,
@@ -67,34 +77,65 @@ enum Kind {
     },
     /// Create a cron job with the specified name
     #[command(alias = "cj")]
+    #[command(after_help = "Examples:
+  # Run a job every day at 03:00
+  rkubectl create cronjob report --image=report:1 --schedule='0 3 * * *'")]
     Cronjob(batch::CronJobArgs),
     /// Create a deployment with the specified name
     #[command(alias = "deploy")]
+    #[command(after_help = "Examples:
+  # Run three replicas of an image
+  rkubectl create deployment web --image=web:1 --replicas=3 --port=8080")]
     Deployment(batch::DeploymentArgs),
     /// Create an ingress with the specified name
     #[command(alias = "ing")]
+    #[command(after_help = "Examples:
+  # Route all paths of a host to a service
+  rkubectl create ingress web --rule='shop.example.com/*=web:80'")]
     Ingress(network::IngressArgs),
     /// Create a job with the specified name
+    #[command(after_help = "Examples:
+  # Run a cron job now
+  rkubectl create job report-now --from=cronjob/report")]
     Job(batch::JobArgs),
     /// Create a namespace with the specified name
     #[command(alias = "ns")]
+    #[command(after_help = "Examples:
+  # Create the namespace shop
+  rkubectl create namespace shop")]
     Namespace {
+        /// Name of the object to create
         name: String,
         #[command(flatten)]
         flags: MakeFlags,
     },
     /// Create a pod disruption budget with the specified name
     #[command(alias = "pdb")]
+    #[command(after_help = "Examples:
+  # Keep two pods available during drains
+  rkubectl create poddisruptionbudget web --selector=app=web --min-available=2")]
     Poddisruptionbudget(policy::BudgetArgs),
     /// Create a priority class with the specified name
     #[command(alias = "pc")]
+    #[command(after_help = "Examples:
+  # Create a class that outranks pods without one
+  rkubectl create priorityclass urgent --value=1000")]
     Priorityclass(policy::PriorityClassArgs),
     /// Create a quota with the specified name
     #[command(alias = "resourcequota")]
+    #[command(after_help = "Examples:
+  # Limit the pods and memory of a namespace
+  rkubectl create quota limits -n shop --hard=pods=20,requests.memory=8Gi")]
     Quota(policy::QuotaArgs),
     /// Create a role with single rule
+    #[command(after_help = "Examples:
+  # Allow reading pods and their logs
+  rkubectl create role log-viewer --verb=get,list --resource=pods,pods/log")]
     Role(rbac::RoleArgs),
     /// Create a role binding for a particular role or cluster role
+    #[command(after_help = "Examples:
+  # Let a user edit one namespace
+  rkubectl create rolebinding editors -n shop --clusterrole=edit --user=alice")]
     Rolebinding(rbac::RoleBindingArgs),
     /// Create a secret using a specified subcommand
     #[command(subcommand)]
@@ -104,12 +145,19 @@ enum Kind {
     Service(network::Service),
     /// Create a service account with the specified name
     #[command(alias = "sa")]
+    #[command(after_help = "Examples:
+  # Create the service account deployer
+  rkubectl create serviceaccount deployer")]
     Serviceaccount {
+        /// Name of the object to create
         name: String,
         #[command(flatten)]
         flags: MakeFlags,
     },
     /// Request a service account token
+    #[command(after_help = "Examples:
+  # Print a token that is valid for one hour
+  rkubectl create token deployer --duration=1h")]
     Token(rbac::TokenArgs),
 }
 

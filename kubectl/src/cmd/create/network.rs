@@ -8,32 +8,44 @@ use serde_json::{Value, json};
 
 #[derive(clap::Subcommand, Debug)]
 pub enum Service {
-    /// With an address in the cluster
+    /// Create a ClusterIP service, reachable inside the cluster
+    #[command(after_help = "Examples:
+  # Forward port 80 to port 8080 of the pods labeled app=web
+  rkubectl create service clusterip web --tcp=80:8080")]
     Clusterip {
         #[command(flatten)]
         service: ServiceArgs,
-        /// The address, or None for a headless service
+        /// Cluster IP, or None for a headless service
         #[arg(long)]
         clusterip: Option<String>,
     },
-    /// With a port on each node
+    /// Create a NodePort service, reachable on a port of every node
+    #[command(after_help = "Examples:
+  # Open port 30080 on every node
+  rkubectl create service nodeport web --tcp=80:8080 --node-port=30080")]
     Nodeport {
         #[command(flatten)]
         service: ServiceArgs,
-        /// The port on the nodes
+        /// Port to open on every node
         #[arg(long)]
         node_port: Option<i32>,
     },
-    /// With an address of the provider's
+    /// Create a LoadBalancer service, reachable at an external address
+    #[command(after_help = "Examples:
+  # Serve the pods labeled app=web on external port 8000
+  rkubectl create service loadbalancer web --tcp=8000:8080")]
     Loadbalancer {
         #[command(flatten)]
         service: ServiceArgs,
     },
-    /// Another name for a name in DNS
+    /// Create an ExternalName service, an alias for a DNS name
+    #[command(after_help = "Examples:
+  # Make the name db resolve to an external host
+  rkubectl create service externalname db --external-name=db.example.com")]
     Externalname {
         #[command(flatten)]
         service: ServiceArgs,
-        /// That name
+        /// DNS name that the service resolves to
         #[arg(long, required = true)]
         external_name: String,
     },
@@ -41,8 +53,9 @@ pub enum Service {
 
 #[derive(clap::Args, Debug)]
 pub struct ServiceArgs {
+    /// Name of the object to create
     name: String,
-    /// port or port:targetPort; may be repeated
+    /// TCP port as port or port:targetPort; may be repeated
     #[arg(long, value_delimiter = ',')]
     tcp: Vec<String>,
     #[command(flatten)]
@@ -100,17 +113,19 @@ fn service_port(text: &str) -> Result<Value> {
 
 #[derive(clap::Args, Debug)]
 pub struct IngressArgs {
+    /// Name of the object to create
     name: String,
-    /// The class of the controller that serves it
+    /// Name of the ingress class
     #[arg(long, default_value = "", hide_default_value = true)]
     class: String,
-    /// HOST/PATH=SERVICE:PORT[,tls[=SECRET]]; may be repeated, a * at the end takes all below
+    /// Rule as HOST/PATH=SERVICE:PORT[,tls[=SECRET]]; a PATH that ends in * matches as a prefix;
+    /// may be repeated
     #[arg(long)]
     rule: Vec<String>,
-    /// SERVICE:PORT for what no rule takes
+    /// Backend for requests that match no rule, as SERVICE:PORT
     #[arg(long, default_value = "", hide_default_value = true)]
     default_backend: String,
-    /// KEY=VALUE; may be repeated
+    /// Annotation as KEY=VALUE; may be repeated
     #[arg(long)]
     annotation: Vec<String>,
     #[command(flatten)]

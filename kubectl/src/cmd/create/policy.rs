@@ -8,14 +8,15 @@ use serde_json::{Map, Value, json};
 
 #[derive(clap::Args, Debug)]
 pub struct BudgetArgs {
+    /// Name of the object to create
     name: String,
-    /// Which pods it protects
+    /// Label selector of the pods to protect
     #[arg(long, default_value = "", hide_default_value = true)]
     selector: String,
-    /// How many must stay, a number or a share in percent
+    /// Number or percentage of pods that must remain available
     #[arg(long, default_value = "", hide_default_value = true)]
     min_available: String,
-    /// How many may be missing, a number or a share in percent
+    /// Number or percentage of pods that may be unavailable
     #[arg(long, default_value = "", hide_default_value = true)]
     max_unavailable: String,
     #[command(flatten)]
@@ -24,17 +25,18 @@ pub struct BudgetArgs {
 
 #[derive(clap::Args, Debug)]
 pub struct PriorityClassArgs {
+    /// Name of the object to create
     name: String,
-    /// The priority
+    /// Priority value
     #[arg(long, required = true, allow_negative_numbers = true)]
     value: i32,
-    /// For pods that name no class
+    /// Use this class for pods that specify none
     #[arg(long)]
     global_default: bool,
-    /// When to use it
+    /// Description of when to use the class
     #[arg(long, default_value = "", hide_default_value = true)]
     description: String,
-    /// PreemptLowerPriority or Never
+    /// Preemption policy: PreemptLowerPriority or Never
     #[arg(long, default_value = "PreemptLowerPriority")]
     preemption_policy: String,
     #[command(flatten)]
@@ -43,11 +45,12 @@ pub struct PriorityClassArgs {
 
 #[derive(clap::Args, Debug)]
 pub struct QuotaArgs {
+    /// Name of the object to create
     name: String,
-    /// RESOURCE=AMOUNT,…
+    /// Hard limits as RESOURCE=AMOUNT, comma-separated
     #[arg(long, default_value = "", hide_default_value = true)]
     hard: String,
-    /// SCOPE,…
+    /// Quota scopes, comma-separated
     #[arg(long, default_value = "", hide_default_value = true)]
     scopes: String,
     #[command(flatten)]

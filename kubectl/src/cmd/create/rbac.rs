@@ -32,14 +32,15 @@ const KNOWN_VERBS: [&str; 15] = [
 
 #[derive(clap::Args, Debug)]
 pub struct RoleArgs {
+    /// Name of the object to create
     name: String,
-    /// What is allowed: get, list, …
+    /// Verbs to allow, such as get or list
     #[arg(long, value_delimiter = ',')]
     verb: Vec<String>,
-    /// On which resources: pods, deployments.apps, pods/log
+    /// Resources that the rule applies to, such as pods, deployments.apps or pods/log
     #[arg(long, value_delimiter = ',')]
     resource: Vec<String>,
-    /// Only on objects of these names
+    /// Names of the objects to restrict the rule to
     #[arg(long)]
     resource_name: Vec<String>,
     #[command(flatten)]
@@ -50,27 +51,28 @@ pub struct RoleArgs {
 pub struct ClusterRoleArgs {
     #[command(flatten)]
     role: RoleArgs,
-    /// On which paths that are no resources
+    /// Non-resource URLs that the rule applies to
     #[arg(long = "non-resource-url", value_delimiter = ',')]
     non_resource_url: Vec<String>,
-    /// Labels of the roles that are taken together
+    /// Labels of the cluster roles to aggregate
     #[arg(long, value_delimiter = ',', value_name = "KEY=VALUE")]
     aggregation_rule: Vec<String>,
 }
 
 #[derive(clap::Args, Debug)]
 pub struct BindingArgs {
+    /// Name of the object to create
     name: String,
-    /// The cluster role that is given
+    /// Cluster role to bind
     #[arg(long, default_value = "", hide_default_value = true)]
     clusterrole: String,
-    /// To these users
+    /// Users to bind
     #[arg(long, value_delimiter = ',')]
     user: Vec<String>,
-    /// To these groups
+    /// Groups to bind
     #[arg(long, value_delimiter = ',')]
     group: Vec<String>,
-    /// To these service accounts, as namespace:name
+    /// Service accounts to bind, as namespace:name
     #[arg(long, value_delimiter = ',')]
     serviceaccount: Vec<String>,
     #[command(flatten)]
@@ -81,28 +83,28 @@ pub struct BindingArgs {
 pub struct RoleBindingArgs {
     #[command(flatten)]
     binding: BindingArgs,
-    /// The role that is given
+    /// Role to bind
     #[arg(long, default_value = "", hide_default_value = true)]
     role: String,
 }
 
 #[derive(clap::Args, Debug)]
 pub struct TokenArgs {
-    /// The service account
+    /// Name of the service account
     name: String,
-    /// For whom the token is good; may be repeated
+    /// Audience of the token; may be repeated
     #[arg(long, value_delimiter = ',')]
     audience: Vec<String>,
-    /// For how long it is wished
+    /// Requested lifetime of the token, such as 1h
     #[arg(long, value_parser = crate::duration::parse_flag, default_value = "0", hide_default_value = true)]
     duration: Duration,
-    /// Pod, Secret or Node: the token ends with it
+    /// Kind of the object whose deletion invalidates the token: Pod, Secret or Node
     #[arg(long, default_value = "", hide_default_value = true)]
     bound_object_kind: String,
-    /// The name of that object
+    /// Name of the bound object
     #[arg(long, default_value = "", hide_default_value = true)]
     bound_object_name: String,
-    /// Its uid
+    /// UID of the bound object
     #[arg(long, default_value = "", hide_default_value = true)]
     bound_object_uid: String,
     #[command(flatten)]

@@ -32,13 +32,13 @@ enum Sub {
     Status {
         #[command(flatten)]
         target: Target,
-        /// Watch until it is done
+        /// Watch until the rollout is complete
         #[arg(long, short = 'w', num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true", action = clap::ArgAction::Set)]
         watch: bool,
-        /// How long to watch; 0 for ever
+        /// Time to watch, such as 5m; 0 means no limit
         #[arg(long, value_parser = crate::duration::parse_flag, default_value = "0")]
         timeout: Duration,
-        /// Only this revision
+        /// Revision to watch; 0 means the latest
         #[arg(long, default_value_t = 0)]
         revision: i64,
     },
@@ -46,7 +46,7 @@ enum Sub {
     History {
         #[command(flatten)]
         target: Target,
-        /// Show this revision in full
+        /// Revision to show in detail
         #[arg(long, default_value_t = 0)]
         revision: i64,
         #[command(flatten)]
@@ -56,7 +56,7 @@ enum Sub {
     Undo {
         #[command(flatten)]
         target: Target,
-        /// Back to this revision; 0 for the one before
+        /// Revision to roll back to; 0 means the previous one
         #[arg(long, default_value_t = 0)]
         to_revision: i64,
         #[command(flatten)]
