@@ -20,18 +20,21 @@ const SHUTDOWN_GRACE: &str = "0=45,2000000000=15";
 /// Half of the timeout of a call that creates a sandbox or a container.
 const START_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Settings of one node's kubelet. Keys of the configuration file are the flags in camelCase.
+/// Settings of one node's kubelet. The keys of the `--config` file are the flag names.
 #[derive(Debug, Clone, clap::Args, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct KubeletConfig {
-    /// Name of this node; the host's name if empty.
+    /// Name of this node; defaults to the host name
     #[arg(long, env = "RKUBE_NODE_NAME", default_value = "")]
+    #[arg(value_name = "NAME", help_heading = "Node")]
     pub node_name: String,
     /// Folder for volumes, logs and the kubelet's own notes.
     #[arg(skip = "/var/lib/rkube/agent")]
     pub data_dir: PathBuf,
-    /// Folder by which drivers' manifests know the kubelet: their sockets and volumes are found in it.
+    /// Kubelet directory that the manifests of CSI and other drivers refer to; contains their
+    /// sockets and volumes
     #[arg(long, env = "RKUBE_KUBELET_ROOT_DIR", default_value = KUBELET_ROOT)]
+    #[arg(value_name = "DIR", help_heading = "Node")]
     pub kubelet_root_dir: PathBuf,
     /// Socket of the container runtime.
     #[arg(skip = "unix:///run/containerd/containerd.sock")]
@@ -39,35 +42,47 @@ pub struct KubeletConfig {
     /// Directory of the CNI plugins, if the node runs its own containerd.
     #[arg(skip)]
     pub managed_runtime_cni_dir: Option<PathBuf>,
-    /// Address of this node that pods and the API server reach it by; one of each family, parted by a comma,
-    /// where the cluster has both.
+    /// IP address at which pods and the API server reach this node; in a dual-stack cluster, one
+    /// per IP family, comma-separated
     #[arg(long, env = "RKUBE_NODE_IP")]
+    #[arg(value_name = "IPS", help_heading = "Node network")]
     pub node_ip: Option<Dual<IpAddr>>,
-    /// Labels put on the node when it registers, as KEY=VALUE.
+    /// Labels to add when the node registers, comma-separated
     #[arg(long = "node-label", env = "RKUBE_NODE_LABELS", value_delimiter = ',', value_parser = pair)]
     #[serde(with = "pairs")]
+    #[arg(value_name = "KEY=VALUE", help_heading = "Node")]
     pub node_labels: Vec<(String, String)>,
-    /// Most pods that may run here.
+    /// Maximum number of pods on this node
     #[arg(long, env = "RKUBE_MAX_PODS", default_value_t = 110)]
+    #[arg(value_name = "N", help_heading = "Node")]
     pub max_pods: u32,
-    /// Most processes and threads that a pod may have, -1 for any number; half of the machine's if not set.
+    /// Maximum number of processes and threads per pod, or -1 for no limit; defaults to half of the
+    /// machine's limit
     #[arg(long, env = "RKUBE_POD_MAX_PIDS", allow_negative_numbers = true)]
     #[arg(value_parser = clap::value_parser!(i64).range(-1..=PID_MAX_LIMIT))]
+    #[arg(value_name = "N", help_heading = "Node")]
     pub pod_max_pids: Option<i64>,
-    /// Confine containers that name no seccomp profile by the runtime's default one.
+    /// Apply the runtime's default seccomp profile to containers that specify none
     #[arg(long, env = "RKUBE_SECCOMP_DEFAULT")]
+    #[arg(help_heading = "Container runtime")]
     pub seccomp_default: bool,
-    /// Sysctls that new pods may set in addition to the safe ones, as names or as prefixes like net.core.*
+    /// Unsafe sysctls that new pods may set, as comma-separated names or prefixes such as
+    /// `net.core.*`
     #[arg(long, env = "RKUBE_ALLOWED_UNSAFE_SYSCTLS", value_delimiter = ',')]
+    #[arg(value_name = "SYSCTLS", help_heading = "Container runtime")]
     pub allowed_unsafe_sysctls: Vec<rkube_api::sysctl::Pattern>,
-    /// Cgroup under which every pod gets its own, `<root>/pod<uid>`; empty leaves it to the runtime.
+    /// Parent cgroup of all pods, each of which gets `CGROUP/pod<UID>`; if empty, the container
+    /// runtime chooses the cgroups
     #[arg(long, env = "RKUBE_CGROUP_ROOT", default_value = "/rkube")]
+    #[arg(value_name = "CGROUP", help_heading = "Container runtime")]
     pub cgroup_root: String,
-    /// Port of the kubelet's server.
+    /// HTTPS port of the kubelet API
     #[arg(long, env = "RKUBE_KUBELET_PORT", default_value_t = 10250)]
+    #[arg(value_name = "PORT", help_heading = "Node network")]
     pub kubelet_port: u16,
-    /// Address that the kubelet's server listens on.
+    /// IP address on which the kubelet API listens
     #[arg(long, env = "RKUBE_KUBELET_ADDRESS", default_value = "0.0.0.0")]
+    #[arg(value_name = "IP", help_heading = "Node network")]
     pub kubelet_address: IpAddr,
     /// Certificate (PEM) of the kubelet's server; without it there is no server.
     #[arg(skip)]
@@ -90,67 +105,89 @@ pub struct KubeletConfig {
     /// Time without a completed start after which the node reports `PodStartStalled`.
     #[arg(skip = START_STALL_TIMEOUT)]
     pub start_stall_timeout: Duration,
-    /// CPUs that this node offers, as a quantity; all of the machine's if not set.
+    /// CPU capacity of this node, such as 4 or 3500m; defaults to all CPUs of the machine
     #[arg(long, env = "RKUBE_NODE_CPU")]
+    #[arg(value_name = "QUANTITY", help_heading = "Node")]
     pub node_cpu: Option<String>,
-    /// Memory that this node offers, as a quantity; all of the machine's if not set.
+    /// Memory capacity of this node, such as 8Gi; defaults to all memory of the machine
     #[arg(long, env = "RKUBE_NODE_MEMORY")]
+    #[arg(value_name = "QUANTITY", help_heading = "Node")]
     pub node_memory: Option<String>,
-    /// Images are removed, oldest first, when the disk is fuller than this percentage.
+    /// Disk usage in percent above which unused images are removed, oldest first
     #[arg(long, default_value_t = 85)]
+    #[arg(value_name = "PERCENT", help_heading = "Images")]
     pub image_gc_high_percent: u8,
-    /// Removal of images stops at this percentage.
+    /// Disk usage in percent at which image garbage collection stops
     #[arg(long, default_value_t = 80)]
+    #[arg(value_name = "PERCENT", help_heading = "Images")]
     pub image_gc_low_percent: u8,
-    /// What must be free on the node, as memory.available<100Mi or nodefs.available<10%: below it pods are
-    /// evicted at once.
+    /// Hard eviction thresholds, comma-separated, such as `memory.available<100Mi`; pods are
+    /// evicted as soon as one is crossed
     #[arg(long, value_delimiter = ',', value_parser = threshold, default_value = HARD)]
     #[serde(with = "pairs")]
+    #[arg(value_name = "THRESHOLDS", help_heading = "Eviction")]
     pub eviction_hard: Vec<(String, String)>,
-    /// The same with time: below it for longer than its grace period, pods are evicted.
+    /// Soft eviction thresholds, in the format of --eviction-hard; pods are evicted when one stays
+    /// crossed for longer than its grace period
     #[arg(long, value_delimiter = ',', value_parser = threshold)]
     #[serde(with = "pairs")]
+    #[arg(value_name = "THRESHOLDS", help_heading = "Eviction")]
     pub eviction_soft: Vec<(String, String)>,
-    /// How long a soft threshold may be passed, as memory.available=1m30s.
+    /// Grace periods of the soft thresholds, comma-separated, such as `memory.available=1m30s`
     #[arg(long, value_delimiter = ',', value_parser = pair)]
     #[serde(with = "pairs")]
+    #[arg(value_name = "SIGNAL=DURATION", help_heading = "Eviction")]
     pub eviction_soft_grace_period: Vec<(String, String)>,
-    /// How much more than a threshold is made free, once something has to be, as nodefs.available=1Gi.
+    /// Amounts to reclaim beyond a threshold once it is crossed, comma-separated, such as
+    /// `nodefs.available=1Gi`
     #[arg(long, value_delimiter = ',', value_parser = pair)]
     #[serde(with = "pairs")]
+    #[arg(value_name = "SIGNAL=AMOUNT", help_heading = "Eviction")]
     pub eviction_minimum_reclaim: Vec<(String, String)>,
-    /// Most seconds that a pod has to end when a soft threshold evicts it.
+    /// Maximum termination grace period in seconds for pods that a soft threshold evicts; 0 is
+    /// treated as 1
     #[arg(long, default_value_t = 0)]
+    #[arg(value_name = "SECONDS", help_heading = "Eviction")]
     pub eviction_max_pod_grace_period: i64,
-    /// Seconds for which the node still says that it is under pressure once it is not.
+    /// Time in seconds for which the node keeps reporting a pressure condition after the pressure
+    /// has ended
     #[arg(long, default_value_t = 300)]
+    #[arg(value_name = "SECONDS", help_heading = "Eviction")]
     pub eviction_transition_seconds: u64,
-    /// Free disk space, in MiB, that is enough however large the disk is.
+    /// Free disk space in MiB that satisfies any percentage threshold, however large the disk is
     #[arg(long, default_value_t = 4096)]
+    #[arg(value_name = "MIB", help_heading = "Eviction")]
     pub eviction_disk_enough_mib: u64,
-    /// Another way to say nodefs.available in --eviction-hard, in percent.
+    /// Hard threshold for nodefs.available in percent; overrides the value in --eviction-hard
     #[arg(long)]
+    #[arg(value_name = "PERCENT", help_heading = "Eviction")]
     pub eviction_disk_percent: Option<u8>,
-    /// Another way to say memory.available in --eviction-hard, in MiB.
+    /// Hard threshold for memory.available in MiB; overrides the value in --eviction-hard
     #[arg(long)]
+    #[arg(value_name = "MIB", help_heading = "Eviction")]
     pub eviction_memory_mib: Option<u64>,
-    /// When the machine shuts down: the most seconds that pods have to end, from each priority on, as
-    /// PRIORITY=SECONDS. The lowest end first.
+    /// Stages of a graceful node shutdown, comma-separated. Pods with at least PRIORITY get at most
+    /// SECONDS to terminate; the lowest priority stops first
     #[arg(long, value_delimiter = ',', value_parser = stage, default_value = SHUTDOWN_GRACE)]
     #[serde(with = "pairs")]
+    #[arg(value_name = "PRIORITY=SECONDS", help_heading = "Node shutdown")]
     pub shutdown_grace: Vec<(i32, u32)>,
-    /// A shell command that succeeds if the agent is being stopped because the machine shuts down; a service of
-    /// systemd asks that if this is not set.
+    /// Shell command that succeeds if the agent is being stopped because the machine is shutting
+    /// down; by default, a systemd service queries systemd
     #[arg(long, env = "RKUBE_SHUTDOWN_CHECK", value_name = "COMMAND")]
+    #[arg(help_heading = "Node shutdown")]
     pub shutdown_check: Option<String>,
-    /// A container's log is rotated when it is larger than this many bytes.
+    /// Size in bytes above which a container's log is rotated
     #[arg(long, default_value_t = 10 << 20)]
+    #[arg(value_name = "BYTES", help_heading = "Container logs")]
     pub container_log_max_size: u64,
-    /// Log files kept of a container.
+    /// Number of log files to keep per container
     #[arg(long, default_value_t = 5)]
+    #[arg(value_name = "N", help_heading = "Container logs")]
     pub container_log_max_files: usize,
-    /// Seconds between renewals of the node's lease.
+    /// Interval in seconds between renewals of the node's lease
     #[arg(long, default_value_t = 10)]
+    #[arg(value_name = "SECONDS", help_heading = "Node")]
     pub lease_renew_seconds: u64,
 }
 

@@ -1,4 +1,4 @@
-//! The command line of `rkube up` and `rkube node`.
+//! The arguments of `rkube up` and `rkube node`.
 
 use clap::{Args, Subcommand};
 use ipnet::IpNet;
@@ -13,62 +13,73 @@ pub struct UpArgs {
     pub data: DataDir,
     #[command(flatten)]
     pub network: ClusterNetwork,
-    /// How many nodes
+    /// Number of nodes, from 1 to 100
     #[arg(long, env = "RKUBE_NODES", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=100))]
+    #[arg(value_name = "N")]
     pub nodes: u8,
-    /// Forget what an earlier run left in the data directory
+    /// Delete the previous run's cluster state, node data and logs from the data directory before
+    /// starting
     #[arg(long)]
     pub fresh: bool,
-    /// The port of the API
+    /// HTTPS port of the API server
     #[arg(long, env = "RKUBE_SECURE_PORT", default_value_t = 6443)]
+    #[arg(value_name = "PORT")]
     pub secure_port: u16,
-    /// The network of the nodes, that of IPv6 only if the cluster has it; the first address is this machine's
+    /// Subnets for node IPs, one per IP family, comma-separated. This machine takes the first
+    /// address; the IPv6 subnet is used only if the cluster has IPv6
     #[arg(long, env = "RKUBE_NODE_SUBNET", default_value = "10.99.0.0/24,fd00:10:99::/64")]
+    #[arg(value_name = "CIDRS", help_heading = "Cluster network")]
     pub node_subnet: Dual<IpNet>,
-    /// Also run a registry, filled with the OCI images in this folder (NAME_TAG each)
+    /// Directory of OCI image layouts, each named NAME_TAG, to serve from a local registry at
+    /// registry.rkube.local
     #[arg(long, value_name = "DIR")]
+    #[arg(help_heading = "Images")]
     pub registry_images: Option<PathBuf>,
-    /// Pull images of HOST from URL, which may be plain http (HOST=URL); may be repeated
+    /// Registry mirror: images of HOST are pulled from URL, which may use plain HTTP; may be
+    /// repeated
     #[arg(long = "registry-mirror", env = "RKUBE_REGISTRY_MIRROR", value_delimiter = ',')]
+    #[arg(value_name = "HOST=URL", help_heading = "Images")]
     pub registry_mirrors: Vec<String>,
-    /// Seconds without a lease after which a node is not ready
+    /// Time in seconds without a lease renewal after which a node is marked not ready
     #[arg(long, env = "RKUBE_NODE_MONITOR_GRACE_PERIOD", default_value_t = 50)]
+    #[arg(value_name = "SECONDS", help_heading = "Node failures")]
     pub node_monitor_grace_period: u64,
     #[command(flatten)]
     pub scheduler: SchedulerFile,
-    /// Seconds that pods stay on a node that is gone (Kubernetes: 300)
+    /// Time in seconds before pods are evicted from a failed node; the Kubernetes default is 300
     #[arg(long, env = "RKUBE_DEFAULT_TOLERATION_SECONDS", default_value_t = 10)]
+    #[arg(value_name = "SECONDS", help_heading = "Node failures")]
     pub default_toleration_seconds: i64,
 }
 
-/// `rkube node`, for those of `rkube up`
+/// The subcommands of `rkube node` that act on a node of `rkube up`.
 #[derive(Debug, Subcommand)]
 pub enum UpNodeCommand {
-    /// Stop a node in good order
+    /// Stop a node of `rkube up` gracefully
     Stop(NodeTarget),
-    /// Start a node that was stopped or killed, or what has died of one
+    /// Start a stopped or killed node of `rkube up`, or restart its failed processes
     Start(NodeTarget),
-    /// Kill a node, as if its power failed
+    /// Kill a node of `rkube up` to simulate a power failure
     Kill(NodeTarget),
 }
 
-/// A node of a `rkube up`.
+/// A node of `rkube up`.
 #[derive(Clone, Debug, Args)]
 pub struct NodeTarget {
     #[command(flatten)]
     pub data: DataDir,
-    /// `node-1`, `node-2`, …, or `control-plane`
+    /// Name of the node (`node-1`, `node-2`, …) or `control-plane`
     pub name: String,
 }
 
 /// `rkube node-init`
 #[derive(Clone, Debug, Args)]
 pub struct NodeInitArgs {
-    /// The node's host name
+    /// Host name of the node
     #[arg(long)]
     pub hostname: String,
-    /// The node's own folder for storage drivers, which know it by another name; without it the node keeps
-    /// nothing of theirs over a boot
+    /// Directory to mount at /var/lib/kubelet in the node, for CSI drivers; without it, their files
+    /// do not survive a restart of the node
     #[arg(long, value_name = "DIR")]
     pub kubelet_dir: Option<PathBuf>,
 }

@@ -1,4 +1,4 @@
-//! The command line of `rkube install` and `rkube cleanup`.
+//! The arguments of `rkube install` and `rkube cleanup`.
 
 use clap::{Args, ValueEnum};
 use rkube_admin::args::DataDir;
@@ -6,24 +6,24 @@ use rkube_admin::args::DataDir;
 /// `rkube install`
 #[derive(Clone, Debug, Args)]
 pub struct InstallArgs {
-    /// What this machine is to be
+    /// Role of this machine
     pub role: Role,
-    /// Flags of `rkube server` or `rkube agent`, which are added to /etc/rkube/config.yaml
+    /// Flags of `rkube server` or `rkube agent` to add to /etc/rkube/config.yaml
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     pub flags: Vec<String>,
 }
 
-/// What a service runs.
+/// The subcommand that the service runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Role {
-    /// A member of the control plane, and a node unless --no-agent.
+    /// A control plane member, and a node unless --no-agent is set.
     Server,
     /// A node.
     Agent,
 }
 
 impl Role {
-    /// Its subcommand.
+    /// The name of the subcommand.
     pub fn name(self) -> &'static str {
         match self {
             Role::Server => "server",
@@ -37,10 +37,11 @@ impl Role {
 pub struct CleanupArgs {
     #[command(flatten)]
     pub data: DataDir,
-    /// The cgroup below which the node's pods run, if it was told another
+    /// Parent cgroup of the node's pods; must match the node's --cgroup-root
     #[arg(long, env = "RKUBE_CGROUP_ROOT", default_value = "/rkube")]
+    #[arg(value_name = "CGROUP")]
     pub cgroup_root: String,
-    /// Remove the data directory too, volumes and cluster state with it
+    /// Also delete the data directory, including volumes and cluster state
     #[arg(long)]
     pub delete_data: bool,
 }

@@ -1,68 +1,78 @@
-//! The command line of backups.
+//! The arguments of `rkube backup`, and the backup flags of `rkube server`.
 
 use super::{AdminArgs, DataDir};
 use clap::{Args, Subcommand};
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
-/// The backups that a server makes by itself.
+/// The flags for scheduled backups.
 #[derive(Clone, Debug, Args)]
 pub struct BackupSchedule {
-    /// Where this member keeps backups: a folder, or https://HOST/BUCKET/FOLDER of an S3 store, with
-    /// AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION in the environment
+    /// Location of this member's scheduled backups: a directory, or https://HOST/BUCKET/PREFIX for
+    /// S3-compatible storage, which needs AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION
+    /// in the environment
     #[arg(
         long,
         env = "RKUBE_BACKUP_TO",
-        value_name = "PLACE",
+        value_name = "LOCATION",
         value_hint = clap::ValueHint::AnyPath,
         requires = "backup_passphrase_file"
     )]
+    #[arg(help_heading = "Backups")]
     pub backup_to: Option<String>,
-    /// The file whose first line encrypts them; keep a copy elsewhere
+    /// File whose first line is the passphrase that encrypts backups; keep a copy on another
+    /// machine
     #[arg(long, env = "RKUBE_BACKUP_PASSPHRASE_FILE", value_name = "FILE", requires = "backup_to")]
+    #[arg(help_heading = "Backups")]
     pub backup_passphrase_file: Option<PathBuf>,
-    /// When, as for a CronJob and in UTC; one that was missed is made up for
+    /// Backup schedule in CronJob syntax, in UTC; a missed backup is created late instead of being
+    /// skipped
     #[arg(
         long,
         env = "RKUBE_BACKUP_SCHEDULE",
         value_name = "CRON",
         default_value = "0 */12 * * *"
     )]
+    #[arg(help_heading = "Backups")]
     pub backup_schedule: String,
-    /// How many of them stay
+    /// Number of scheduled backups to keep
     #[arg(long, env = "RKUBE_BACKUP_KEEP", value_name = "N", default_value = "14")]
+    #[arg(help_heading = "Backups")]
     pub backup_keep: NonZeroUsize,
 }
 
 /// `rkube backup`
 #[derive(Debug, Subcommand)]
 pub enum BackupCommand {
-    /// Make one now, on a member's machine, and print where it is
+    /// Create a backup now and print its location; run this on a member's machine
     Create {
         #[command(flatten)]
         admin: AdminArgs,
-        /// The file whose first line encrypts it
+        /// File whose first line is the passphrase that encrypts the backup
         #[arg(long, env = "RKUBE_BACKUP_PASSPHRASE_FILE", value_name = "FILE")]
         passphrase_file: PathBuf,
-        /// A folder, or https://HOST/BUCKET/FOLDER
+        /// Backup location: a directory, or https://HOST/BUCKET/PREFIX for S3-compatible storage
+        #[arg(value_name = "LOCATION")]
         place: String,
     },
-    /// Print those of a place, the newest last
+    /// List the backups in a location, newest last
     List {
-        /// A folder, or https://HOST/BUCKET/FOLDER
+        /// Backup location: a directory, or https://HOST/BUCKET/PREFIX for S3-compatible storage
+        #[arg(value_name = "LOCATION")]
         place: String,
     },
-    /// Make a cluster of one member from one; its nodes and kubeconfigs stay good
+    /// Restore a backup as a single-member cluster; node credentials and kubeconfigs remain valid
     Restore {
         #[command(flatten)]
         data: DataDir,
-        /// The file whose first line it was encrypted with
+        /// File whose first line is the passphrase of the backup
         #[arg(long, env = "RKUBE_BACKUP_PASSPHRASE_FILE", value_name = "FILE")]
         passphrase_file: PathBuf,
-        /// The key with which the store's files are to be encrypted; a new one in the data directory by default
+        /// Key file that encrypts the restored log and snapshots; defaults to a new key in the data
+        /// directory
         #[arg(long, env = "RKUBE_ENCRYPTION_KEY_FILE", value_name = "FILE")]
         encryption_key_file: Option<PathBuf>,
-        /// A line of `rkube backup list`
+        /// Path or URL of the backup, as printed by `rkube backup list`
         backup: String,
     },
 }

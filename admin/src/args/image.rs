@@ -1,4 +1,4 @@
-//! The command line of `rkube image`.
+//! The arguments of `rkube image`.
 
 use super::AdminArgs;
 use clap::{Args, Subcommand};
@@ -7,43 +7,44 @@ use std::path::PathBuf;
 /// `rkube image`
 #[derive(Debug, Subcommand)]
 pub enum ImageCommand {
-    /// Put the images of archives on the nodes
+    /// Load images from archives onto nodes
     Load {
         #[command(flatten)]
         on: OnNodes,
-        /// As `docker save` writes them, gzipped or not; - for standard input
+        /// Archives in the format of `docker save`, optionally gzipped, or - for standard input
         #[arg(required = true)]
         files: Vec<PathBuf>,
     },
-    /// Put images that this machine's Docker or Podman has on the nodes
+    /// Copy images from this machine's Docker or Podman to nodes
     Push {
         #[command(flatten)]
         on: OnNodes,
-        /// As in app:1
+        /// Image names, such as app:1
         #[arg(required = true)]
         images: Vec<String>,
     },
-    /// Remove images that no container uses; garbage collection never removes loaded images
+    /// Remove images that no container uses from nodes; garbage collection never removes loaded
+    /// images
     Remove {
         #[command(flatten)]
         on: OnNodes,
-        /// As in app:1
+        /// Image names, such as app:1
         #[arg(required = true)]
         images: Vec<String>,
     },
-    /// Show the images, and which nodes have them
+    /// List images and the nodes that have them
     List {
         #[command(flatten)]
         on: OnNodes,
     },
 }
 
-/// Some nodes of a cluster.
+/// The nodes that an image command acts on.
 #[derive(Clone, Debug, Args)]
 pub struct OnNodes {
     #[command(flatten)]
     pub admin: AdminArgs,
-    /// Only these nodes, parted by commas
+    /// Comma-separated names of the target nodes; defaults to all nodes
     #[arg(long, value_delimiter = ',', value_name = "NAMES")]
     pub nodes: Vec<String>,
 }

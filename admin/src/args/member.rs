@@ -1,4 +1,4 @@
-//! The command line of `rkube member`.
+//! The arguments of `rkube member`.
 
 use super::{AdminArgs, DataDir, KeysArgs};
 use clap::{Args, Subcommand};
@@ -7,15 +7,17 @@ use std::path::PathBuf;
 /// `rkube member`
 #[derive(Debug, Subcommand)]
 pub enum MemberCommand {
-    /// Show the members and how they are, be there a quorum or not
+    /// List the members and their status; works without a quorum
     List(AdminArgs),
-    /// Measure this member's disk and the ways to the others, and say which --election-timeout they need
+    /// Measure this member's disk latency and its network latency to the other members, and
+    /// recommend an --election-timeout
     Measure(AdminArgs),
-    /// Remove a member for good; it stops, and its data directory can't be used again
+    /// Remove a member permanently; the member stops and its data directory cannot be reused
     Remove(MemberRemoveArgs),
-    /// Shut a lost or stolen member out: remove it, revoke its node, and replace all keys that it has
+    /// Revoke a lost or compromised member: remove it, revoke its node and rotate all keys that it
+    /// holds
     Revoke(MemberRevokeArgs),
-    /// Make a stopped member a cluster of its own, when most members are lost for good
+    /// Turn a stopped member into a single-member cluster after the quorum is permanently lost
     Recover(MemberRecoverArgs),
 }
 
@@ -37,13 +39,13 @@ pub struct MemberRevokeArgs {
     pub removal: Removal,
 }
 
-/// Which member goes.
+/// The member to remove.
 #[derive(Clone, Debug, Args)]
 pub struct Removal {
-    /// The member
+    /// Name or ID of the member
     #[arg(value_name = "NAME|ID")]
     pub member: String,
-    /// Remove it though those left are no majority that answers
+    /// Remove the member even if the reachable remaining members do not form a quorum
     #[arg(long)]
     pub force: bool,
 }
@@ -53,13 +55,15 @@ pub struct Removal {
 pub struct MemberRecoverArgs {
     #[command(flatten)]
     pub data: DataDir,
-    /// The key with which the store's files are encrypted; one in the data directory by default
+    /// Key file that encrypts the store's log and snapshots; defaults to a key in the data
+    /// directory
     #[arg(long, env = "RKUBE_ENCRYPTION_KEY_FILE", value_name = "FILE")]
     pub encryption_key_file: Option<PathBuf>,
-    /// Go on though another member has log entries that this one lacks
+    /// Continue even if another member has log entries that this member lacks; those writes are
+    /// lost
     #[arg(long)]
     pub accept_loss: bool,
-    /// Ask nothing
+    /// Do not prompt for confirmation
     #[arg(long)]
     pub yes: bool,
 }

@@ -1,4 +1,4 @@
-//! The arguments of the administrator's commands, and those that several commands of `rkube` share.
+//! The arguments of the administration commands, and arguments that several commands share.
 
 mod backup;
 mod image;
@@ -19,35 +19,37 @@ pub use token::{TokenCommand, TokenCreateArgs, TokenDeleteArgs, TokenRole};
 use clap::Args;
 use std::path::PathBuf;
 
-/// Where all data is kept if nothing else is said.
+/// The default data directory.
 pub const DATA_DIR: &str = "/var/lib/rkube";
 
-/// Where the data is.
+/// The `--data-dir` flag.
 #[derive(Clone, Debug, Args)]
 pub struct DataDir {
-    /// Where all data is kept
+    /// Directory in which rkube stores all its data
     #[arg(long, env = "RKUBE_DATA_DIR", default_value = DATA_DIR, value_name = "DIR")]
     pub data_dir: PathBuf,
 }
 
-/// Where the scheduler's settings are.
+/// The `--scheduler-config` flag.
 #[derive(Clone, Debug, Args)]
 pub struct SchedulerFile {
-    /// The scheduler's profiles, plugins and weights: a KubeSchedulerConfiguration as kube-scheduler
-    /// reads it; the same for all members
+    /// KubeSchedulerConfiguration file with scheduler profiles, plugins and weights, in
+    /// kube-scheduler's format; must be the same on all members
     #[arg(long, env = "RKUBE_SCHEDULER_CONFIG", value_name = "FILE")]
     pub scheduler_config: Option<PathBuf>,
 }
 
-/// Where an administrator finds the API.
+/// The flags with which an administration command connects to the API server.
 #[derive(Clone, Debug, Args)]
 pub struct AdminArgs {
     #[command(flatten)]
     pub data: DataDir,
-    /// Whom to speak as; DATA_DIR/admin.kubeconfig by default
+    /// Kubeconfig file with the credentials to use; defaults to admin.kubeconfig in the data
+    /// directory
     #[arg(long, value_name = "FILE")]
     pub kubeconfig: Option<PathBuf>,
-    /// The member to ask, as in https://HOST:6443, instead of the kubeconfig's
+    /// URL of the member to connect to, such as https://HOST:6443; defaults to the server in the
+    /// kubeconfig
     #[arg(long, value_name = "URL")]
     pub server: Option<String>,
 }
@@ -57,9 +59,10 @@ pub struct AdminArgs {
 pub struct KubeconfigArgs {
     #[command(flatten)]
     pub data: DataDir,
-    /// Where the API is found from there, as in https://HOST:6443; this machine's address by default
+    /// URL at which the other machine reaches the API server, such as https://HOST:6443; defaults
+    /// to this machine's address
     #[arg(long, value_name = "URL")]
     pub server: Option<String>,
-    /// The file to write, for its owner alone; without one it is printed
+    /// Output file, created readable only by its owner; defaults to standard output
     pub file: Option<PathBuf>,
 }

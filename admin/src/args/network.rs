@@ -1,11 +1,11 @@
-//! The cluster's ranges of addresses, as the command line names them.
+//! The flags for the cluster's IP families and its pod and Service CIDRs.
 
 use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum};
 use ipnet::IpNet;
 use rkube_api::family::{Dual, Family};
 
-/// The families that a cluster has.
+/// The IP families of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum IpFamily {
     Ipv4,
@@ -13,56 +13,62 @@ pub enum IpFamily {
     Dual,
 }
 
-/// Ranges of addresses; the same for all members and nodes.
+/// The cluster's address ranges, which must be the same on all members and nodes.
 #[derive(Clone, Debug, Args)]
 pub struct ClusterNetwork {
-    /// Which addresses pods and Services have, from the usual ranges; a cluster keeps those that it was made with
+    /// IP family of pods and Services, which selects the default CIDRs; cannot be changed after the
+    /// cluster is created
     #[arg(long, env = "RKUBE_IP_FAMILY", value_enum)]
+    #[arg(value_name = "FAMILY", help_heading = "Cluster network")]
     pub ip_family: Option<IpFamily>,
-    /// Pods' addresses, one range a family, parted by a comma; each node gets a /24, of IPv6 a /64
+    /// CIDRs for pod IPs, one per IP family, comma-separated. Each node gets a /24 (IPv4) or a /64
+    /// (IPv6). With --ip-family ipv6 or dual, the IPv6 default is fd00:10:42::/56
     #[arg(long, env = "RKUBE_CLUSTER_CIDR", default_value = "10.42.0.0/16", default_value_ifs = [
         ("ip_family", "ipv6", "fd00:10:42::/56"),
         ("ip_family", "dual", "10.42.0.0/16,fd00:10:42::/56"),
     ])]
+    #[arg(value_name = "CIDRS", help_heading = "Cluster network")]
     pub cluster_cidr: Dual<IpNet>,
-    /// Services' addresses, of the same families
+    /// CIDRs for Service IPs, with the same IP families in the same order as --cluster-cidr. With
+    /// --ip-family ipv6 or dual, the IPv6 default is fd00:10:43::/112
     #[arg(long, env = "RKUBE_SERVICE_CIDR", default_value = "10.43.0.0/16", default_value_ifs = [
         ("ip_family", "ipv6", "fd00:10:43::/112"),
         ("ip_family", "dual", "10.43.0.0/16,fd00:10:43::/112"),
     ])]
+    #[arg(value_name = "CIDRS", help_heading = "Cluster network")]
     pub service_cidr: Dual<IpNet>,
 }
 
 impl ClusterNetwork {
-    /// The cluster's families, the primary one first.
+    /// The cluster's IP families, the primary one first.
     pub fn families(&self) -> Dual<Family> {
         self.cluster_cidr.families()
     }
 
-    /// Refuses ranges that don't go together.
+    /// Rejects CIDRs that are inconsistent with each other or with `--ip-family`.
     pub fn check(&self) -> Result<()> {
         let ClusterNetwork { ip_family, cluster_cidr: pods, service_cidr: services } = *self;
         ensure!(
             pods.families() == services.families(),
-            "--cluster-cidr {pods} and --service-cidr {services} need the same families in the same order"
+            "--cluster-cidr {pods} and --service-cidr {services} must have the same IP families in the same order"
         );
-        let is = match Family::ALL.map(|family| pods.has(family)) {
+        let actual = match Family::ALL.map(|family| pods.has(family)) {
             [true, true] => IpFamily::Dual,
             [true, false] => IpFamily::Ipv4,
             [false, _] => IpFamily::Ipv6,
         };
         ensure!(
-            ip_family.is_none_or(|named| named == is),
-            "--ip-family is not that of --cluster-cidr {pods}"
+            ip_family.is_none_or(|named| named == actual),
+            "--ip-family does not match the IP families of --cluster-cidr {pods}"
         );
         if let Some((pods, services)) = pods.get(Family::V6).zip(services.get(Family::V6)) {
             ensure!(
                 (1..=64).contains(&pods.prefix_len()),
-                "--cluster-cidr {pods} has no /64 for each node"
+                "--cluster-cidr {pods} must have a prefix length from 1 to 64, because each node gets a /64"
             );
             ensure!(
                 services.prefix_len() <= 120,
-                "--service-cidr {services} is smaller than a /120"
+                "--service-cidr {services} is too small; use a prefix length of at most 120"
             );
             ensure!(
                 !pods.contains(&services) && !services.contains(&pods),
@@ -85,19 +91,19 @@ mod tests {
     }
 
     #[test]
-    fn ranges_follow_the_family_and_go_together() {
+    fn cidrs_default_by_ip_family_and_inconsistent_ones_are_rejected() {
         for (flags, wanted) in [
             ("", "[10.43.0.0/16]"),
             ("--ip-family ipv6", "[fd00:10:43::/112]"),
             ("--ip-family dual", "[10.43.0.0/16,fd00:10:43::/112]"),
             ("--cluster-cidr fd01::/48 --service-cidr fd02::/64", "[fd02::/64]"),
-            ("--cluster-cidr fd01::/48", "need the same families"),
+            ("--cluster-cidr fd01::/48", "must have the same IP families"),
             ("--ip-family dual --cluster-cidr fd01::/48,10.1.0.0/16", "in the same order"),
             (
                 "--ip-family dual --cluster-cidr fd01::/48 --service-cidr fd02::/64",
-                "is not that of",
+                "does not match",
             ),
-            ("--ip-family ipv6 --cluster-cidr fd01::/80", "no /64 for each node"),
+            ("--ip-family ipv6 --cluster-cidr fd01::/80", "each node gets a /64"),
             ("--ip-family ipv6 --cluster-cidr fd00::/16", "overlap"),
         ] {
             let up = Up::parse_from(format!("up {flags}").split_whitespace());

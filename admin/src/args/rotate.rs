@@ -1,44 +1,47 @@
-//! The command line of `rkube rotate`.
+//! The arguments of `rkube rotate`.
 
 use super::{AdminArgs, DataDir};
 use clap::{Args, Subcommand};
 use rkube_api::duration::parse_flag;
 use std::time::Duration;
 
-/// Which key is replaced.
+/// `rkube rotate`
 #[derive(Debug, Subcommand)]
 pub enum RotateCommand {
-    /// The certificate authority; the old one holds until --finish. Join tokens are deleted
+    /// Rotate the CA and delete all join tokens; the old CA remains valid until --finish
     Ca(RotateArgs),
-    /// The key that signs the tokens of service accounts; the old one holds until --finish
+    /// Rotate the service account signing key; the old key remains valid until --finish
     TokenKey(RotateArgs),
-    /// Both of them, and the old ones hold no longer than the nodes need: for keys in other hands
+    /// Rotate the CA and the service account signing key, and revoke the old ones once all nodes
+    /// have switched. Use after a key compromise
     All(KeysArgs),
-    /// The key of this member's log and snapshots, from its next start on
+    /// Rotate the key that encrypts this member's log and snapshots; takes effect at the member's
+    /// next start
     StorageKey(DataDir),
-    /// Which rotations are under way, and what they wait for
+    /// Show the rotations in progress and what each is waiting for
     Status(AdminArgs),
 }
 
-/// How a key of the whole cluster is replaced.
+/// `rkube rotate ca` and `rkube rotate token-key`
 #[derive(Debug, Args)]
 pub struct RotateArgs {
     #[command(flatten)]
     pub keys: KeysArgs,
-    /// Stop believing the old key
+    /// Finish the rotation: stop trusting the old key
     #[arg(long)]
     pub finish: bool,
-    /// Finish though nodes or pods may still depend on it
+    /// Finish even if nodes or pods may still depend on the old key
     #[arg(long, requires = "finish")]
     pub force: bool,
 }
 
-/// Whom a rotation asks, and how patiently.
+/// The connection and timeout flags of commands that rotate keys.
 #[derive(Debug, Args)]
 pub struct KeysArgs {
     #[command(flatten)]
     pub admin: AdminArgs,
-    /// How long to wait for members and nodes at each step
+    /// Time to wait for members and nodes at each step, such as 30s or 5m
     #[arg(long, default_value = "1m", value_parser = parse_flag)]
+    #[arg(value_name = "DURATION")]
     pub timeout: Duration,
 }

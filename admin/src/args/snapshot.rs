@@ -1,4 +1,4 @@
-//! The command line of `rkube snapshot`.
+//! The arguments of `rkube snapshot`.
 
 use super::{AdminArgs, DataDir};
 use clap::{Args, Subcommand};
@@ -7,11 +7,12 @@ use std::path::PathBuf;
 /// `rkube snapshot`
 #[derive(Debug, Subcommand)]
 pub enum SnapshotCommand {
-    /// Save the state of a running cluster; the file is not encrypted and holds Secrets, but no keys
+    /// Save the state of a running cluster; the file is not encrypted and contains Secrets, but not
+    /// the cluster's keys
     Save(SnapshotSaveArgs),
-    /// Make a new cluster of one member from a file
+    /// Restore a snapshot as a new single-member cluster
     Restore(SnapshotRestoreArgs),
-    /// Check a file and say what is in it
+    /// Verify a snapshot and summarize its contents
     Status(SnapshotStatusArgs),
 }
 
@@ -20,7 +21,7 @@ pub enum SnapshotCommand {
 pub struct SnapshotSaveArgs {
     #[command(flatten)]
     pub admin: AdminArgs,
-    /// The file to write
+    /// Snapshot file to write
     pub file: PathBuf,
 }
 
@@ -29,16 +30,17 @@ pub struct SnapshotSaveArgs {
 pub struct SnapshotRestoreArgs {
     #[command(flatten)]
     pub data: DataDir,
-    /// The key with which the store's files are encrypted; one in the data directory by default
+    /// Key file that encrypts the store's log and snapshots; defaults to a key in the data
+    /// directory
     #[arg(long, env = "RKUBE_ENCRYPTION_KEY_FILE", value_name = "FILE")]
     pub encryption_key_file: Option<PathBuf>,
-    /// What `rkube snapshot save` wrote
+    /// Snapshot file from `rkube snapshot save`
     pub file: PathBuf,
 }
 
 /// `rkube snapshot status`
 #[derive(Clone, Debug, Args)]
 pub struct SnapshotStatusArgs {
-    /// What `rkube snapshot save` wrote
+    /// Snapshot file from `rkube snapshot save`
     pub file: PathBuf,
 }

@@ -1,4 +1,4 @@
-//! The command line of `rkube token`.
+//! The arguments of `rkube token`.
 
 use super::AdminArgs;
 use clap::{Args, Subcommand, ValueEnum};
@@ -8,11 +8,11 @@ use std::time::Duration;
 /// `rkube token`
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
-    /// Make a token and print it
+    /// Create a join token and print it
     Create(TokenCreateArgs),
-    /// Show the tokens, without their secrets
+    /// List join tokens without their secrets
     List(AdminArgs),
-    /// Make tokens useless; who has joined with them stays
+    /// Delete join tokens; nodes and members that have already joined are not affected
     Delete(TokenDeleteArgs),
 }
 
@@ -21,17 +21,18 @@ pub enum TokenCommand {
 pub struct TokenCreateArgs {
     #[command(flatten)]
     pub admin: AdminArgs,
-    /// Who may join with it; who may join as a member gets the cluster's keys [default: any]
+    /// Role that the token may join as; defaults to any. A machine that joins as a member receives
+    /// the cluster's keys
     #[arg(long, value_enum)]
     pub role: Option<TokenRole>,
-    /// The one node that it is for, which may take the place of one that is alive, and a member's
-    /// address; implies --role node
+    /// Restrict the token to this node name. The node may then replace a live node of that name and
+    /// use a member's IP address. Implies --role node
     #[arg(long, value_name = "NAME")]
     pub node: Option<String>,
-    /// How long it is good, as in 90m or 1h30m; 0 for ever
+    /// Lifetime of the token, such as 90m or 1h30m; 0 means that it never expires
     #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse_flag)]
     pub ttl: Duration,
-    /// What it is for, to be read in the list
+    /// Description to show in `rkube token list`
     #[arg(long, value_name = "TEXT", default_value = "")]
     pub description: String,
 }
@@ -41,22 +42,22 @@ pub struct TokenCreateArgs {
 pub struct TokenDeleteArgs {
     #[command(flatten)]
     pub admin: AdminArgs,
-    /// The tokens, or their ids: what stands before the point
+    /// Tokens or token IDs; the ID is the part before the dot
     #[arg(required = true, value_name = "ID")]
     pub tokens: Vec<String>,
 }
 
-/// What a token is good for.
+/// The roles that a token may join as.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum TokenRole {
-    /// Nodes (`rkube agent`) and members of the control plane (`rkube server --join`).
+    /// Nodes (`rkube agent`) and control plane members (`rkube server --join`).
     Any,
-    /// Nodes.
+    /// Nodes only.
     Node,
 }
 
 impl TokenRole {
-    /// As the API has it.
+    /// The name of the role in the API.
     pub fn name(self) -> &'static str {
         match self {
             TokenRole::Any => "any",

@@ -25,23 +25,29 @@ use std::time::SystemTime;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// What is particular to a node.
+/// The flags of a node, shared by `rkube server` and `rkube agent`.
 #[derive(Clone, Debug, Args)]
 pub struct NodeArgs {
     #[command(flatten)]
     pub kubelet: KubeletConfig,
-    /// The socket of a container runtime to use, instead of a containerd of the node's own; it finds the pod
-    /// network in /etc/cni/net.d
+    /// Socket of an external container runtime to use instead of the node's dedicated containerd;
+    /// the node writes the pod network's CNI configuration to /etc/cni/net.d
     #[arg(long, env = "RKUBE_CONTAINER_RUNTIME_ENDPOINT", value_name = "SOCKET")]
+    #[arg(help_heading = "Container runtime")]
     pub container_runtime_endpoint: Option<String>,
-    /// Pull images of HOST from URL, which may be plain http (HOST=URL); may be repeated
+    /// Registry mirror: images of HOST are pulled from URL, which may use plain HTTP; may be
+    /// repeated
     #[arg(long = "registry-mirror", env = "RKUBE_REGISTRY_MIRROR", value_delimiter = ',')]
+    #[arg(value_name = "HOST=URL", help_heading = "Images")]
     pub registry_mirrors: Vec<String>,
-    /// Have the node's own containerd confine containers by SELinux; the machine needs a policy for containers
+    /// Enable SELinux in the node's dedicated containerd; the machine needs an SELinux policy for
+    /// containers
     #[arg(long, env = "RKUBE_SELINUX")]
+    #[arg(help_heading = "Container runtime")]
     pub selinux: bool,
-    /// Do not mount the logs of containers at /var/log/pods and /var/log/containers
+    /// Do not mount container logs at /var/log/pods and /var/log/containers
     #[arg(long, env = "RKUBE_NO_LOG_MOUNTS")]
+    #[arg(help_heading = "Container logs")]
     pub no_log_mounts: bool,
     #[command(flatten)]
     pub pod_network: PodNetworkArgs,

@@ -38,23 +38,29 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// How often a port is tried that somebody else has.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// How a node serves Ingresses.
+/// The flags of the node's Ingress proxy.
 #[derive(Clone, Debug, Args)]
 pub struct IngressArgs {
-    /// The port at which this node serves Ingresses by HTTP, once there are some; 0 for none
+    /// HTTP port of the Ingress proxy, open only while Ingresses exist; 0 disables HTTP
     #[arg(long, env = "RKUBE_INGRESS_HTTP_PORT", value_name = "PORT", default_value_t = 80)]
+    #[arg(help_heading = "Ingress")]
     pub ingress_http_port: u16,
-    /// The same for HTTPS
+    /// HTTPS port of the Ingress proxy, open only while Ingresses exist; 0 disables HTTPS
     #[arg(long, env = "RKUBE_INGRESS_HTTPS_PORT", value_name = "PORT", default_value_t = 443)]
+    #[arg(help_heading = "Ingress")]
     pub ingress_https_port: u16,
     /// Log each request to an Ingress or a Gateway
     #[arg(long, env = "RKUBE_INGRESS_ACCESS_LOG")]
+    #[arg(help_heading = "Ingress")]
     pub ingress_access_log: bool,
-    /// Addresses or CIDRs of the proxies in front of this node, whose X-Forwarded-* headers are trusted
+    /// IP addresses or CIDRs of the proxies in front of this node whose `X-Forwarded-*` headers are
+    /// trusted, comma-separated
     #[arg(long, env = "RKUBE_INGRESS_TRUSTED_PROXIES", value_name = "CIDR", value_delimiter = ',', value_parser = range)]
+    #[arg(help_heading = "Ingress")]
     pub ingress_trusted_proxies: Vec<IpNet>,
     /// Require a PROXY protocol header (version 1 or 2) on connections from the trusted proxies
     #[arg(long, env = "RKUBE_INGRESS_PROXY_PROTOCOL", requires = "ingress_trusted_proxies")]
+    #[arg(help_heading = "Ingress")]
     pub ingress_proxy_protocol: bool,
 }
 

@@ -32,24 +32,30 @@ use tokio::sync::watch;
 /// How long after a failure the network is set up again, if no node has news before.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// How packets of pods travel.
+/// The flags of the pod network.
 #[derive(Clone, Debug, Args)]
 pub struct PodNetworkArgs {
-    /// How packets between the pods of two nodes travel: auto takes routes between neighbours that let them
-    /// pass, and VXLAN else; wireguard encrypts them
+    /// Transport for pod traffic between nodes. auto uses direct routes to neighboring nodes where
+    /// they work and VXLAN otherwise; routes and vxlan use only that transport; wireguard encrypts
+    /// the traffic
     #[arg(
         long,
         env = "RKUBE_POD_NETWORK",
         value_name = "auto|routes|vxlan|wireguard",
         default_value_t
     )]
+    #[arg(help_heading = "Node network")]
     pub pod_network: Mode,
-    /// Where other nodes reach this one's WireGuard (UDP port 51842), if that is not at its own address
+    /// Address at which other nodes reach this node's WireGuard port (UDP 51842), if it differs
+    /// from the node IP
     #[arg(long, env = "RKUBE_WIREGUARD_ENDPOINT", value_name = "IP:PORT")]
+    #[arg(help_heading = "Node network")]
     pub wireguard_endpoint: Option<SocketAddr>,
-    /// The largest packet of a pod; what this node's network takes if it is not given
+    /// MTU of pod interfaces in bytes, from 576 to 65535; by default derived from the MTU of the
+    /// node's network
     #[arg(long, env = "RKUBE_POD_MTU", value_name = "BYTES",
         value_parser = clap::value_parser!(u32).range(576..=65535))]
+    #[arg(help_heading = "Node network")]
     pub pod_mtu: Option<u32>,
 }
 
