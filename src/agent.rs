@@ -11,19 +11,19 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-const TOKEN_LIFE: Duration = Duration::from_secs(600);
-const TOKEN_RETRY: Duration = Duration::from_secs(1);
+const TOKEN_TTL: Duration = Duration::from_secs(600);
+const TOKEN_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Runs until SIGTERM or SIGINT. Containers go on without it.
+/// Runs until SIGTERM or SIGINT. Containers keep running after the agent exits.
 pub async fn run(args: AgentArgs) -> Result<()> {
     let stop = shutdown::token()?;
     let node = Node::new(&args.node, &args.data.data_dir, args.server)?;
     node.run(args.token.as_deref(), &Tasks::default(), stop).await
 }
 
-/// The node of a server's own process; it joins like any other, with a token made here once the
-/// control plane has a quorum.
-pub fn beside_server(
+/// Runs the node inside a server's process. The node joins like any other, with a token that is
+/// created here once the control plane has a quorum.
+pub fn run_embedded(
     args: &ServerArgs,
     server: &Arc<ApiServer>,
     stop: CancellationToken,
@@ -39,7 +39,7 @@ pub fn beside_server(
             let token = match node.has_joined(&server.ca_pem())? {
                 true => None,
                 false => tokio::select! {
-                    token = own_token(&server) => Some(token),
+                    token = create_join_token(&server) => Some(token),
                     () = stop.cancelled() => return Ok(()),
                 },
             };
@@ -50,13 +50,15 @@ pub fn beside_server(
     }
 }
 
-/// A token for this node; without a quorum it is tried again until there is one.
-async fn own_token(server: &Arc<ApiServer>) -> String {
+/// Creates a join token for the embedded node, retrying until the control plane has a quorum.
+async fn create_join_token(server: &Arc<ApiServer>) -> String {
     loop {
-        match server.create_token(TOKEN_LIFE).await {
+        match server.create_token(TOKEN_TTL).await {
             Ok(token) => return token,
-            Err(error) => tracing::warn!(%error, "making a token for this node; it is tried again"),
+            Err(error) => {
+                tracing::warn!(%error, "failed to create a join token for this node, will retry")
+            }
         }
-        tokio::time::sleep(TOKEN_RETRY).await;
+        tokio::time::sleep(TOKEN_RETRY_DELAY).await;
     }
 }

@@ -1,7 +1,7 @@
-//! `--api-address`: an address for the API that is no machine's, so that a client survives the member that it uses.
+//! `--api-address`: a virtual IP for the API, so that clients survive the loss of a member.
 //!
-//! One member at a time has it. All that belongs to it ends with the process, however that happens, and while the
-//! member hears of no leader.
+//! One member at a time holds the address. The address and its redirect are released when the
+//! process exits for any reason, and while the member has no contact with a leader.
 
 use crate::cli::ServerArgs;
 use futures::future::BoxFuture;
@@ -14,8 +14,8 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// Has the address whenever this member may, until `stop`.
-pub fn keep(
+/// Holds the virtual IP whenever this member is eligible, until `stop`.
+pub fn maintain(
     args: &ServerArgs,
     server: &Arc<ApiServer>,
     stop: CancellationToken,
@@ -29,13 +29,14 @@ pub fn keep(
     };
     if own.is_ipv4() != address.is_ipv4() {
         tracing::error!(
-            "--api-address {address} is not of the family of this server's address {own}"
+            "cannot serve --api-address {address}: its IP family differs from that of this \
+             server's address {own}"
         );
         return None;
     }
     let at = |ip: IpAddr| SocketAddr::new(ip, args.secure_port);
     let (from, to, lost) = (at(address), at(own), server.out_of_touch());
-    // The server is ready all the same.
+    // A failure of this task does not affect the server's readiness.
     let tasks = server.diagnostics().node_tasks();
     Some(Box::pin(async move {
         let run = || {
@@ -46,7 +47,7 @@ pub fn keep(
     }))
 }
 
-/// Until this member stops.
+/// Runs until this member stops.
 async fn serve(
     from: SocketAddr,
     to: SocketAddr,
@@ -58,12 +59,12 @@ async fn serve(
             _ = lost.wait_for(|lost| !lost) => {}
             () = stop.cancelled() => return Ok(()),
         }
-        serve_in_touch(from, to, &mut lost, stop).await?;
+        serve_while_connected(from, to, &mut lost, stop).await?;
     }
 }
 
-/// Until this member is out of touch or stops.
-async fn serve_in_touch(
+/// Runs until this member loses contact with the leader or stops.
+async fn serve_while_connected(
     from: SocketAddr,
     to: SocketAddr,
     lost: &mut watch::Receiver<bool>,
@@ -80,11 +81,11 @@ async fn serve_in_touch(
         };
         for news in addresses.act(event).await? {
             match news {
-                News::Took(_) => tracing::info!("the API's address {news}"),
-                News::Strange(..) => tracing::warn!("the API's address {news}"),
+                News::Took(_) => tracing::info!("acquired the API's virtual IP: {news}"),
+                News::Strange(..) => tracing::warn!("cannot acquire the API's virtual IP: {news}"),
             }
         }
     }
-    // Another member takes it at once.
+    // Release the address so that another member can take over immediately.
     addresses.set([].into()).await
 }

@@ -1,4 +1,4 @@
-//! What a package installs beside the programs, made from their command lines.
+//! Shell completion scripts and man pages, generated from the command-line definitions.
 
 use crate::cli::Cli;
 use anyhow::{Context, Result};
@@ -15,10 +15,10 @@ pub fn completion(shell: Shell) -> Result<()> {
     Ok(std::io::stdout().write_all(&script)?)
 }
 
-/// Writes a page for each command of both programs.
+/// Writes a man page for each command of both binaries.
 pub fn man_pages(dir: &Path) -> Result<()> {
     [Cli::command(), rkube_kubectl::cli::command()]
         .into_iter()
         .try_for_each(|command| clap_mangen::generate_to(command, dir))
-        .with_context(|| format!("writing into {}", dir.display()))
+        .with_context(|| format!("writing man pages to {}", dir.display()))
 }

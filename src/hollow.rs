@@ -13,13 +13,15 @@ pub async fn run(args: HollowArgs) -> Result<()> {
     let stop = shutdown::token()?;
     let client = match &args.kubeconfig {
         Some(path) => client::of_members(path, None).await?,
-        None => default_client().await.context("finding the API server")?,
+        None => {
+            default_client().await.context("loading the kubeconfig or in-cluster configuration")?
+        }
     };
     let config = HollowConfig::new(args.nodes, args.prefix);
     rkube_hollow::run(config, client, stop).await.context("simulating nodes")
 }
 
-/// The client of the user's kubeconfig, or else of the pod's service account.
+/// A client from the user's kubeconfig, or else from the pod's service account.
 async fn default_client() -> Result<kube::Client> {
     let config = match Kubeconfig::read() {
         Ok(kubeconfig) => rkube_client::load(kubeconfig).await?,

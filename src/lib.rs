@@ -1,4 +1,4 @@
-//! The `rkube` binary as a library: it reads the command line and wires the parts together.
+//! The `rkube` binary as a library: parses the command line and wires the components together.
 #![cfg(target_os = "linux")]
 
 mod agent;
@@ -8,6 +8,8 @@ mod help;
 mod hollow;
 mod member_join;
 mod peers;
+#[cfg(test)]
+mod reference;
 mod repeats;
 mod scheduler_file;
 mod server;
@@ -26,7 +28,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, fmt};
 
-/// Runs what the command line says; an error is told on standard error.
+/// Runs the command line and prints any error to standard error.
 pub fn main() -> ExitCode {
     match try_main() {
         Ok(()) => ExitCode::SUCCESS,
@@ -48,24 +50,24 @@ fn try_main() -> Result<()> {
     }
     let repeats = start_logging(&cli.log, cli.log_format)?;
     rkube_transport::crypto::install();
-    let single = !matches!(cli.command, Command::Server(_) | Command::Agent(_));
-    if !single && let Err(error) = descriptors::raise() {
-        tracing::warn!(%error, "the limit of file descriptors stays as it is");
+    let is_daemon = matches!(cli.command, Command::Server(_) | Command::Agent(_));
+    if is_daemon && let Err(error) = descriptors::raise() {
+        tracing::warn!(%error, "failed to raise the open file limit");
     }
-    if !single && let Err(error) = rkube_process::oom::protect() {
+    if is_daemon && let Err(error) = rkube_process::oom::protect() {
         tracing::warn!(
             %error,
             "failed to lower oom_score_adj; without CAP_SYS_RESOURCE, rkube, containerd and \
              Guaranteed pods are not protected from the OOM killer"
         );
     }
-    let mut builder = match single {
-        true => tokio::runtime::Builder::new_current_thread(),
-        false => tokio::runtime::Builder::new_multi_thread(),
+    let mut builder = match is_daemon {
+        true => tokio::runtime::Builder::new_multi_thread(),
+        false => tokio::runtime::Builder::new_current_thread(),
     };
     let runtime = builder.enable_all().build().context("starting the async runtime")?;
     let outcome = runtime.block_on(dispatch(cli));
-    repeats.tell_all();
+    repeats.flush();
     outcome
 }
 
@@ -82,7 +84,7 @@ async fn dispatch(cli: Cli) -> Result<()> {
         Command::Member(command) => member::run(command).await,
         Command::Snapshot(command) => snapshot::run(command).await,
         Command::Kubeconfig(args) => kubeconfig::run(&args),
-        Command::Node(NodeCommand::OfUp(command)) => rkube_up::node_command(command).await,
+        Command::Node(NodeCommand::Up(command)) => rkube_up::node_command(command).await,
         Command::Node(NodeCommand::Revoke { admin, name }) => {
             member::revoke_node(&admin, &name).await
         }
@@ -104,7 +106,8 @@ async fn dispatch(cli: Cli) -> Result<()> {
 }
 
 fn start_logging(filter: &str, format: LogFormat) -> Result<Repeats> {
-    let filter = EnvFilter::try_new(filter).with_context(|| format!("--log {filter:?}"))?;
+    let filter =
+        EnvFilter::try_new(filter).with_context(|| format!("invalid --log filter {filter:?}"))?;
     let repeats = Repeats::default();
     let log = tracing_subscriber::registry().with(filter).with(repeats.clone());
     let lines = fmt::layer().with_writer(std::io::stderr);
@@ -112,6 +115,6 @@ fn start_logging(filter: &str, format: LogFormat) -> Result<Repeats> {
         LogFormat::Text => log.with(lines.with_ansi(false)).init(),
         LogFormat::Json => log.with(lines.json()).init(),
     }
-    repeats.keep_telling().context("starting the log's thread")?;
+    repeats.start_reporting().context("starting the thread that reports repeated log lines")?;
     Ok(repeats)
 }

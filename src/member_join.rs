@@ -1,8 +1,8 @@
-//! How a server becomes a member of a control plane that runs: `rkube server --join`.
+//! `rkube server --join`: adds this server as a member of a running control plane.
 //!
-//! It believes the server by the token's hash, as a node does, and asks to be added. What it is
-//! answered, the cluster's keys among it, is written as one file before anything else happens; a
-//! member whose file is there goes on from it, however often it is started.
+//! Like a node, the server verifies the cluster's CA against the hash in the token, then requests
+//! membership. The response, which includes the cluster's keys, is persisted as one file before
+//! anything else happens, and every later start resumes from that file.
 
 use crate::cli::PeerArgs;
 use anyhow::{Context, Result, bail, ensure};
@@ -15,40 +15,40 @@ use rkube_node::token::{self, Token};
 use std::net::SocketAddr;
 use tokio::net::TcpListener;
 
-/// Joins the control plane that `--join` names, unless the data directory holds a member already.
+/// Joins the control plane at `--join`, unless the data directory already contains a member.
 pub async fn ensure_member(args: &PeerArgs, config: &ApiServerConfig) -> Result<()> {
     let token = args.token.as_deref().map(str::parse::<Token>).transpose()?;
     let member = member_in(config)?;
     let Some(server) = &args.join else {
-        ensure!(args.token.is_none(), "--token goes with --join URL");
+        ensure!(args.token.is_none(), "--token requires --join URL");
         return Ok(());
     };
-    // The token that it joined with may name a CA that was replaced since.
+    // After a CA rotation, the token that the member joined with identifies the previous CA.
     if member.is_none() || SharedKeys::rotated(&config.pki_dir())?.is_none() {
         check_ca(config, token.as_ref())?;
     }
     if let Some(member) = member {
         tracing::info!(
             dir = %config.data_dir.display(), member = %HexId(member.member_id),
-            "the data directory holds a member already: --join is skipped"
+            "--join is skipped because the data directory already contains a member"
         );
         return Ok(());
     }
     let Some(token) = token else {
-        bail!("--join needs --token (`rkube token create` on a member makes one)");
+        bail!("--join requires --token; create one with `rkube token create` on a member");
     };
     check_start(config).await?;
-    let answer = ask(server, &token, config).await?;
+    let response = request_membership(server, &token, config).await?;
     ensure!(
-        pki::certificate_hash(&answer.keys.ca_certificate)? == token.ca_hash,
-        "{server} answered with the CA of another cluster than the token's"
+        pki::certificate_hash(&response.keys.ca_certificate)? == token.ca_hash,
+        "cannot join {server}: it returned a CA that does not match the hash in the token"
     );
-    let names: Vec<String> = answer.members.iter().map(|m| m.name.clone()).collect();
-    let file = MemberFile::joined(answer.identity(), answer.keys, answer.members);
+    let names: Vec<String> = response.members.iter().map(|m| m.name.clone()).collect();
+    let file = MemberFile::joined(response.identity(), response.keys, response.members);
     file.save(&config.store_dir())?;
     tracing::info!(
         cluster = %file.cluster_id, member = %file.member_id, members = names.join(", "),
-        "joined the control plane; this member votes once it has caught up"
+        "joined the control plane; this member becomes a voter once it has caught up"
     );
     if let Some(warning) = requests::warning_of_two(names.len()) {
         tracing::warn!("{warning}");
@@ -56,8 +56,8 @@ pub async fn ensure_member(args: &PeerArgs, config: &ApiServerConfig) -> Result<
     Ok(())
 }
 
-/// What would keep the member from starting is found before it is added: it would stay on the others'
-/// list, and count.
+/// Detects startup failures before the member is added. A member that cannot start would remain in
+/// the member list and be counted there.
 async fn check_start(config: &ApiServerConfig) -> Result<()> {
     ApiServer::check_access(config)?;
     if let Some(file) = &config.encryption_key {
@@ -66,46 +66,52 @@ async fn check_start(config: &ApiServerConfig) -> Result<()> {
     for (port, flag) in [(config.secure_port, "--secure-port"), (config.peer_port, "--peer-port")] {
         let address = SocketAddr::new(config.bind_address, port);
         let free = TcpListener::bind(address).await;
-        free.with_context(|| format!("listening on {address} ({flag}); nothing was joined"))?;
+        free.with_context(|| {
+            format!("listening on {address} ({flag}); this server has not joined")
+        })?;
     }
     Ok(())
 }
 
-/// A directory with the keys of one cluster is no place for a member of another.
+/// Rejects a data directory that contains the keys of a different cluster than the token's.
 fn check_ca(config: &ApiServerConfig, token: Option<&Token>) -> Result<()> {
     let (Some(ca), Some(token)) = (pki::ca_in(config)?, token) else { return Ok(()) };
     let hash = pki::certificate_hash(&ca)
         .with_context(|| format!("reading the CA in {}", config.pki_dir().display()))?;
     ensure!(
         hash == token.ca_hash,
-        "{} holds the keys of another cluster (CA {hash}) than the token names ({}): give another \
-         --data-dir, or remove it",
+        "cannot join: {} contains the keys of another cluster (CA {hash}, but the token is for CA \
+         {}); use a different --data-dir or remove the directory",
         config.data_dir.display(),
         token.ca_hash
     );
     Ok(())
 }
 
-async fn ask(server: &str, token: &Token, config: &ApiServerConfig) -> Result<MemberAnswer> {
+async fn request_membership(
+    server: &str,
+    token: &Token,
+    config: &ApiServerConfig,
+) -> Result<MemberAnswer> {
     ensure!(
         !config.advertise_address.is_loopback() || server_is_local(server),
-        "the other members can't reach {}: give --advertise-address",
+        "cannot join: other members cannot reach the loopback address {}; set --advertise-address",
         config.advertise_address
     );
     let ca = token::fetch_ca(server, token).await?;
     let request = MemberRequest::of(config);
     token::post(server, token, ca, requests::PATH, &request).await.map_err(|error| {
-        let doing = format!("joining the control plane of {server} as {}", config.member_name);
+        let operation = format!("joining the control plane of {server} as {}", config.member_name);
         match error.downcast_ref::<kube::Error>() {
             Some(kube::Error::Api(status)) if status.code == 404 => {
-                anyhow::anyhow!("{doing}: the server there is too old to have several members")
+                anyhow::anyhow!("{operation}: that server's version does not support multiple members; upgrade it first")
             }
-            _ => token::refused(error, doing, "rkube token create"),
+            _ => token::refused(error, operation, "rkube token create"),
         }
     })
 }
 
-/// All members of a cluster on one machine may use its loopback address.
+/// Members may use a loopback address if they all run on one machine.
 fn server_is_local(server: &str) -> bool {
     let uri: Option<http::Uri> = server.parse().ok();
     let host = uri.as_ref().and_then(http::Uri::host).unwrap_or_default();
@@ -132,47 +138,47 @@ mod tests {
         format!("abcdef.0123:sha256:{}", hash_digit.repeat(64))
     }
 
-    async fn refused(args: PeerArgs, config: &ApiServerConfig) -> String {
-        format!("{:#}", ensure_member(&args, config).await.expect_err("a refusal"))
+    async fn join_error(args: PeerArgs, config: &ApiServerConfig) -> String {
+        format!("{:#}", ensure_member(&args, config).await.expect_err("an error"))
     }
 
     #[tokio::test]
-    async fn flags_that_do_not_fit_are_told() {
+    async fn invalid_flags_are_rejected_before_joining() {
         let dir = tempfile::tempdir().unwrap();
         let mut config = ApiServerConfig::new(dir.path());
         (config.secure_port, config.peer_port) = (0, 0);
         ensure_member(&args(None, None), &config).await.unwrap();
         let url = Some("https://127.0.0.1:1");
         let cases = [
-            (args(None, Some(&token("0"))), "--token goes with --join"),
-            (args(url, None), "--join needs --token"),
+            (args(None, Some(&token("0"))), "--token requires --join"),
+            (args(url, None), "--join requires --token"),
             (args(url, Some("rubbish")), "a token has the form"),
             (args(Some("http://127.0.0.1:1"), Some(&token("0"))), "https://HOST:6443"),
             (args(url, Some(&token("0"))), "asking https://127.0.0.1:1 for its certificate"),
-            (args(Some("https://192.0.2.1:1"), Some(&token("0"))), "give --advertise-address"),
+            (args(Some("https://192.0.2.1:1"), Some(&token("0"))), "set --advertise-address"),
         ];
-        for (args, why) in cases {
-            let said = refused(args, &config).await;
-            assert!(said.contains(why), "{said}");
+        for (args, expected) in cases {
+            let error = join_error(args, &config).await;
+            assert!(error.contains(expected), "{error}");
         }
-        // Found before anybody is asked.
+        // These errors are detected before any request is sent.
         let taken = std::net::TcpListener::bind((config.bind_address, 0)).unwrap();
         let busy = taken.local_addr().unwrap().port();
         let config = ApiServerConfig { peer_port: busy, ..config };
-        let said = refused(args(url, Some(&token("0"))), &config).await;
-        assert!(said.contains("--peer-port") && said.contains("nothing was joined"), "{said}");
+        let error = join_error(args(url, Some(&token("0"))), &config).await;
+        assert!(error.contains("--peer-port") && error.contains("has not joined"), "{error}");
         let key = Some(dir.path().join("no-key"));
         let config = ApiServerConfig { encryption_key: key, ..config };
-        let said = refused(args(url, Some(&token("0"))), &config).await;
-        assert!(said.contains("the file is missing"), "{said}");
+        let error = join_error(args(url, Some(&token("0"))), &config).await;
+        assert!(error.contains("the file is missing"), "{error}");
         let mut config = config;
         config.users.authentication_file = Some(dir.path().join("no-users"));
-        let said = refused(args(url, Some(&token("0"))), &config).await;
-        assert!(said.contains("no-users"), "{said}");
+        let error = join_error(args(url, Some(&token("0"))), &config).await;
+        assert!(error.contains("no-users"), "{error}");
     }
 
     #[tokio::test]
-    async fn a_removed_member_does_not_join_again() {
+    async fn removed_member_cannot_rejoin() {
         let dir = tempfile::tempdir().unwrap();
         let config = ApiServerConfig::new(dir.path());
         let file = MemberFile {
@@ -183,19 +189,19 @@ mod tests {
             members: Vec::new(),
         };
         file.save(&config.store_dir()).unwrap();
-        let said = refused(args(Some("https://127.0.0.1:1"), None), &config).await;
-        assert!(said.contains("0000000000000002") && said.contains("was removed"), "{said}");
+        let error = join_error(args(Some("https://127.0.0.1:1"), None), &config).await;
+        assert!(error.contains("0000000000000002") && error.contains("was removed"), "{error}");
     }
 
     #[tokio::test]
-    async fn a_directory_of_another_cluster_is_refused() {
+    async fn data_directory_of_another_cluster_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let config = ApiServerConfig::new(dir.path());
         let pki = pki::Pki::open(&config, std::time::SystemTime::now()).unwrap();
         let url = Some("https://127.0.0.1:1");
-        let said = refused(args(url, Some(&token("0"))), &config).await;
-        assert!(said.contains("keys of another cluster"), "{said}");
-        // The same CA, and a member that crashed between its answer and its start.
+        let error = join_error(args(url, Some(&token("0"))), &config).await;
+        assert!(error.contains("keys of another cluster"), "{error}");
+        // The CA matches, and the member crashed between the join response and its first start.
         let hash = pki.ca_hash().unwrap();
         let own = format!("abcdef.0123:sha256:{hash}");
         let file = MemberFile {
@@ -208,7 +214,7 @@ mod tests {
         file.save(&config.store_dir()).unwrap();
         ensure_member(&args(url, Some(&own)), &config).await.unwrap();
         ensure_member(&args(url, None), &config).await.unwrap();
-        let other = refused(args(url, Some(&token("0"))), &config).await;
+        let other = join_error(args(url, Some(&token("0"))), &config).await;
         assert!(other.contains("keys of another cluster"), "{other}");
     }
 }

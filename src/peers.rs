@@ -1,4 +1,4 @@
-//! The service between members: opened beside the API, and behind the questions how others are.
+//! The peer service: serves the other members and queries their status for the API server.
 
 use anyhow::{Context, Result};
 use futures::FutureExt;
@@ -13,21 +13,21 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-/// The other members, for the API's questions.
-struct Others(Peers<Store>);
+/// The API server's client for the other members.
+struct PeerClient(Peers<Store>);
 
-impl PeerStatuses for Others {
+impl PeerStatuses for PeerClient {
     fn statuses(
         &self,
         members: Vec<Member>,
-        patience: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'static, Vec<Result<PeerStatus, String>>> {
         let peers = self.0.clone();
         async move {
-            let answers = peers.statuses(&members, patience).await;
-            answers
+            let responses = peers.statuses(&members, timeout).await;
+            responses
                 .into_iter()
-                .map(|(_, answer)| answer.map(told).map_err(|e| e.to_string()))
+                .map(|(_, response)| response.map(to_api_status).map_err(|e| e.to_string()))
                 .collect()
         }
         .boxed()
@@ -39,7 +39,7 @@ impl PeerStatuses for Others {
     }
 }
 
-fn told(status: rkube_peer::PeerStatus) -> PeerStatus {
+fn to_api_status(status: rkube_peer::PeerStatus) -> PeerStatus {
     PeerStatus {
         id: status.member_id,
         term: status.term,
@@ -56,8 +56,8 @@ fn told(status: rkube_peer::PeerStatus) -> PeerStatus {
 
 /// Connects the store to the other members and serves them until `stop`.
 ///
-/// A member alone in its cluster goes on without the port if another program has it: most of those
-/// stay alone.
+/// The only member of a cluster continues without the peer port if another process uses it, because
+/// most single-member clusters never add a member.
 pub async fn start(
     server: &Arc<ApiServer>,
     stop: CancellationToken,
@@ -68,7 +68,7 @@ pub async fn start(
     let listener = match TcpListener::bind(address).await {
         Ok(listener) => Some(listener),
         Err(error) if store.members().len() == 1 => {
-            tracing::warn!(%address, %error, "the port for other members is taken: none can join; give --peer-port");
+            tracing::warn!(%address, %error, "failed to listen on the peer port, so no member can join; set --peer-port to a free port");
             None
         }
         Err(error) => {
@@ -82,7 +82,7 @@ pub async fn start(
             let tls = config.tls.clone();
             let peers = Peers::new(config, store.clone(), store.runtime().clone());
             store.connect(Box::new(peers.transport()));
-            server.ask_peers_by(Arc::new(Others(peers.clone())));
+            server.ask_peers_by(Arc::new(PeerClient(peers.clone())));
             Some((peers, tls))
         }
         None => None,
@@ -90,17 +90,17 @@ pub async fn start(
     let server = Arc::clone(server);
     Ok(async move {
         if let (Some((peers, tls)), Some(listener)) = (peers, listener) {
-            tracing::info!(%address, "other members are served");
+            tracing::info!(%address, "serving the peer port");
             tokio::select! {
                 () = peers.serve(listener, stop) => {}
-                () = follow_keys(&server, &tls) => {}
+                () = reload_keys(&server, &tls) => {}
             }
         }
     })
 }
 
-/// Has the links go by the keys that the server goes by.
-async fn follow_keys(server: &ApiServer, tls: &PeerTls) {
+/// Reloads the peer TLS configuration whenever the server's keys change.
+async fn reload_keys(server: &ApiServer, tls: &PeerTls) {
     loop {
         let changed = server.authority().changed();
         match peer_config::load(server.config(), server.store().identity()) {
@@ -109,7 +109,9 @@ async fn follow_keys(server: &ApiServer, tls: &PeerTls) {
                 changed.await;
             }
             Err(error) => {
-                tracing::warn!("taking new keys for the links between members: {error:#}");
+                tracing::warn!(
+                    "failed to reload the TLS keys for peer connections, will retry: {error:#}"
+                );
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
         }

@@ -1,6 +1,6 @@
-//! Keeps a line that repeats from filling the log: the first few are written, the others counted,
-//! and the count is told once a minute for as long as they come. Lines that differ in anything are
-//! different lines, so nothing is lost but the times of what was said before.
+//! Rate-limits identical log lines. The first few are written, the rest are counted, and the count
+//! is logged once a minute while the line keeps recurring. Only identical lines are suppressed, so
+//! only their timestamps are lost.
 
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -12,33 +12,33 @@ use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
 
-/// So many equal lines are written within [`WINDOW`].
-const FIRST: u32 = 5;
+/// The number of identical lines that are written within [`WINDOW`].
+const MAX_WRITTEN: u32 = 5;
 const WINDOW: Duration = Duration::from_secs(60);
-/// Different lines that are remembered; more of them are written as they come.
-const MOST: usize = 4096;
+/// Lines beyond this number of distinct ones are written without rate limiting.
+const MAX_TRACKED_LINES: usize = 4096;
 
-/// The layer; its copies share what they have heard.
+/// The tracing layer. Clones share their state.
 #[derive(Clone, Default)]
 pub struct Repeats(Arc<Mutex<Lines>>);
 
 impl Repeats {
-    /// Tells the counts for as long as the process lives.
-    pub fn keep_telling(&self) -> std::io::Result<()> {
+    /// Starts a thread that logs the counts for the life of the process.
+    pub fn start_reporting(&self) -> std::io::Result<()> {
         let lines = Arc::clone(&self.0);
-        let tell = move || loop {
+        let report = move || loop {
             std::thread::sleep(WINDOW / 10);
-            // Not under the lock: what is told comes through here as well.
+            // Log after releasing the lock, because the report passes through this layer too.
             let due = lines.lock().due(Instant::now());
-            due.iter().for_each(Repeated::tell);
+            due.iter().for_each(Repeated::report);
         };
-        std::thread::Builder::new().name("log-repeats".into()).spawn(tell).map(drop)
+        std::thread::Builder::new().name("log-repeats".into()).spawn(report).map(drop)
     }
 
-    /// Tells what was counted since the last time; for the end of the process.
-    pub fn tell_all(&self) {
+    /// Logs all pending counts. Call this before the process exits.
+    pub fn flush(&self) {
         let all = self.0.lock().take();
-        all.iter().for_each(Repeated::tell);
+        all.iter().for_each(Repeated::report);
     }
 }
 
@@ -50,11 +50,11 @@ impl<S: Subscriber> Layer<S> for Repeats {
         }
         let mut text = Text(format!("{}:", metadata.target()));
         event.record(&mut text);
-        self.0.lock().hear(*metadata.level(), text.0, Instant::now())
+        self.0.lock().record(*metadata.level(), text.0, Instant::now())
     }
 }
 
-/// An event as one line.
+/// An event formatted as one line.
 struct Text(String);
 
 impl Visit for Text {
@@ -69,15 +69,15 @@ impl Visit for Text {
 
 /// The lines of the last minute.
 #[derive(Default)]
-struct Lines(HashMap<(Level, String), Heard>);
+struct Lines(HashMap<(Level, String), Occurrences>);
 
-struct Heard {
+struct Occurrences {
     since: Instant,
     written: u32,
-    held_back: u32,
+    suppressed: u32,
 }
 
-/// A line that was held back.
+/// A line that was suppressed, and how often.
 #[derive(Debug, PartialEq, Eq)]
 struct Repeated {
     level: Level,
@@ -86,34 +86,34 @@ struct Repeated {
 }
 
 impl Lines {
-    /// Whether a line is to be written.
-    fn hear(&mut self, level: Level, line: String, now: Instant) -> bool {
+    /// Records an occurrence of a line and returns whether to write it.
+    fn record(&mut self, level: Level, line: String, now: Instant) -> bool {
         let key = (level, line);
-        if !self.0.contains_key(&key) && self.0.len() >= MOST {
+        if !self.0.contains_key(&key) && self.0.len() >= MAX_TRACKED_LINES {
             return true;
         }
-        let new = Heard { since: now, written: 0, held_back: 0 };
-        let heard = self.0.entry(key).or_insert(new);
-        let writes = heard.written < FIRST;
+        let new = Occurrences { since: now, written: 0, suppressed: 0 };
+        let seen = self.0.entry(key).or_insert(new);
+        let writes = seen.written < MAX_WRITTEN;
         match writes {
-            true => heard.written += 1,
-            false => heard.held_back += 1,
+            true => seen.written += 1,
+            false => seen.suppressed += 1,
         }
         writes
     }
 
-    /// What was held back in windows that are over. A line that still comes is only counted from now
-    /// on, one that does not is forgotten.
+    /// Returns the suppressed lines of expired windows. A line that is still recurring is only
+    /// counted from now on; a line that has stopped is forgotten.
     fn due(&mut self, now: Instant) -> Vec<Repeated> {
         let mut due = Vec::new();
-        self.0.retain(|key, heard| {
-            if now.duration_since(heard.since) < WINDOW {
+        self.0.retain(|key, seen| {
+            if now.duration_since(seen.since) < WINDOW {
                 return true;
             }
-            due.extend(Repeated::of(key, heard));
-            let goes_on = heard.held_back > 0;
-            *heard = Heard { since: now, written: FIRST, held_back: 0 };
-            goes_on
+            due.extend(Repeated::of(key, seen));
+            let is_recurring = seen.suppressed > 0;
+            *seen = Occurrences { since: now, written: MAX_WRITTEN, suppressed: 0 };
+            is_recurring
         });
         due
     }
@@ -121,18 +121,18 @@ impl Lines {
     fn take(&mut self) -> Vec<Repeated> {
         std::mem::take(&mut self.0)
             .iter()
-            .filter_map(|(key, heard)| Repeated::of(key, heard))
+            .filter_map(|(key, seen)| Repeated::of(key, seen))
             .collect()
     }
 }
 
 impl Repeated {
-    fn of((level, line): &(Level, String), heard: &Heard) -> Option<Self> {
-        let times = heard.held_back;
+    fn of((level, line): &(Level, String), seen: &Occurrences) -> Option<Self> {
+        let times = seen.suppressed;
         (times > 0).then(|| Repeated { level: *level, line: line.clone(), times })
     }
 
-    fn tell(&self) {
+    fn report(&self) {
         let Repeated { level, line, times } = self;
         match *level {
             Level::ERROR => tracing::error!("repeated {times} times: {line}"),
@@ -151,31 +151,32 @@ mod tests {
     use tracing_subscriber::layer::SubscriberExt;
 
     #[test]
-    fn a_line_that_repeats_is_counted_and_told_once_a_window() {
+    fn repeated_line_is_suppressed_and_reported_once_per_window() {
         let (mut lines, start) = (Lines::default(), Instant::now());
         let at = |seconds| start + Duration::from_secs(seconds);
-        let say = |lines: &mut Lines, line: &str, second| {
-            lines.hear(Level::ERROR, line.into(), at(second))
+        let log = |lines: &mut Lines, line: &str, second| {
+            lines.record(Level::ERROR, line.into(), at(second))
         };
-        let written = (0..100).filter(|_| say(&mut lines, "a", 0)).count();
-        assert_eq!(written, FIRST as usize);
-        assert!(say(&mut lines, "b", 0), "another line is not held back");
+        let written = (0..100).filter(|_| log(&mut lines, "a", 0)).count();
+        assert_eq!(written, MAX_WRITTEN as usize);
+        assert!(log(&mut lines, "b", 0), "a different line is not suppressed");
         assert_eq!(lines.due(at(59)), []);
-        let told = |times| [Repeated { level: Level::ERROR, line: "a".into(), times }];
-        assert_eq!(lines.due(at(60)), told(95));
-        // It still comes: only counted. Then it stops, and is new when it comes again.
-        assert!(!say(&mut lines, "a", 61));
-        assert_eq!(lines.due(at(120)), told(1));
+        let reported = |times| [Repeated { level: Level::ERROR, line: "a".into(), times }];
+        assert_eq!(lines.due(at(60)), reported(95));
+        // While the line recurs it is only counted. After a quiet window it is written again.
+        assert!(!log(&mut lines, "a", 61));
+        assert_eq!(lines.due(at(120)), reported(1));
         assert_eq!(lines.due(at(180)), []);
-        assert!(say(&mut lines, "a", 181));
+        assert!(log(&mut lines, "a", 181));
     }
 
     #[test]
-    fn too_many_different_lines_are_written_as_they_come() {
+    fn lines_beyond_the_tracking_limit_are_not_suppressed() {
         let (mut lines, now) = (Lines::default(), Instant::now());
-        let all = (0..MOST + 10).all(|n| lines.hear(Level::INFO, n.to_string(), now));
-        assert!(all && lines.0.len() == MOST);
-        assert!((0..10).all(|_| lines.hear(Level::INFO, "one more".into(), now)));
+        let all =
+            (0..MAX_TRACKED_LINES + 10).all(|n| lines.record(Level::INFO, n.to_string(), now));
+        assert!(all && lines.0.len() == MAX_TRACKED_LINES);
+        assert!((0..10).all(|_| lines.record(Level::INFO, "one more".into(), now)));
     }
 
     #[derive(Clone, Default)]
@@ -191,21 +192,21 @@ mod tests {
     }
 
     #[test]
-    fn the_log_has_the_first_lines_and_the_count() {
+    fn log_contains_the_first_lines_and_the_count() {
         let (written, repeats) = (Written::default(), Repeats::default());
         let out = written.clone();
         let format = tracing_subscriber::fmt::layer().with_ansi(false);
         let format = format.with_writer(move || out.clone());
         let subscriber = tracing_subscriber::registry().with(format).with(repeats.clone());
         tracing::subscriber::with_default(subscriber, || {
-            (0..20).for_each(|_| tracing::warn!(url = "https://h", "does not answer"));
-            tracing::warn!(url = "https://other", "does not answer");
-            repeats.tell_all();
+            (0..20).for_each(|_| tracing::warn!(url = "https://h", "is unreachable"));
+            tracing::warn!(url = "https://other", "is unreachable");
+            repeats.flush();
         });
         let log = String::from_utf8(written.0.lock().clone()).unwrap();
-        assert_eq!(log.lines().count(), FIRST as usize + 2, "{log}");
+        assert_eq!(log.lines().count(), MAX_WRITTEN as usize + 2, "{log}");
         let last = log.lines().last().unwrap();
         assert!(last.contains("WARN") && last.contains("repeated 15 times: rkube"), "{log}");
-        assert!(last.ends_with("does not answer url=\"https://h\""), "{log}");
+        assert!(last.ends_with("is unreachable url=\"https://h\""), "{log}");
     }
 }

@@ -4,8 +4,8 @@ use anyhow::{Context, Result};
 use rkube_scheduler::{DEFAULT_SCHEDULER, SchedulerConfig, configuration};
 use std::path::Path;
 
-/// How the scheduler is to work; as without settings where no file is named. Says in the log what the
-/// file sets in vain.
+/// Reads the scheduler's configuration, or returns the default if there is no file. Logs the fields
+/// that have no effect.
 pub fn read(path: Option<&Path>) -> Result<SchedulerConfig> {
     let Some(path) = path else { return Ok(SchedulerConfig::default()) };
     let file = || format!("scheduler configuration {}", path.display());
@@ -14,12 +14,16 @@ pub fn read(path: Option<&Path>) -> Result<SchedulerConfig> {
     let read = configuration::read(&text).with_context(file)?;
     if !read.without_effect.is_empty() {
         let fields = read.without_effect.join(", ");
-        tracing::info!(fields, "accepted without effect in the scheduler configuration");
+        tracing::info!(
+            fields,
+            "ignoring fields of the scheduler configuration that have no effect"
+        );
     }
     let profiles = &read.config.profiles;
     if !profiles.iter().any(|profile| *profile.name == *DEFAULT_SCHEDULER) {
         tracing::warn!(
-            "no profile is named {DEFAULT_SCHEDULER}: pods that name no scheduler stay pending"
+            "cannot schedule pods without a schedulerName: the scheduler configuration has no \
+             profile named {DEFAULT_SCHEDULER}"
         );
     }
     Ok(read.config)

@@ -1,7 +1,7 @@
-//! `rkube server`: the control plane in one process, and a node beside it unless told otherwise.
+//! `rkube server`: the control plane in one process, with an embedded node unless `--no-agent`.
 //!
-//! Controllers and scheduler run while this member leads the cluster ([`Components`]). They reach the
-//! API server by a call, through the same client that serves them elsewhere over HTTPS
+//! The controllers and the scheduler run while this member is the leader ([`Components`]). They
+//! call the API server in-process through the same client type that they would use over HTTPS
 //! ([`local_client`]), and each of their writes carries the leader's term.
 
 use crate::cli::{LoadBalancer, ServerArgs};
@@ -39,28 +39,28 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     folder::make_private(&config.store_dir())?;
     let server = ApiServer::start(config).await.context("starting the API server")?;
     let families = args.network.families();
-    if let Some(made_with) = server.families().filter(|made_with| *made_with != families) {
+    if let Some(original) = server.families().filter(|original| *original != families) {
         server.shutdown().await;
         bail!(
-            "this cluster was made with {made_with} and can't have {families}: start it with the --ip-family or the \
-             ranges that it had, or make a new one"
+            "cannot change the cluster's IP families from {original} to {families}; start it with \
+             its original --ip-family or CIDRs, or create a new cluster"
         );
     }
     let listener = server.listen().await?;
-    let linked = CancellationToken::new();
-    let peers = tokio::spawn(peers::start(&server, linked.clone()).await?);
-    tracing::info!(address = %listener.local_addr()?, "the API is served");
-    warn_of_two(&server);
+    let stop_peers = CancellationToken::new();
+    let peers = tokio::spawn(peers::start(&server, stop_peers.clone()).await?);
+    tracing::info!(address = %listener.local_addr()?, "serving the API");
+    warn_if_two_voters(&server);
 
-    // Components end before the API does, so that their last writes find it.
+    // Components stop before the API server, so that their last writes succeed.
     let components = CancellationToken::new();
     let tasks = TaskTracker::new();
     start_components(&args, scheduler, &server, &components, &tasks);
     let node_stop = components.child_token();
     let node = (!args.no_agent)
-        .then(|| tasks.spawn(crate::agent::beside_server(&args, &server, node_stop.clone())));
-    if let Some(keep) = api_address::keep(&args, &server, components.clone()) {
-        tasks.spawn(keep);
+        .then(|| tasks.spawn(crate::agent::run_embedded(&args, &server, node_stop.clone())));
+    if let Some(task) = api_address::maintain(&args, &server, components.clone()) {
+        tasks.spawn(task);
     }
     if let Some(timeout) = args.peers.election_timeout {
         let publish = election::publish(local_client(&server, "rkube"), timeout);
@@ -81,7 +81,7 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     };
     tracing::info!("stopping");
     if let Some(node) = node {
-        // If the machine shuts down, its pods end while controllers can still replace them.
+        // On a machine shutdown, pods terminate while the controllers can still replace them.
         let needed = rkube_kubelet::shutdown::time_needed(&args.node.kubelet).await;
         node_stop.cancel();
         let _ = tokio::time::timeout(needed, node).await;
@@ -89,18 +89,18 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     components.cancel();
     tasks.close();
     if tokio::time::timeout(Duration::from_secs(5), tasks.wait()).await.is_err() {
-        tracing::warn!(left = tasks.len(), "components did not end in time");
+        tracing::warn!(left = tasks.len(), "failed to stop all components before the timeout");
     }
     serving.cancel();
     serve.await.context("the API server's accept loop")?;
-    // A leader hands over while its links stand.
+    // A leader transfers leadership while its peer connections are still open.
     server.shutdown().await;
-    linked.cancel();
+    stop_peers.cancel();
     peers.await.context("the peers' accept loop")?;
     outcome.map_err(Into::into)
 }
 
-fn warn_of_two(server: &ApiServer) {
+fn warn_if_two_voters(server: &ApiServer) {
     let members = server.store().members();
     let voters = members.iter().filter(|m| m.role == Role::Voter).count();
     if let Some(warning) = warning_of_two(voters) {
@@ -108,22 +108,25 @@ fn warn_of_two(server: &ApiServer) {
     }
 }
 
-/// Where nodes and pods reach this server: in the family of the Service `kubernetes`, which leads there.
+/// The address at which nodes and pods reach this server. It is an endpoint of the `kubernetes`
+/// Service, so it must be in that Service's IP family.
 async fn advertise_address(args: &ServerArgs) -> Result<IpAddr> {
     let families = args.network.families();
     let own = args.advertise_address.unwrap_or_else(host::address);
     let family = families.primary();
-    // Members may meet by IPv6 though their pods have none.
+    // Members may communicate over IPv6 even if pods use only IPv4.
     if own.family() == family || !families.has(Family::V6) {
         return Ok(own);
     }
     ensure!(
         args.advertise_address.is_none(),
-        "--advertise-address {own}: the cluster's first family is {family}"
+        "--advertise-address {own} is not in the cluster's primary IP family; use an {family} address"
     );
     let other = devices::with_other_family(own).await?.get(family);
     other.with_context(|| {
-        format!("the device of {own} has no address of {family}: name one with --advertise-address")
+        format!(
+            "the interface with {own} has no {family} address to advertise; set --advertise-address"
+        )
     })
 }
 
@@ -140,22 +143,22 @@ fn api_config(args: &ServerArgs, advertise_address: IpAddr) -> ApiServerConfig {
     config.extra_sans = args.tls_san.clone();
     config.watch_history = Duration::from_secs(args.watch_history);
     config.default_not_ready_toleration_seconds =
-        args.patience.default_not_ready_toleration_seconds;
+        args.node_failure.default_not_ready_toleration_seconds;
     config.default_unreachable_toleration_seconds =
-        args.patience.default_unreachable_toleration_seconds;
-    config.node_grace = Duration::from_secs(args.patience.node_monitor_grace_period);
+        args.node_failure.default_unreachable_toleration_seconds;
+    config.node_grace = Duration::from_secs(args.node_failure.node_monitor_grace_period);
     config.cluster_cidr = args.network.cluster_cidr;
     config.service_cidr = args.network.service_cidr;
     args.access.apply(&mut config);
     config
 }
 
-/// A client that acts as one of the control plane's components, in this process.
+/// An in-process client that authenticates as a control plane component.
 fn local_client(server: &Arc<ApiServer>, name: &str) -> kube::Client {
     kube::Client::new(server.local(Identity::component(name)), "default")
 }
 
-/// Which controllers run.
+/// The controllers to enable.
 fn controllers(load_balancer: LoadBalancer) -> Vec<String> {
     match load_balancer {
         LoadBalancer::Nodes => vec!["*".into()],
@@ -163,7 +166,7 @@ fn controllers(load_balancer: LoadBalancer) -> Vec<String> {
     }
 }
 
-/// Starts controllers and scheduler, which run while this member leads.
+/// Starts the controllers and the scheduler, which run while this member is the leader.
 fn start_components(
     args: &ServerArgs,
     scheduler: SchedulerConfig,
@@ -179,7 +182,9 @@ fn start_components(
         server: Arc::clone(server),
         controllers: ControllersConfig {
             controllers: controllers(args.load_balancer),
-            node_monitor_grace_period: Duration::from_secs(args.patience.node_monitor_grace_period),
+            node_monitor_grace_period: Duration::from_secs(
+                args.node_failure.node_monitor_grace_period,
+            ),
             cluster_cidr: args.network.cluster_cidr.to_string(),
             ..ControllersConfig::default()
         },
@@ -195,7 +200,7 @@ fn start_components(
     });
 }
 
-/// The control plane's components and what they share.
+/// The control plane's components and their shared state.
 #[derive(Clone)]
 struct Components {
     server: Arc<ApiServer>,
@@ -207,15 +212,15 @@ struct Components {
 }
 
 impl Components {
-    /// Runs all of them whenever this member leads, until `stop`.
+    /// Runs the components whenever this member is the leader, until `stop`.
     async fn lead(&self, scope: &dyn LeaderScope, stop: &CancellationToken) {
         let work = |number, lost| self.clone().run(HeldTerm { number, lost });
         lead("control-plane", scope, &self.metrics, stop, work).await;
     }
 
-    /// Runs all of them in a term; dropping the future ends them. The caches are the term's own:
-    /// their first list is confirmed by this leader, so they begin with everything that a former
-    /// leader wrote, and a member that does not lead keeps no decoded objects.
+    /// Runs the components for one term; dropping the future stops them. Each term has new caches.
+    /// This leader confirms their first list, so they contain every write of earlier leaders, and a
+    /// follower keeps no decoded objects.
     async fn run(self, term: HeldTerm) {
         let caches = Caches::owned_by(
             &self.tasks,
@@ -265,6 +270,8 @@ impl Components {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::{Cli, Command};
+    use clap::Parser;
     use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
     use k8s_openapi::api::core::v1::Pod;
     use kube::api::{Api, ListParams, Patch, PatchParams, PostParams};
@@ -272,8 +279,8 @@ mod tests {
     use std::time::Instant;
     use tokio::sync::watch;
 
-    /// A control plane whose leadership is a channel.
-    struct Stage {
+    /// A control plane whose leadership the test controls through a channel.
+    struct ControlPlane {
         server: Arc<ApiServer>,
         client: kube::Client,
         terms: watch::Sender<Option<u64>>,
@@ -282,12 +289,12 @@ mod tests {
         _dir: tempfile::TempDir,
     }
 
-    impl Stage {
-        async fn set() -> Self {
+    impl ControlPlane {
+        async fn start() -> Self {
             let dir = tempfile::tempdir().unwrap();
             let server = ApiServer::start(ApiServerConfig::new(dir.path())).await.unwrap();
-            let (terms, told) = watch::channel(None);
-            let (scope, stop) = (TermScope::new(told), CancellationToken::new());
+            let (terms, receiver) = watch::channel(None);
+            let (scope, stop) = (TermScope::new(receiver), CancellationToken::new());
             let components = Components {
                 server: server.clone(),
                 controllers: ControllersConfig::default(),
@@ -299,7 +306,7 @@ mod tests {
             let (ended, tasks) = (stop.clone(), components.tasks.clone());
             tokio::spawn(async move { components.lead(&scope, &ended).await });
             let client = local_client(&server, "test");
-            Stage { server, client, terms, tasks, stop, _dir: dir }
+            ControlPlane { server, client, terms, tasks, stop, _dir: dir }
         }
 
         async fn count<K>(&self) -> usize
@@ -316,14 +323,17 @@ mod tests {
         async fn pods(&self, wanted: usize) -> Duration {
             let start = Instant::now();
             while self.count::<Pod>().await != wanted {
-                assert!(start.elapsed() < Duration::from_secs(20), "{wanted} pods did not come");
+                assert!(
+                    start.elapsed() < Duration::from_secs(20),
+                    "timed out waiting for {wanted} pods"
+                );
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
             start.elapsed()
         }
 
-        /// Whether a write to a resource was answered with 409.
-        async fn was_refused(&self, resource: &str) -> bool {
+        /// Whether a write to `resource` was rejected with 409.
+        async fn was_rejected(&self, resource: &str) -> bool {
             let request = http::Request::get("/metrics").body(Vec::new()).unwrap();
             let text = self.client.request_text(request).await.unwrap();
             text.lines().any(|line| {
@@ -347,49 +357,72 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_caches_end_with_their_term() {
-        let stage = Stage::set().await;
-        let deployments = Api::<Deployment>::namespaced(stage.client.clone(), "default");
+    async fn served_metrics_are_in_the_reference() {
+        let dir = tempfile::tempdir().unwrap();
+        let server = ApiServer::start(ApiServerConfig::new(dir.path())).await.unwrap();
+        let Command::Server(args) = Cli::parse_from(["rkube", "server"]).command else { panic!() };
+        let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
+        start_components(&args, SchedulerConfig::default(), &server, &stop, &tasks);
+        let client = local_client(&server, "test");
+        let deployments = Api::<Deployment>::namespaced(client.clone(), "default");
         deployments.create(&PostParams::default(), &deployment()).await.unwrap();
-        stage.terms.send_replace(Some(stage.server.store().status().term));
-        stage.pods(3).await;
-        // The controller that attaches volumes has handlers that hold the caches.
-        let watches = || stage.tasks.get("cache of volumeattachments").is_some();
+        // Once the scheduler has seen a pod, the controllers' metrics have series too.
+        let (mut response, start) = (String::new(), Instant::now());
+        while !response.contains("scheduler_schedule_attempts_total{") {
+            assert!(start.elapsed() < Duration::from_secs(20), "no scheduling attempt: {response}");
+            tokio::time::sleep(Duration::from_millis(5)).await;
+            let request = http::Request::get("/metrics").body(Vec::new()).unwrap();
+            response = client.request_text(request).await.unwrap();
+        }
+        crate::reference::metrics::assert_documented(&response);
+        stop.cancel();
+        server.shutdown().await;
+    }
+
+    #[tokio::test]
+    async fn caches_stop_when_leadership_is_lost() {
+        let plane = ControlPlane::start().await;
+        let deployments = Api::<Deployment>::namespaced(plane.client.clone(), "default");
+        deployments.create(&PostParams::default(), &deployment()).await.unwrap();
+        plane.terms.send_replace(Some(plane.server.store().status().term));
+        plane.pods(3).await;
+        // The handlers of the attach/detach controller hold references to the caches.
+        let watches = || plane.tasks.get("cache of volumeattachments").is_some();
         assert!(watches());
-        stage.terms.send_replace(None);
+        plane.terms.send_replace(None);
         let start = Instant::now();
         while watches() {
             assert!(start.elapsed() < Duration::from_secs(20), "the caches still watch");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        stage.stop.cancel();
-        stage.server.shutdown().await;
+        plane.stop.cancel();
+        plane.server.shutdown().await;
     }
 
     #[tokio::test]
-    async fn components_write_in_their_term_and_take_over_without_doubles() {
-        let stage = Stage::set().await;
-        let term = stage.server.store().status().term;
-        let deployments = Api::<Deployment>::namespaced(stage.client.clone(), "default");
+    async fn stale_term_writes_are_rejected_and_failover_creates_no_duplicates() {
+        let plane = ControlPlane::start().await;
+        let term = plane.server.store().status().term;
+        let deployments = Api::<Deployment>::namespaced(plane.client.clone(), "default");
         deployments.create(&PostParams::default(), &deployment()).await.unwrap();
 
-        // A former leader that does not know it yet: it writes, and nothing comes of it.
-        stage.terms.send_replace(Some(term + 7));
-        while !stage.was_refused("replicasets").await {
+        // A deposed leader that has not noticed yet: its writes are rejected.
+        plane.terms.send_replace(Some(term + 7));
+        while !plane.was_rejected("replicasets").await {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        assert_eq!((stage.count::<ReplicaSet>().await, stage.count::<Pod>().await), (0, 0));
+        assert_eq!((plane.count::<ReplicaSet>().await, plane.count::<Pod>().await), (0, 0));
 
-        stage.terms.send_replace(Some(term));
-        let took = stage.pods(3).await;
+        plane.terms.send_replace(Some(term));
+        let took = plane.pods(3).await;
         eprintln!("three pods {took:?} after the term began");
-        stage.terms.send_replace(None);
+        plane.terms.send_replace(None);
         let patch = Patch::Merge(json!({"spec": {"replicas": 5}}));
         deployments.patch("web", &PatchParams::default(), &patch).await.unwrap();
-        stage.terms.send_replace(Some(term));
-        stage.pods(5).await;
-        assert_eq!(stage.count::<ReplicaSet>().await, 1);
-        stage.stop.cancel();
-        stage.server.shutdown().await;
+        plane.terms.send_replace(Some(term));
+        plane.pods(5).await;
+        assert_eq!(plane.count::<ReplicaSet>().await, 1);
+        plane.stop.cancel();
+        plane.server.shutdown().await;
     }
 }

@@ -1,4 +1,4 @@
-//! The end of the program, as a token.
+//! Turns termination signals into a cancellation token.
 
 use anyhow::{Context, Result};
 use tokio::signal::unix::{SignalKind, signal};

@@ -1,4 +1,4 @@
-//! The flags of `rkube server` that say who gets at the API, how much of it, and what is written down.
+//! The flags of `rkube server` for authentication, audit logging and request limits.
 
 use clap::builder::RangedU64ValueParser as Ranged;
 use clap::{ArgGroup, Args};
@@ -7,69 +7,71 @@ use rkube_apiserver::{ApiServerConfig, AuditConfig, Limits, Rotation, TokenWebho
 use std::path::PathBuf;
 use std::time::Duration;
 
-const USERS: &str = "Users";
+const AUTHENTICATION: &str = "Authentication";
 const AUDIT: &str = "Audit";
-const LIMITS: &str = "Limits";
+const LIMITS: &str = "Request limits";
 
-/// Users, audit and limits, under kube-apiserver's names where it has them.
+/// Flags have kube-apiserver's names where it has an equivalent.
 #[derive(Clone, Debug, Args)]
-#[command(group(ArgGroup::new("audit_outlet").multiple(true).requires("audit_policy_file")))]
+#[command(group(ArgGroup::new("audit_backend").multiple(true).requires("audit_policy_file")))]
 pub struct AccessArgs {
-    /// Issuers of OpenID Connect whose users are believed: an AuthenticationConfiguration
-    #[arg(long, env = "RKUBE_AUTHENTICATION_CONFIG", value_name = "FILE", help_heading = USERS)]
+    /// AuthenticationConfiguration file that lists the trusted OpenID Connect issuers
+    #[arg(long, env = "RKUBE_AUTHENTICATION_CONFIG", value_name = "FILE", help_heading = AUTHENTICATION)]
     authentication_config: Option<PathBuf>,
-    /// A kubeconfig that names a webhook which is asked about unknown bearer tokens
+    /// Kubeconfig file of a webhook that authenticates unknown bearer tokens
     #[arg(long, env = "RKUBE_AUTHENTICATION_TOKEN_WEBHOOK_CONFIG_FILE", value_name = "FILE")]
-    #[arg(help_heading = USERS)]
+    #[arg(help_heading = AUTHENTICATION)]
     authentication_token_webhook_config_file: Option<PathBuf>,
-    /// The version of the TokenReviews that it is sent
+    /// API version of the TokenReviews that are sent to the token webhook
     #[arg(long, env = "RKUBE_AUTHENTICATION_TOKEN_WEBHOOK_VERSION", value_name = "VERSION")]
-    #[arg(help_heading = USERS, default_value = "v1beta1", value_parser = ["v1", "v1beta1"])]
+    #[arg(help_heading = AUTHENTICATION, default_value = "v1beta1", value_parser = ["v1", "v1beta1"])]
     authentication_token_webhook_version: String,
-    /// How long its answers are remembered
+    /// Time for which responses of the token webhook are cached, such as 30s or 2m
     #[arg(long, env = "RKUBE_AUTHENTICATION_TOKEN_WEBHOOK_CACHE_TTL", value_name = "DURATION")]
-    #[arg(help_heading = USERS, default_value = "2m", value_parser = parse_flag)]
+    #[arg(help_heading = AUTHENTICATION, default_value = "2m", value_parser = parse_flag)]
     authentication_token_webhook_cache_ttl: Duration,
-    /// What is audited: a Policy of audit.k8s.io/v1
+    /// Audit policy file (audit.k8s.io/v1 Policy). Requires --audit-log-path or
+    /// --audit-webhook-config-file
     #[arg(long, env = "RKUBE_AUDIT_POLICY_FILE", value_name = "FILE")]
-    #[arg(help_heading = AUDIT, requires = "audit_outlet")]
+    #[arg(help_heading = AUDIT, requires = "audit_backend")]
     audit_policy_file: Option<PathBuf>,
-    /// Where audit events are written; - is standard output
+    /// Audit log file, or - for standard output
     #[arg(long, env = "RKUBE_AUDIT_LOG_PATH", value_name = "FILE")]
-    #[arg(help_heading = AUDIT, group = "audit_outlet")]
+    #[arg(help_heading = AUDIT, group = "audit_backend")]
     audit_log_path: Option<PathBuf>,
-    /// The size at which the audit log begins a new file; 0 for never
+    /// Size in MiB at which the audit log is rotated; 0 disables rotation
     #[arg(long, env = "RKUBE_AUDIT_LOG_MAXSIZE", value_name = "MIB")]
     #[arg(help_heading = AUDIT, default_value_t = 100)]
     audit_log_maxsize: u32,
-    /// How many full files are kept; 0 for all
+    /// Number of rotated audit log files to keep; 0 keeps all
     #[arg(long, env = "RKUBE_AUDIT_LOG_MAXBACKUP", value_name = "N")]
     #[arg(help_heading = AUDIT, default_value_t = 10)]
     audit_log_maxbackup: usize,
-    /// How long full files are kept; 0 for ever
+    /// Number of days to keep rotated audit log files; 0 means no age limit
     #[arg(long, env = "RKUBE_AUDIT_LOG_MAXAGE", value_name = "DAYS")]
     #[arg(help_heading = AUDIT, default_value_t = 30)]
     audit_log_maxage: u32,
-    /// A kubeconfig that names a webhook for audit events
+    /// Kubeconfig file of a webhook that receives audit events
     #[arg(long, env = "RKUBE_AUDIT_WEBHOOK_CONFIG_FILE", value_name = "FILE")]
-    #[arg(help_heading = AUDIT, group = "audit_outlet")]
+    #[arg(help_heading = AUDIT, group = "audit_backend")]
     audit_webhook_config_file: Option<PathBuf>,
-    /// Requests that are worked on at a time, reads and writes together; one user gets half at most
+    /// Maximum number of concurrent requests, reads and writes combined; one user gets at most half
     #[arg(long, env = "RKUBE_MAX_REQUESTS_INFLIGHT", value_name = "N")]
     #[arg(help_heading = LIMITS, default_value_t = Limits::DEFAULT.requests_in_flight)]
     #[arg(value_parser = Ranged::<usize>::from(1..=1_000_000))]
     max_requests_inflight: usize,
-    /// Requests that one user may have here, those that wait included; more get 429
+    /// Maximum number of running and queued requests per user; further requests are rejected with
+    /// status 429
     #[arg(long, env = "RKUBE_MAX_REQUESTS_PER_USER", value_name = "N")]
     #[arg(help_heading = LIMITS, default_value_t = Limits::DEFAULT.requests_per_user)]
     #[arg(value_parser = Ranged::<usize>::from(1..=1_000_000))]
     max_requests_per_user: usize,
-    /// The largest body of a request
+    /// Maximum size of a request body in bytes, from 64 KiB to 8 MiB
     #[arg(long, env = "RKUBE_MAX_REQUEST_BODY_BYTES", value_name = "BYTES")]
     #[arg(help_heading = LIMITS, default_value_t = Limits::DEFAULT.body_bytes)]
     #[arg(value_parser = Ranged::<usize>::from(64 << 10..=8 << 20))]
     max_request_body_bytes: usize,
-    /// Requests and watches at a time on one connection of HTTP/2
+    /// Maximum number of concurrent requests and watches on one HTTP/2 connection
     #[arg(long, env = "RKUBE_HTTP2_MAX_STREAMS_PER_CONNECTION", value_name = "N")]
     #[arg(help_heading = LIMITS, default_value_t = Limits::DEFAULT.streams)]
     #[arg(value_parser = Ranged::<u32>::from(1..=1_000_000))]
@@ -77,7 +79,7 @@ pub struct AccessArgs {
 }
 
 impl AccessArgs {
-    /// Puts them into the server's settings.
+    /// Copies the flags into the API server's configuration.
     pub fn apply(&self, config: &mut ApiServerConfig) {
         config.users.authentication_file = self.authentication_config.clone();
         let webhook = self.authentication_token_webhook_config_file.clone();

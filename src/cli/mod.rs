@@ -1,7 +1,11 @@
-//! What `rkube` understands on its command line. Every setting is also an environment variable
-//! (`RKUBE_…`) and a key of the file that `--config` names (see [`rkube_admin::config_file`]).
+//! The command line of `rkube`.
+//!
+//! Most settings also have an environment variable (`RKUBE_…`). Every flag of `up`, `server` and
+//! `agent` is also a key of the `--config` file (see [`rkube_admin::config_file`]). The doc
+//! comments of these types are the help text and the source of docs/reference.
 
 mod access;
+mod examples;
 pub mod service_config;
 
 use access::AccessArgs;
@@ -19,110 +23,139 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The client libraries report each failed attempt as an error; our own lines say what it means.
+/// The client library logs every failed attempt as an error; rkube logs these failures with
+/// context.
 const DEFAULT_LOG: &str = "info,kube_client=off";
 
-/// A Kubernetes-compatible orchestrator in one binary.
+/// Run and administer rkube, a Kubernetes-compatible orchestrator in one binary.
 #[derive(Debug, Parser)]
 #[command(name = "rkube", version, propagate_version = true, args_override_self = true)]
+#[command(after_help = examples::ROOT)]
 pub struct Cli {
-    /// A YAML file whose keys are the flags' names; flags and environment come before it
+    /// YAML configuration file for up, server and agent, with flag names as keys; flags and
+    /// environment variables take precedence
     #[arg(long, global = true, value_name = "FILE")]
+    #[arg(help_heading = "Global options")]
     pub config: Option<PathBuf>,
-    /// What is logged: error, warn, info, debug, trace, or a filter such as `rkube_store=debug`
+    /// Log level (error, warn, info, debug, trace) or a filter such as `rkube_store=debug`
     #[arg(long, global = true, env = "RKUBE_LOG", default_value = DEFAULT_LOG)]
+    #[arg(value_name = "FILTER", help_heading = "Global options")]
     pub log: String,
-    /// How it is logged
+    /// Format of log lines
     #[arg(long, global = true, env = "RKUBE_LOG_FORMAT", value_enum, default_value = "text")]
+    #[arg(value_name = "FORMAT", help_heading = "Global options")]
     pub log_format: LogFormat,
-    /// What to do
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// The form of a log line.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
 /// The subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// A cluster on this machine: a control plane and some nodes, until Ctrl-C
+    /// Run a local cluster with a control plane and one or more nodes until Ctrl-C
+    #[command(after_help = examples::UP)]
     Up(UpArgs),
-    /// One member of the control plane, and a node unless --no-agent
+    /// Run a control plane member, and a node unless --no-agent is set
+    #[command(after_help = examples::SERVER)]
     Server(Box<ServerArgs>),
-    /// One node
+    /// Run a node that joins an existing cluster
+    #[command(after_help = examples::AGENT)]
     Agent(Box<AgentArgs>),
-    /// Make a server or an agent a service of this machine, and start it
+    /// Install a server or an agent as a system service and start it
+    #[command(after_help = examples::INSTALL)]
     Install(InstallArgs),
-    /// Have the service run this version of the program; containers go on
+    /// Restart the service with this version of the binary; containers keep running
     Upgrade,
-    /// Stop the service until the next boot; containers go on
+    /// Stop the service until the next boot; containers keep running
     Stop {
-        /// End its containers too, and remove their mounts, devices, rules and cgroups
+        /// Also stop the containers and remove their mounts, network devices, firewall rules and
+        /// cgroups
         #[arg(long)]
         all: bool,
     },
-    /// End all that the service runs, and remove it
+    /// Stop the service and its containers, and remove the service
     Uninstall {
-        /// Remove its configuration and its data too, volumes and cluster state among it
+        /// Also delete the configuration and all data, including volumes and cluster state
         #[arg(long)]
         delete_data: bool,
     },
-    /// Tokens with which nodes and members join
+    /// Manage the join tokens for nodes and control plane members
     #[command(subcommand)]
+    #[command(after_help = examples::TOKEN)]
     Token(TokenCommand),
-    /// The members of the control plane: list, remove, recover from a lost quorum
+    /// List, remove and revoke control plane members, or recover from a lost quorum
     #[command(subcommand)]
+    #[command(after_help = examples::MEMBER)]
     Member(MemberCommand),
-    /// The whole state in a file: save it, look at it, restore it
+    /// Save, inspect and restore unencrypted snapshots of the cluster state
     #[command(subcommand)]
+    #[command(after_help = examples::SNAPSHOT)]
     Snapshot(SnapshotCommand),
-    /// State and keys in an encrypted file, in a folder or an S3 bucket
+    /// Create, list and restore encrypted backups of the cluster state and keys, in a directory or
+    /// an S3 bucket
     #[command(subcommand)]
+    #[command(after_help = examples::BACKUP)]
     Backup(BackupCommand),
-    /// Replace the certificate authority, the key of tokens or that of a member's files
+    /// Rotate the CA, the service account signing key or a member's storage encryption key
     #[command(subcommand)]
+    #[command(after_help = examples::ROTATE)]
     Rotate(RotateCommand),
-    /// Images on the nodes, without a registry
+    /// Load, list and remove images on nodes without a registry
     #[command(subcommand)]
+    #[command(after_help = examples::IMAGE)]
     Image(ImageCommand),
-    /// The administrator's kubeconfig for another machine
+    /// Export the administrator's kubeconfig for use on another machine
+    #[command(after_help = examples::KUBECONFIG)]
     Kubeconfig(KubeconfigArgs),
-    /// Shut a node out; stop, start or kill one of `rkube up` and see what the cluster does
+    /// Revoke a node, or stop, start or kill a node of `rkube up` to test failures
     #[command(subcommand)]
+    #[command(after_help = examples::NODE)]
     Node(NodeCommand),
-    /// End all that rkube runs on this machine, containers too, and remove what is left of it; the
-    /// data stays
+    /// Stop all rkube processes and containers on this machine and remove their leftovers; the data
+    /// directory is kept
     Cleanup(CleanupArgs),
-    /// Simulated nodes that run pods instantly, for scale tests
+    /// Run simulated (hollow) nodes that start pods instantly, for scale tests
+    #[command(after_help = examples::HOLLOW)]
     Hollow(HollowArgs),
-    /// Print what a shell needs to complete rkube's commands
-    Completion { shell: clap_complete::Shell },
-    /// Write the man pages of rkube and rkubectl into a folder
+    /// Print a shell completion script
+    #[command(after_help = examples::COMPLETION)]
+    Completion {
+        /// Shell to print the script for
+        shell: clap_complete::Shell,
+    },
+    /// Write the man pages of rkube and rkubectl to a directory
     #[command(hide = true)]
     ManPages { dir: PathBuf },
-    /// The first process of a node of `rkube up` (internal)
+    /// Run the init process of a node of `rkube up` (internal)
     #[command(hide = true)]
     NodeInit(NodeInitArgs),
 }
 
-/// How long things may take before the cluster acts.
+/// Timeouts for detecting a failed node and evicting its pods.
 #[derive(Clone, Debug, Args)]
-pub struct Patience {
-    /// Seconds without a lease after which a node is not ready
+pub struct NodeFailureArgs {
+    /// Time in seconds without a lease renewal after which a node is marked not ready
     #[arg(long, env = "RKUBE_NODE_MONITOR_GRACE_PERIOD", default_value_t = 50)]
+    #[arg(value_name = "SECONDS", help_heading = "Node failures")]
     pub node_monitor_grace_period: u64,
-    /// Seconds that pods stay on a node that is not ready, unless they say otherwise
+    /// Time in seconds before pods are evicted from a node that is not ready, unless they set their
+    /// own toleration
     #[arg(long, env = "RKUBE_DEFAULT_NOT_READY_TOLERATION_SECONDS", default_value_t = 300)]
+    #[arg(value_name = "SECONDS", help_heading = "Node failures")]
     pub default_not_ready_toleration_seconds: i64,
-    /// Seconds that pods stay on a node that can't be reached, unless they say otherwise
+    /// Time in seconds before pods are evicted from an unreachable node, unless they set their own
+    /// toleration
     #[arg(long, env = "RKUBE_DEFAULT_UNREACHABLE_TOLERATION_SECONDS", default_value_t = 300)]
+    #[arg(value_name = "SECONDS", help_heading = "Node failures")]
     pub default_unreachable_toleration_seconds: i64,
 }
 
@@ -134,80 +167,92 @@ pub struct ServerArgs {
     #[command(flatten)]
     pub network: ClusterNetwork,
     #[command(flatten)]
-    pub patience: Patience,
-    /// The address to listen on; 0.0.0.0 is all of them in the cluster's families
+    pub node_failure: NodeFailureArgs,
+    /// IP address to listen on; 0.0.0.0 means all addresses of the cluster's IP families
     #[arg(long, env = "RKUBE_BIND_ADDRESS", default_value = "0.0.0.0")]
+    #[arg(value_name = "IP", help_heading = "API server")]
     pub bind_address: IpAddr,
-    /// The port of the API
+    /// HTTPS port of the API server
     #[arg(long, env = "RKUBE_SECURE_PORT", default_value_t = 6443)]
+    #[arg(value_name = "PORT", help_heading = "API server")]
     pub secure_port: u16,
-    /// The address at which nodes and pods reach this server; this machine's own by default
+    /// IP address at which nodes and pods reach this server; defaults to this machine's address
     #[arg(long, env = "RKUBE_ADVERTISE_ADDRESS")]
+    #[arg(value_name = "IP", help_heading = "API server")]
     pub advertise_address: Option<IpAddr>,
     #[command(flatten)]
     pub peers: PeerArgs,
-    /// A free address of the members' network, at which one member at a time serves the API: clients that use it
-    /// survive their member; the same for all members
+    /// Virtual IP for the API, which one member at a time serves so that clients survive the loss
+    /// of a member. Must be an unused address in the members' network and the same on all members
     #[arg(long, env = "RKUBE_API_ADDRESS", value_name = "IP")]
+    #[arg(help_heading = "High availability")]
     pub api_address: Option<IpAddr>,
-    /// A further name or address for the server's certificate; may be repeated
+    /// Additional DNS name or IP address for the API server's certificate; may be repeated
     #[arg(long, env = "RKUBE_TLS_SAN", value_delimiter = ',')]
+    #[arg(value_name = "NAME", help_heading = "API server")]
     pub tls_san: Vec<String>,
-    /// Seconds that lists, continue tokens and watches may read back
+    /// Time in seconds for which past revisions remain available to lists, continue tokens and
+    /// watches
     #[arg(long, env = "RKUBE_WATCH_HISTORY", default_value_t = 300, hide = true)]
+    #[arg(value_name = "SECONDS", help_heading = "API server")]
     pub watch_history: u64,
     #[command(flatten)]
     pub scheduler: SchedulerFile,
     #[command(flatten)]
     pub access: AccessArgs,
-    /// Who serves Services of type LoadBalancer: the nodes at their own addresses, or none of rkube's,
-    /// where MetalLB or a cloud does it; the same for all members
+    /// Implementation of Services of type LoadBalancer; must be the same on all members
     #[arg(long, env = "RKUBE_LOAD_BALANCER", value_enum, default_value = "nodes")]
+    #[arg(value_name = "MODE", help_heading = "Cluster network")]
     pub load_balancer: LoadBalancer,
     #[command(flatten)]
     pub backup: BackupSchedule,
-    /// Run no node in this process
+    /// Run only the control plane, without a node
     #[arg(long, env = "RKUBE_NO_AGENT")]
     pub no_agent: bool,
     #[command(flatten)]
     pub node: NodeArgs,
 }
 
-/// Who serves Services of type LoadBalancer.
+/// The implementation of Services of type LoadBalancer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum LoadBalancer {
-    /// The nodes, at their own addresses.
+    /// Nodes serve these Services on their own IP addresses.
     Nodes,
-    /// Somebody else.
+    /// Disabled, for use with MetalLB or a cloud load balancer.
     None,
 }
 
-/// What makes a server a member of a control plane of several.
+/// The flags for membership in a highly available control plane.
 #[derive(Clone, Debug, Args)]
 pub struct PeerArgs {
-    /// Join the control plane of this API server, as in https://HOST:6443, with --token; skipped
-    /// once the data directory holds a member
+    /// URL of an existing member to join, such as https://HOST:6443. Requires --token; ignored once
+    /// the data directory contains a member
     #[arg(long, env = "RKUBE_JOIN", value_name = "URL")]
+    #[arg(help_heading = "High availability")]
     pub join: Option<String>,
-    /// The token with which to join (`rkube token create`); needed once
+    /// Join token from `rkube token create`; required only for the first start with --join
     #[arg(long, env = "RKUBE_TOKEN", hide_env_values = true)]
+    #[arg(help_heading = "High availability")]
     pub token: Option<String>,
-    /// The port for the other members
+    /// Port for traffic between members
     #[arg(long, env = "RKUBE_PEER_PORT", default_value_t = 2380, value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(value_name = "PORT", help_heading = "High availability")]
     pub peer_port: u16,
-    /// How long a leader may be silent before another is chosen, 500ms to 4s; `rkube member measure` tells what
-    /// is needed. Given to one member, it is kept by all
+    /// Time without a message from the leader before a new one is elected, from 500ms to 4s; `rkube
+    /// member measure` recommends a value. When set on one member, all members adopt and keep it
     #[arg(long, env = "RKUBE_ELECTION_TIMEOUT", value_name = "DURATION", value_parser = election_timeout)]
+    #[arg(help_heading = "High availability")]
     pub election_timeout: Option<Duration>,
-    /// The key with which the store's files are encrypted; one in the data directory by default
+    /// Key file that encrypts the store's log and snapshots; defaults to a key in the data
+    /// directory
     #[arg(long, env = "RKUBE_ENCRYPTION_KEY_FILE", value_name = "FILE")]
     pub encryption_key_file: Option<PathBuf>,
 }
 
 fn election_timeout(text: &str) -> Result<Duration, String> {
-    let (least, most) = ELECTION_TIMEOUTS.into_inner();
+    let (min, max) = ELECTION_TIMEOUTS.into_inner();
     let timeout = Some(parse_flag(text)?).filter(|timeout| ELECTION_TIMEOUTS.contains(timeout));
-    timeout.ok_or(format!("it lies between {least:?} and {most:?}"))
+    timeout.ok_or(format!("must be between {min:?} and {max:?}"))
 }
 
 /// `rkube agent`
@@ -215,11 +260,11 @@ fn election_timeout(text: &str) -> Result<Duration, String> {
 pub struct AgentArgs {
     #[command(flatten)]
     pub data: DataDir,
-    /// The API server, as in https://HOST:6443; may be repeated. One member is enough: it names the
-    /// others
+    /// URL of an API server, such as https://HOST:6443; may be repeated. One member is enough,
+    /// because the agent discovers the others
     #[arg(long, required = true, value_delimiter = ',', env = "RKUBE_SERVER", value_name = "URL")]
     pub server: Vec<String>,
-    /// The token with which to join (`rkube token create --role node`); needed once
+    /// Join token from `rkube token create --role node`; required only for the first start
     #[arg(long, env = "RKUBE_TOKEN", hide_env_values = true)]
     pub token: Option<String>,
     #[command(flatten)]
@@ -229,27 +274,30 @@ pub struct AgentArgs {
 /// `rkube node`
 #[derive(Debug, Subcommand)]
 pub enum NodeCommand {
-    /// Shut a node out at once, whoever has its key, and delete it
+    /// Revoke a node's credentials immediately and delete the node; copies of its key stop working
+    /// too
     Revoke {
         #[command(flatten)]
         admin: AdminArgs,
-        /// The node
+        /// Name of the node
         name: String,
     },
     #[command(flatten)]
-    OfUp(UpNodeCommand),
+    Up(UpNodeCommand),
 }
 
 /// `rkube hollow`
 #[derive(Clone, Debug, Args)]
 pub struct HollowArgs {
-    /// How many nodes
+    /// Number of simulated nodes
     #[arg(long, default_value_t = 100)]
+    #[arg(value_name = "N")]
     pub nodes: usize,
-    /// Their names begin with this
+    /// Prefix of the node names
     #[arg(long, default_value = "hollow-")]
     pub prefix: String,
-    /// How to reach the API server
+    /// Kubeconfig file for the API server; defaults to the user's kubeconfig, then to the pod's
+    /// service account
     #[arg(long, env = "KUBECONFIG", value_name = "FILE")]
     pub kubeconfig: Option<PathBuf>,
 }

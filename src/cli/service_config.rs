@@ -1,4 +1,5 @@
-//! The service's configuration file: every flag with its help, and a value for those that were given.
+//! Generates the service's configuration file: every flag with its help text, commented out unless
+//! it is set.
 
 use super::{Cli, Command};
 use anyhow::{Context, Result, bail};
@@ -21,19 +22,19 @@ pub fn parse(role: Role, file: &str, typed: &[String]) -> Result<Service> {
             (args.data, args.node, Some(server))
         }
         Command::Agent(args) => (args.data, args.node, None),
-        _ => bail!("a service is a server or an agent"),
+        _ => bail!("the service's role must be server or agent"),
     };
     Ok(Service { role, config: config.text()?, data, node, server })
 }
 
-/// A role's flags as the service would take them, which has nothing of the caller's environment.
+/// A role's flags as the service will parse them, that is, without the caller's environment.
 struct Config {
     command: clap::Command,
     matches: ArgMatches,
 }
 
 impl Config {
-    /// What a file says, and then what was typed: that replaces the file's value, be it a list.
+    /// Merges `file` with the `typed` flags. A typed flag replaces the file's value, even a list.
     fn new(role: Role, file: &str, typed: &[String]) -> Result<Self> {
         let name = |flag: &str| flag.split('=').next().map(String::from);
         let mut flags = rkube_admin::config_file::flags(file, |_| false)?;
@@ -52,11 +53,12 @@ impl Config {
         Ok(Cli::from_arg_matches(&self.matches)?)
     }
 
-    /// The file; what is set stands first.
+    /// The contents of the file, with the keys that are set first.
     fn text(&self) -> Result<String> {
         let (role, matches) = self.matches.subcommand().context("no such role")?;
-        let mut set =
-            format!("# The flags of `rkube {role}`. After a change: systemctl restart rkube\n");
+        let mut set = format!(
+            "# Settings of `rkube {role}`. To apply changes, run: systemctl restart rkube\n"
+        );
         let mut others = String::new();
         for arg in self.command.get_arguments() {
             let Some(key) =
@@ -75,7 +77,8 @@ impl Config {
     }
 }
 
-/// As JSON, which is YAML. Paths become absolute: the service runs elsewhere.
+/// A flag's value as JSON, which is valid YAML. Paths become absolute, because the service has a
+/// different working directory.
 fn value(arg: &Arg, matches: &ArgMatches) -> Result<Value> {
     let is_path = arg.get_value_hint() == clap::ValueHint::AnyPath;
     let mut values = Vec::new();
@@ -124,10 +127,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_typed_is_added_to_the_file() {
+    fn typed_flags_are_merged_into_the_file() {
         let typed = "--tls-san a,b --no-agent --node-name 007 --data-dir here --log=debug";
         let first = config(Role::Server, "", typed).text().unwrap();
-        assert!(first.contains("# The port of the API\n#secure-port: 6443\n"), "{first}");
+        assert!(first.contains("# HTTPS port of the API server\n#secure-port: 6443\n"), "{first}");
         assert_eq!(config(Role::Server, &first, "").text().unwrap(), first);
         let second = config(Role::Server, &first, "--tls-san c --secure-port 7").text().unwrap();
         let dir = format!("data-dir: {:?}", std::env::current_dir().unwrap().join("here"));
@@ -143,26 +146,31 @@ mod tests {
     }
 
     #[test]
-    fn each_commented_line_says_what_holds_without_it() {
+    fn commented_out_keys_show_their_defaults() {
         for (role, typed) in [(Role::Server, ""), (Role::Agent, "--server https://a:6443")] {
-            let usual = config(role, "", typed);
-            let text = usual.text().unwrap();
+            let defaults = config(role, "", typed);
+            let text = defaults.text().unwrap();
             for line in text
                 .lines()
                 .filter_map(|line| line.strip_prefix('#'))
                 .filter(|line| !line.starts_with(' '))
             {
-                let said = config(role, line, typed).cli().unwrap();
-                assert_eq!(format!("{said:?}"), format!("{:?}", usual.cli().unwrap()), "{line}");
+                let uncommented = config(role, line, typed).cli().unwrap();
+                assert_eq!(
+                    format!("{uncommented:?}"),
+                    format!("{:?}", defaults.cli().unwrap()),
+                    "{line}"
+                );
             }
         }
     }
 
     #[test]
-    fn a_folder_for_backups_is_a_path_and_a_bucket_is_none() {
+    fn backup_directory_becomes_absolute_and_bucket_url_is_unchanged() {
         let here = std::env::current_dir().unwrap().join("here").display().to_string();
-        for (place, kept) in [("here", &*here), ("https://s3.example/b", "https://s3.example/b")] {
-            let typed = format!("--backup-passphrase-file /p --backup-to {place}");
+        for (location, kept) in [("here", &*here), ("https://s3.example/b", "https://s3.example/b")]
+        {
+            let typed = format!("--backup-passphrase-file /p --backup-to {location}");
             let text = config(Role::Server, "", &typed).text().unwrap();
             assert_eq!(set(&text)[1], format!("backup-to: {kept:?}"));
         }
