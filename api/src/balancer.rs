@@ -20,6 +20,8 @@ pub const OWN_ADDRESS: &str = "OwnAddress";
 
 /// On a Node: the comma-separated TCP ports at which it serves Ingresses, if they are not 80 and 443.
 pub const INGRESS_PORTS: &str = "rkube.dev/ingress-ports";
+/// On a Node: the ports of load balancers on which a process of the node listens, such as `53/UDP,80/TCP`.
+pub const PORTS_IN_USE: &str = "rkube.dev/ports-in-use";
 /// The current and the former prefix of MetalLB's annotations.
 const METALLB_PREFIXES: [&str; 2] = ["metallb.io/", "metallb.universe.tf/"];
 /// MetalLB's annotation that requests addresses, one for each IP family.

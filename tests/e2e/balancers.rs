@@ -161,9 +161,11 @@ fn programs(cluster: &Cluster) {
     assert!(page(&second).contains("Hello from "));
     eventually("`why` names the port", 30, || {
         let told = cluster.rkubectl(&["-n", ns, "why", "svc/web"]).ok();
-        told.contains("port 8101/TCP of node-1 is a program's").then_some(())
+        told.contains("port 8101/TCP of node-1 is in use by a process").then_some(())
     });
+    assert_eq!(addresses(cluster, ns, "web", 2), all[1..]);
     drop(program);
+    assert_eq!(addresses(cluster, ns, "web", 3), all);
     until_page(&first, "Hello from ", || page(&first));
     // By the kubelet's port the cluster lives: nobody else gets it even while that is away.
     let greedy = "apiVersion: v1\nkind: Service\nmetadata: {name: greedy, namespace: programs}\n\

@@ -1,6 +1,7 @@
 //! The Gateway API, installed while the cluster runs and asked from outside of the nodes.
 
 use crate::Test;
+use crate::balancers::addresses;
 use crate::cluster::Cluster;
 use crate::ingress::{Authority, DEMO, curl, nodes};
 use crate::run::eventually;
@@ -59,6 +60,11 @@ fn demo(cluster: &Cluster) {
     for line in ["accepted by 1 of 1 parent", "listener http: 1 route", "3 of 3 endpoints ready"] {
         until_told(cluster, ns, "httproute/web", line);
     }
+    // A load balancer lists no node while the older Gateway holds its port.
+    k(&["create", "service", "loadbalancer", "late", "--tcp=8080:8080"]);
+    until_told(cluster, ns, "svc/late", "in use by a process or a Gateway on every node");
+    addresses(cluster, ns, "late", 0);
+    k(&["delete", "svc/late"]);
     drop(installed);
     eventually("the ports are closed", 30, || {
         urls.iter().all(|url| curl(&[url]).code == 7).then_some(())

@@ -2,8 +2,8 @@
 
 use super::pool;
 use super::service::{
-    PORT_IN_USE, families, ingress_ports, is_balanced, is_ours, keeps_local, ports, prefers_nodes,
-    rank,
+    PORT_IN_USE, families, ingress_ports, is_balanced, is_ours, keeps_local, ports, ports_in_use,
+    prefers_nodes, rank,
 };
 use crate::common::seconds;
 use crate::node::entrances;
@@ -191,6 +191,15 @@ fn at_nodes(view: &View) -> Verdict {
              use another port or an address pool"
         );
         return Verdict::none(PORT_IN_USE, message);
+    }
+    // A node keeps serving the other ports of a Service if only some are in use, such as 22 beside 80.
+    let wanted = ports(&view.service);
+    let nodes = nodes.filter(|node| wanted.is_empty() || !wanted.is_subset(&ports_in_use(node)));
+    let all = entrances(nodes.clone());
+    if all.is_empty() {
+        let message = "its ports are in use by a process or a Gateway on every node: \
+                       free them, or use other ports or an address pool";
+        return Verdict::none(PORT_IN_USE, message.into());
     }
     let families = families(&view.service);
     let served = |mut addresses: BTreeSet<String>| {
@@ -394,5 +403,22 @@ mod tests {
         let ports = [(rkube_api::balancer::INGRESS_PORTS.into(), "8080,0".into())];
         Arc::make_mut(&mut moved.nodes[1]).metadata.annotations = Some(ports.into());
         assert_eq!(decided(&moved).0, ["10.0.0.2"]);
+    }
+
+    #[test]
+    fn a_node_is_omitted_when_its_processes_use_all_ports_of_the_service() {
+        let spec =
+            json!({"ports": [{"port": 22, "protocol": "TCP"}, {"port": 80, "protocol": "TCP"}]});
+        let decide = |in_use: [&str; 2]| {
+            let mut view = view(service("web", 1, spec.clone(), json!({})), &[]);
+            for (node, ports) in view.nodes.iter_mut().zip(in_use) {
+                let ports = [(rkube_api::balancer::PORTS_IN_USE.into(), ports.into())];
+                Arc::make_mut(node).metadata.annotations = Some(ports.into());
+            }
+            decided(&view)
+        };
+        assert_eq!(decide(["22/TCP", "22/TCP,80/UDP"]).0, ["10.0.0.1", "10.0.0.2"]);
+        assert_eq!(decide(["22/TCP,80/TCP", ""]).0, ["10.0.0.2"]);
+        assert_eq!(decide(["22/TCP,80/TCP"; 2]), (vec![], PORT_IN_USE.into(), true));
     }
 }

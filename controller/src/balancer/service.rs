@@ -3,7 +3,7 @@
 use crate::common::{annotation, uid};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Service, ServiceSpec};
-use rkube_api::balancer::{INGRESS_PORTS, condition, ingress, own_addresses};
+use rkube_api::balancer::{INGRESS_PORTS, PORTS_IN_USE, condition, ingress, own_addresses};
 use rkube_api::family::Family;
 use std::collections::BTreeSet;
 
@@ -61,6 +61,13 @@ pub(super) fn ports(service: &Service) -> BTreeSet<(String, i32)> {
 pub(super) fn ingress_ports(node: &Node) -> Vec<i32> {
     let ports = annotation(&node.metadata, INGRESS_PORTS).unwrap_or("80,443");
     ports.split(',').filter_map(|port| port.parse().ok()).collect()
+}
+
+/// The ports of load balancers on which a process of the node listens, by protocol.
+pub(super) fn ports_in_use(node: &Node) -> BTreeSet<(String, i32)> {
+    let ports = annotation(&node.metadata, PORTS_IN_USE).unwrap_or_default().split(',');
+    let ports = ports.filter_map(|port| port.split_once('/'));
+    ports.filter_map(|(port, protocol)| Some((protocol.into(), port.parse().ok()?))).collect()
 }
 
 /// Of two Services that want one port, the one that comes first has it: who has it already, then who

@@ -2,7 +2,7 @@
 
 use super::{
     plan::{Action, Rule, View},
-    service::{families, ingress_ports, is_balanced, keeps_local, ports},
+    service::{families, ingress_ports, is_balanced, keeps_local, ports, ports_in_use},
 };
 use crate::node::entrances;
 use crate::{claim::unless_gone, common::namespace, context::Context, endpointslice::service_of};
@@ -62,7 +62,8 @@ pub(crate) async fn start(ctx: Context) {
     let all = services.clone();
     queue.feed(&nodes, move |change: &Change<Node>| {
         let face = |node: &Option<Arc<Node>>| {
-            node.as_ref().map(|node| (entrances([node.as_ref()]), ingress_ports(node)))
+            node.as_ref()
+                .map(|node| (entrances([node.as_ref()]), ingress_ports(node), ports_in_use(node)))
         };
         match face(&change.old).unwrap_or_default() == face(&change.new).unwrap_or_default() {
             true => Vec::new(),

@@ -18,6 +18,7 @@ mod other_cluster;
 mod pause;
 mod pod_network;
 mod policies;
+mod port_conflicts;
 mod renewal;
 mod servers;
 mod services;

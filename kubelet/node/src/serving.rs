@@ -3,27 +3,23 @@
 
 use crate::files::Membership;
 use crate::health::{Health, HealthPorts};
-use crate::words::Words;
+use crate::port_conflicts::PortConflicts;
 use ipnet::IpNet;
 use kube::Client;
 use parking_lot::RwLock;
 use rkube_api::family::Dual;
 use rkube_net::loopback::{self, Loopback, Ways, to_pods};
-use rkube_net::nft::{Led, Protocol};
+use rkube_net::nft::Led;
 use rkube_net::notices::Guard;
 use rkube_net::route_notices::RouteNotices;
 use rkube_net::services::fronts::Fronts;
 use rkube_net::services::proxy::{self, Proxy, Ranges};
 use rkube_net::services::ways::{balanced, ways};
-use rkube_net::services::{Here, Name, Services, Target, rules};
-use rkube_net::{NetError, conntrack, listeners, routes};
-use rkube_runtime::EventType;
+use rkube_net::services::{Here, Services, Target, rules};
+use rkube_net::{NetError, conntrack, routes};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
-
-/// How often it is looked which programs listen on the ports of load balancers: nothing tells of that.
-const LOOK: Duration = Duration::from_secs(10);
 
 /// What is there for Services on this node.
 pub struct Serving {
@@ -36,7 +32,7 @@ pub struct Serving {
     fronts: Fronts,
     loopback: Loopback,
     health: HealthPorts,
-    taken: Taken,
+    conflicts: PortConflicts,
     guards: Guards,
 }
 
@@ -60,11 +56,7 @@ impl Serving {
             fronts: Fronts::default(),
             loopback: Loopback::except(dns),
             health: HealthPorts::default(),
-            taken: Taken {
-                node: node.into(),
-                words: Words::new(client, node),
-                told: BTreeSet::new(),
-            },
+            conflicts: PortConflicts::new(client, node),
             guards: Guards {
                 proxy: Guard::of_families(service_cidrs.families(), proxy::NAME),
                 loopback: Guard::of(loopback::TABLE),
@@ -105,8 +97,7 @@ impl Serving {
         if let Err(error) = self.loopback.set(ways).await {
             tracing::warn!(%error, "ports of pods and Services don't answer on this node's 127.0.0.1");
         }
-        self.taken.look(&ports).await;
-        Ok(if ports.is_empty() { Duration::MAX } else { LOOK })
+        Ok(self.conflicts.check(&ports, &here.addresses).await)
     }
 
     /// Waits until somebody has removed something. What is applied next puts it back.
@@ -172,51 +163,11 @@ fn health(services: &Services) -> BTreeMap<u16, Health> {
     answers.collect()
 }
 
-/// Tells of the ports of load balancers that programs of this node have.
-struct Taken {
-    node: String,
-    words: Words,
-    told: BTreeSet<(Protocol, u16)>,
-}
-
-impl Taken {
-    async fn look(&mut self, ports: &BTreeMap<(Protocol, u16), Name>) {
-        if ports.is_empty() {
-            self.told.clear();
-            return;
-        }
-        let taken = listeners::taken(&ports.keys().copied().collect());
-        let changed: Vec<_> = taken.symmetric_difference(&self.told).copied().collect();
-        for key in changed {
-            let Some(service) = ports.get(&key) else { continue };
-            let (protocol, port) = key;
-            let (node, protocol) = (&self.node, protocol.to_string());
-            let (kind, reason, message) = match taken.contains(&key) {
-                true => (
-                    EventType::Warning,
-                    "PortTakenOnNode",
-                    format!(
-                        "port {port}/{protocol} of {node} is a program's of the node itself, which gets what \
-                         comes there: `ss -lnp sport = :{port}` on {node} names it (rkube for Ingresses). End it \
-                         or take another port"
-                    ),
-                ),
-                false => (
-                    EventType::Normal,
-                    "PortServedOnNode",
-                    format!("port {port}/{protocol} of {node} leads to the service again"),
-                ),
-            };
-            self.words.tell(service, kind, reason, &message).await;
-        }
-        self.told = taken;
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use rkube_net::loopback::Way;
+    use rkube_net::nft::Protocol;
 
     #[test]
     fn host_ports_come_before_those_of_services() {

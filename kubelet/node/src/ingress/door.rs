@@ -3,7 +3,7 @@
 
 use super::IngressArgs;
 use super::certificates::Secrets;
-use crate::annotate::annotate;
+use crate::annotate::Annotation;
 use k8s_openapi::api::networking::v1::Ingress;
 use kube::Client;
 use rkube_api::gateway::Object;
@@ -17,13 +17,9 @@ use rkube_runtime::{EventType, Recorder};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Error;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// So many of each kind are told of a port that can't be opened: each node tells them.
 const MOST_TOLD: usize = 10;
-
-/// The time for an update of the Node, during which the routing is not updated.
-const PATCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What decides about the ports, and who is told.
 pub struct Around<'a> {
@@ -66,10 +62,9 @@ pub struct Door {
     shown: Option<(Arc<Table>, Vec<Upstream>, u64)>,
     /// The ports that can't be opened, and the uids of those who were told.
     told: BTreeSet<(Socket, Option<String>)>,
-    client: Client,
-    /// The value of [`CLOSED_PORTS`], and the value that the Node has; None if that is unknown.
+    /// The value of [`CLOSED_PORTS`].
     closed: String,
-    published: Option<String>,
+    annotation: Annotation,
 }
 
 impl Door {
@@ -87,23 +82,12 @@ impl Door {
             trusted_proxies: args.ingress_trusted_proxies.clone(),
             proxy_protocol: args.ingress_proxy_protocol,
         };
-        let (closed, published) = (String::new(), None);
-        let recorder = Recorder::alone(client.clone(), "ingress", node);
+        let (closed, annotation) =
+            (String::new(), Annotation::new(client.clone(), node, CLOSED_PORTS));
+        let recorder = Recorder::alone(client, "ingress", node);
         let (node, tasks) = (node.to_owned(), tasks.clone());
         let (proxy, shown, told) = (None, None, BTreeSet::new());
-        Door {
-            settings,
-            node,
-            metrics,
-            tasks,
-            recorder,
-            proxy,
-            shown,
-            told,
-            client,
-            closed,
-            published,
-        }
+        Door { settings, node, metrics, tasks, recorder, proxy, shown, told, closed, annotation }
     }
 
     /// Whether requests are answered.
@@ -153,15 +137,7 @@ impl Door {
 
     /// Records the closed ports on the Node, so that Ingresses do not list its address. Returns false if that fails.
     pub async fn publish(&mut self) -> bool {
-        if self.published.as_ref() != Some(&self.closed) {
-            let value = Some(self.closed.as_str()).filter(|closed| !closed.is_empty());
-            let update = annotate(&self.client, &self.node, CLOSED_PORTS, value);
-            let result = tokio::time::timeout(PATCH_TIMEOUT, update).await;
-            let result = result.map_err(anyhow::Error::from).and_then(|result| Ok(result?));
-            let result = result.inspect_err(|error| tracing::warn!(%error, "failed to record the closed Ingress ports, will retry"));
-            self.published = result.is_ok().then(|| self.closed.clone());
-        }
-        self.published.is_some()
+        self.annotation.set(&self.closed).await
     }
 
     fn start(&self) -> std::io::Result<Proxy> {
