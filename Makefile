@@ -178,13 +178,15 @@ soak-shop: packages images
 soak:
 	cargo run --release -p rkube-store --features sim --example soak -- $(or $(MINUTES),10) $(or $(SEED),1000)
 
-## Tests that need what many machines lack (quotas, cgroup v2, NFS, firewalld, WireGuard), in an emulated machine of Debian's
+## Tests that need what many machines lack (quotas, cgroup v2, CAP_SYS_RESOURCE, NFS, firewalld, WireGuard), in an emulated machine of Debian's
 # Cargo hands each test program to the machine, where the checkout lies at the same path.
 vm: NEEDED += mmdebstrap:mmdebstrap qemu-system-$(shell uname -m):qemu-system-x86
-vm: packages images
+vm: packages images build-quick
 	tests/vm/build.sh target/vm
 	cargo test --config "target.'cfg(all())'.runner = '$(CURDIR)/tests/vm/run.sh'" \
 		-p rkube-net -p rkube-kubelet --lib --test kubelet --test machines -- --ignored
+	skopeo copy --quiet oci:target/images/web_1 oci-archive:target/vm/web.tar:web:1
+	tests/vm/run.sh tests/vm/oom.sh
 
 ## Three emulated machines with systemd and the package, until Ctrl-C
 vms: vms-image

@@ -3,6 +3,7 @@
 use crate::Test;
 use crate::balancers::{addresses, on_node, page, until_page};
 use crate::cluster::{Cluster, demo_images};
+use crate::ingress::curl;
 use crate::pod_network::{exec, pod, ready};
 use crate::pool::{Pool, holder};
 use crate::run::{eventually, run};
@@ -166,7 +167,10 @@ fn both(_: &Cluster) {
         let told =
             run("timeout", &["30", env!("CARGO_BIN_EXE_rkube"), "server", "--no-agent", &dir])
                 .fails();
-        assert!(told.contains("was made with IPv4,IPv6 and can't have IPv4"), "{told}");
+        assert!(
+            told.contains("cannot change the cluster's IP families from IPv4,IPv6 to IPv4"),
+            "{told}"
+        );
     });
 }
 
@@ -246,6 +250,29 @@ spec: {{podSelector: {{}}, ingress: [{{from: [{{podSelector: {{matchLabels: {{ap
     }
 }
 
+/// A NetworkPolicy admits or denies the Ingress proxy of every node, with and without a tunnel in between.
+fn ingress_policy(cluster: &Cluster) {
+    cluster.rkubectl(&["create", "ingress", "web", "--rule", "/*=web:81"]).ok();
+    for (namespace, status) in [("kube-system", "200"), ("other", "502"), ("ingress-nginx", "200")]
+    {
+        let peer = json!({"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": namespace}}});
+        let policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
+            "metadata": {"name": "web"}, "spec": {"podSelector": {}, "ingress": [{"from": [peer]}]}});
+        cluster.apply(&policy.to_string());
+        for node in ["node/node-1", "node/node-2"] {
+            let url = format!(
+                "http://{}/",
+                authority(&cluster.get(&[node], "{.status.addresses[0].address}"), 80)
+            );
+            eventually(&format!("{status} from {url}"), 60, || {
+                let response = curl(&["--noproxy", "*", "-w", "%{http_code}", &url]);
+                response.stdout.ends_with(status).then_some(())
+            });
+        }
+    }
+    cluster.rkubectl(&["delete", "ingress/web", "networkpolicy/web"]).ok();
+}
+
 fn ipv6_alone(_: &Cluster) {
     let environment = [
         ("RKUBE_IP_FAMILY", "ipv6"),
@@ -267,6 +294,7 @@ fn ipv6_alone(_: &Cluster) {
             "/api/v1/namespaces/default/services/web:81/proxy/",
         ]);
         assert!(proxied.ok().contains(HELLO));
+        ingress_policy(cluster);
     });
 }
 
@@ -287,5 +315,6 @@ fn wireguard(_: &Cluster) {
         eventually("a new device has a new key", 30, || (key() != first).then_some(()));
         until_page("the new tunnel", HELLO, || ask(cluster, "client", "web:81"));
         run("nft", &["delete table bridge wire"]).ok();
+        ingress_policy(cluster);
     });
 }

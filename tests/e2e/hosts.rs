@@ -66,9 +66,13 @@ fn missing_prerequisites(_: &Cluster) {
     shell(
         "rm /usr/lib/cni/host-local
         printf '#!/bin/sh\\necho Protocol not supported >&2; exit 1' >nft; chmod +x nft
-        command -v nft >nft.path; mount --bind nft $(cat nft.path)",
+        command -v nft >nft.path; mount --bind nft $(cat nft.path)
+        : >runc.paths
+        while path=$(command -v runc); do mount --bind /dev/null $path; echo $path >>runc.paths; hash -r; done",
     );
     machine.serve(&[]);
+    wait_until_not_ready(&machine, "runc is not in PATH; install the package runc");
+    shell("xargs umount --lazy <runc.paths");
     wait_until_not_ready(&machine, "ptp does not support version 0.4.0");
     shell("cp real/ptp /usr/lib/cni/new; mv /usr/lib/cni/new /usr/lib/cni/ptp");
     wait_until_not_ready(&machine, "host-local cannot be run");

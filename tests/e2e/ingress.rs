@@ -10,6 +10,7 @@ use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::server::conn::auto;
 use rkube_process::host::address_towards;
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
@@ -21,6 +22,7 @@ pub const TESTS: &[Test] = &[
     ("access_control_is_enforced_or_blocks_its_ingress", annotations),
     ("a_network_policy_has_the_same_effect_at_every_node", policies),
     ("websockets_and_grpc", streams),
+    ("tls_backends_are_reached_after_authentication_outside_the_cluster", tls_backends),
     ("a_port_that_is_taken_is_told_and_used_once_it_is_free", taken_port),
     ("an_older_load_balancer_keeps_its_port", older_balancer),
 ];
@@ -278,6 +280,68 @@ fn publish(cluster: &Cluster, ns: &str, name: &str, at: SocketAddr, protocol: &s
     ));
     let rule = format!("{name}.example/*={name}:80");
     cluster.rkubectl(&["-n", ns, "create", "ingress", name, "--rule", &rule]).ok();
+}
+
+/// Serves HTTPS with a self-signed certificate, and responds with the request's HTTP version.
+async fn serve_tls(listener: TcpListener) {
+    let own = rcgen::generate_simple_self_signed(["backend".to_owned()]).unwrap();
+    let provider = rustls::crypto::ring::default_provider().into();
+    let config = rustls::ServerConfig::builder_with_provider(provider);
+    let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
+    let mut config =
+        config.with_single_cert(vec![own.cert.into()], own.signing_key.into()).unwrap();
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    let acceptor = tokio_rustls::TlsAcceptor::from(std::sync::Arc::new(config));
+    while let Ok((stream, _)) = listener.accept().await {
+        let stream = TokioIo::new(acceptor.accept(stream).await.expect("a TLS handshake"));
+        let version = service_fn(async |request: Request<Incoming>| {
+            Ok::<_, Infallible>(Response::new(format!("{:?}", request.version())))
+        });
+        tokio::spawn(async move {
+            auto::Builder::new(TokioExecutor::new()).serve_connection(stream, version).await
+        });
+    }
+}
+
+/// An authentication service that admits the requests with an `authorization` header.
+async fn serve_authentication(listener: TcpListener) {
+    while let Ok((stream, _)) = listener.accept().await {
+        let check = service_fn(async |request: Request<Incoming>| {
+            let status = if request.headers().contains_key("authorization") { 200 } else { 401 };
+            Response::builder().status(status).body(String::new())
+        });
+        let server = hyper::server::conn::http1::Builder::new();
+        tokio::spawn(server.serve_connection(TokioIo::new(stream), check));
+    }
+}
+
+fn tls_backends(cluster: &Cluster) {
+    let namespace = cluster.namespace("ingress-tls-backends");
+    let (ns, nodes) = (namespace.name.as_str(), nodes(cluster));
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let (listener, backend) = runtime.block_on(listen(&nodes[0]));
+    runtime.spawn(serve_tls(listener));
+    let (listener, authentication) = runtime.block_on(listen(&nodes[0]));
+    runtime.spawn(serve_authentication(listener));
+    let annotate = |name: &str, value: &str| {
+        let annotation = format!("nginx.ingress.kubernetes.io/{name}={value}");
+        cluster.rkubectl(&["-n", ns, "annotate", "--overwrite", "ingress/app", &annotation]).ok();
+    };
+    let url = format!("http://{}/", nodes[0]);
+    let until_response = |credentials: &[&str], expected: &str| {
+        let options =
+            [credentials, &["-H", "host: app.example", "-w", " %{http_code}", &url]].concat();
+        eventually(expected, 30, || curl(&options).stdout.ends_with(expected).then_some(()));
+    };
+    publish(cluster, ns, "app", backend, "http");
+    annotate("auth-url", &format!("http://{authentication}/check"));
+    until_response(&[], " 401");
+    for (protocol, expected) in [("HTTPS", "HTTP/1.1 200"), ("GRPCS", "HTTP/2.0 200")] {
+        annotate("backend-protocol", protocol);
+        until_response(&["-u", "ann:secret"], expected);
+    }
+    cluster.rkubectl(&["-n", ns, "delete", "ingress", "--all"]).ok();
+    until_closed(&nodes);
 }
 
 fn streams(cluster: &Cluster) {
