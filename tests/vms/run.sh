@@ -64,8 +64,8 @@ for machine in a b c; do
     inventory $machine >"$work/$machine.before"
 done
 follow install
-follow first-application
-follow several-machines
+follow tutorial
+follow high-availability
 if [ "$1" = play ]; then
     say "ready: tests/vms/run.sh ssh a (or b, c); Ctrl-C ends the machines and forgets them"
     sleep infinity
