@@ -40,8 +40,9 @@ const EXPECTED: &[(&str, End, &str)] = &[
     ("rkubectl delete -f", End::Succeeds, "\"web\" deleted"),
     ("rkubectl apply -f manifests/shop.yaml", End::Succeeds, "statefulset.apps/db created"),
     ("rkubectl wait", End::Succeeds, "condition met"),
+    ("rkubectl rollout status deploy/shop", End::Succeeds, "successfully rolled out"),
     ("rkubectl get pvc,pods", End::Succeeds, "Bound"),
-    ("curl \"http://$(", End::Eventually, "1000"),
+    ("rkubectl exec deploy/shop", End::Eventually, "1000 orders"),
     ("rkubectl delete pod", End::Succeeds, "\"db-0\" deleted"),
 ];
 
@@ -49,8 +50,8 @@ fn examples(cluster: &Cluster) {
     let readme = include_str!("../../README.md");
     let section = readme.split("\n## ").find(|section| section.starts_with("Try it")).unwrap();
     let blocks = section.split("```").filter_map(|block| block.strip_prefix("sh\n"));
-    // The test's cluster and PATH stand for the first two lines.
-    let lines: Vec<&str> = blocks.flat_map(str::lines).skip(2).collect();
+    // The first line sets PATH, which `Shell::start` does for the test's binaries.
+    let lines: Vec<&str> = blocks.flat_map(str::lines).skip(1).collect();
     assert_eq!(lines.len(), EXPECTED.len(), "{lines:#?}");
     for (line, (start, end, output)) in lines.iter().zip(EXPECTED) {
         assert!(line.starts_with(start), "the README has {line:?} instead of {start:?}");
