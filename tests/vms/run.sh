@@ -21,7 +21,7 @@ trap 'exit 130' INT TERM
 
 say() { printf '\n[%4d s] %s\n' $SECONDS "$*"; }
 
-# Runs the lines of a page that begin with a machine's prompt. TOKEN is the one that was printed last.
+# Runs the lines of a page that begin with a machine's prompt, indented or not. TOKEN is the last token printed.
 follow() {
     local line token
     while read -r line <&3; do
@@ -29,7 +29,7 @@ follow() {
         token=$(grep -os '[a-z0-9.]*:sha256:[0-9a-f]*' "$work/printed" | tail -1) || true
         line=${line//TOKEN/$token}
         on "${line%%\$*}" "set -o pipefail; export DEBIAN_FRONTEND=noninteractive; ${line#*\$ }" </dev/null | tee -a "$work/printed"
-    done 3< <(grep '^[abc]\$ ' "$root/docs/$1.md")
+    done 3< <(grep '^ *[abc]\$ ' "$root/docs/$1.md")
 }
 
 # What rkube may change on a machine.
