@@ -1,4 +1,4 @@
-# A small web server, three times, with what goes with it.
+# A small web server with three replicas, and its supporting objects.
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -1,4 +1,4 @@
-# The web server of deploy.yaml at port 8080 of any node. Needs the Gateway API's CRDs.
+# Exposes the web server of deploy.yaml on port 8080 of every node. Requires the Gateway API CRDs.
 apiVersion: gateway.networking.k8s.io/v1
 kind: Gateway
 metadata:

@@ -1,4 +1,4 @@
-# The web server of deploy.yaml, for whoever comes to port 80 of any node.
+# Exposes the web server of deploy.yaml on port 80 of every node.
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:

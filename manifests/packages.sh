@@ -1,7 +1,7 @@
 #!/bin/sh
-# Installs what this machine lacks. Each argument is a command or a file, and the package that brings
-# it: nft:nftables. What other packages have brought, as Docker's do, is taken as it is, and nothing
-# is ever removed.
+# Installs missing dependencies. Each argument is a command or a file, and the package that provides it,
+# such as nft:nftables. A command or file provided by another package, such as Docker's, is accepted.
+# No package is ever removed.
 set -eu
 missing=
 for need; do
@@ -20,5 +20,5 @@ for package in $missing; do
     clash=$(apt-get install --simulate --no-install-recommends "$package" | sed -n 's/^Remv \([^ ]*\).*/\1/p')
     [ -z "$clash" ] || echo "$package would replace" $clash >&2
 done
-echo "nothing was installed; what is missing can also be put in place by hand, in any folder of PATH" >&2
+echo "nothing was installed; you can also install the missing commands manually, in any directory in PATH" >&2
 exit 1

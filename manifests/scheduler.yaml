@@ -1,5 +1,5 @@
 # For `rkube up --scheduler-config` and `rkube server --scheduler-config`: pods with `schedulerName: packed`
-# share as few nodes as they can, all others are spread.
+# are packed onto as few nodes as possible; all other pods are spread.
 apiVersion: kubescheduler.config.k8s.io/v1
 kind: KubeSchedulerConfiguration
 profiles:

@@ -1,5 +1,5 @@
-# A shop that keeps its orders: a database with a copy of itself, each on storage of its own, a job that
-# takes a thousand orders, and a web application that takes and counts them, as often as there is demand.
+# A shop with persistent orders: a database with a primary and a replica, each on a separate volume, a Job
+# that inserts 1,000 orders, and an autoscaled web application that creates and counts orders.
 apiVersion: v1
 kind: Secret
 metadata:
@@ -9,7 +9,7 @@ stringData:
   PGUSER: postgres
   PGPASSWORD: change-me
 ---
-# Without an address of its own: db is any of the pods, db-0.db is the one that takes writes.
+# A headless Service: db resolves to any of the pods, and db-0.db to the primary.
 apiVersion: v1
 kind: Service
 metadata:
@@ -94,16 +94,16 @@ kind: ConfigMap
 metadata:
   name: shop
 data:
-  # GET counts the orders by any copy of the database, POST takes one.
+  # GET counts the orders on any database pod. POST inserts an order on the primary.
   orders: |
     #!/bin/sh
     printf 'Content-Type: text/plain\n\n'
-    ask() { psql --quiet --tuples-only --no-align --set=ON_ERROR_STOP=1 "$@" 2>&1; }
+    query() { psql --quiet --tuples-only --no-align --set=ON_ERROR_STOP=1 "$@" 2>&1; }
     if [ "$REQUEST_METHOD" = POST ]; then
         what=$(head -c "${CONTENT_LENGTH:-0}")
-        echo "insert into orders (what) values (:'what') returning 'order ' || id" | ask --set=what="$what"
+        echo "insert into orders (what) values (:'what') returning 'order ' || id" | query --set=what="$what"
     else
-        echo "select count(*) || ' orders' from orders" | ask --host=db
+        echo "select count(*) || ' orders' from orders" | query --host=db
     fi
 ---
 apiVersion: v1

@@ -1,8 +1,8 @@
 #!/bin/sh
-# Builds static programs and packs them into the folder that is named: .deb, .rpm, .tar.gz and SHA256SUMS.
+# Builds static binaries and writes the .deb, .rpm, .tar.gz and SHA256SUMS to the given directory.
 set -eu
 umask 022
-mkdir -p "${1:?usage: build.sh FOLDER}"
+mkdir -p "${1:?usage: build.sh DIRECTORY}"
 out=$(realpath "$1")
 cd "$(dirname "$0")/.."
 work=$(mktemp -d)
@@ -11,7 +11,7 @@ root=$work/root
 share=$root/usr/share
 summary='Kubernetes-compatible orchestrator in one binary'
 
-# Only the last step is static, so that the libraries are those of `make build`.
+# Only the final link is static, so that the libraries compiled by `make build` are reused.
 mkdir -p target
 cc -O2 -fPIE -c packaging/nss.c -o target/nss.o
 for program in rkube rkubectl; do
@@ -34,7 +34,7 @@ rm -f "$out"/rkube[-_]*
 name=rkube-$version-linux-$(uname -m)
 tar --create --gzip --file "$out/$name.tar.gz" --owner=0 --group=0 -C "$root" --transform "s/^usr/$name/" usr
 
-# A service goes with the program that it runs; its data stays.
+# Removing the package also uninstalls a service that runs its binary. The data is kept.
 uninstall='if grep -qs "^ExecStart=/usr/bin/rkube " /etc/systemd/system/rkube.service; then /usr/bin/rkube uninstall; fi'
 
 cat >"$work/rkube.spec" <<END

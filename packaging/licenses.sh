@@ -1,5 +1,5 @@
 #!/bin/sh
-# Prints the licences of all that the static programs contain.
+# Prints the licences of all third-party code in the static binaries.
 set -eu
 used=$(cargo tree --locked --package rkube --edges normal,no-proc-macro --prefix none | cut -d' ' -f1,2)
 cargo metadata --locked --format-version 1 --filter-platform "$(rustc --print host-tuple)" |

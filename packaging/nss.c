@@ -1,5 +1,5 @@
-/* A static glibc would load the modules that /etc/nsswitch.conf names, which are made for the machine's own
- * glibc and crash another one. These two are built in. */
+/* A static glibc would load the NSS modules listed in /etc/nsswitch.conf. They are built for the host's glibc
+ * and crash any other version. Use only "files" and "dns", which are built in. */
 #include <nss.h>
 
 __attribute__((constructor)) static void use_built_in_lookups(void) {

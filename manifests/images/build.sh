@@ -1,30 +1,30 @@
 #!/bin/sh
-# Builds the examples' images as OCI layouts in the folder that is named: web_1 and web_2, a small web
-# server made of Debian's busybox-static, and database_1, Debian's PostgreSQL with that busybox beside it.
-# Needs umoci. Packages are only unpacked, never installed: that busybox would replace the one that many
-# machines start with, and PostgreSQL would start to run.
+# Builds the example images as OCI layouts in the given directory: web_1 and web_2, a small web server
+# based on Debian's busybox-static, and database_1, Debian's PostgreSQL plus the same busybox.
+# Requires umoci. Packages are only unpacked, never installed: busybox-static would replace the busybox
+# that many machines boot with, and installing PostgreSQL would start it.
 set -eu
-out=${1:?usage: build.sh FOLDER}
+out=${1:?usage: build.sh DIRECTORY}
 mkdir -p "$out"
 here=$(cd "$(dirname "$0")" && pwd)
 packages=$(mktemp -d)
 trap 'rm -rf "$packages"' EXIT
 
-# Downloads packages and unpacks them into a folder.
+# unpack DIR PACKAGE...: downloads the packages and unpacks them into DIR.
 unpack() {
-    folder=$1
+    dir=$1
     shift
     [ $# -gt 0 ] || {
-        echo "apt knows of no such package" >&2
+        echo "failed to download packages: apt found no matching package" >&2
         return 1
     }
     debs=$(mktemp -d -p "$packages")
     (cd "$debs" && apt-get download -qq -o APT::Sandbox::User=root "$@" >&2)
-    for deb in "$debs"/*.deb; do dpkg-deb -x "$deb" "$folder"; done
+    for deb in "$debs"/*.deb; do dpkg-deb -x "$deb" "$dir"; done
     rm -rf "$debs"
 }
 
-# Names a busybox that needs no library.
+# Prints the path of a statically linked busybox.
 static_busybox() {
     if [ -x /bin/busybox ] && ! ldd /bin/busybox 2>/dev/null | grep -q '=>'; then
         echo /bin/busybox
@@ -34,8 +34,8 @@ static_busybox() {
     find "$packages/busybox" -path '*/bin/busybox'
 }
 
-# What every image has: busybox and its commands, users, folders.
-furnish() {
+# Adds the files common to all images: busybox and its applets, users and directories.
+add_base_files() {
     root=$1
     busybox=$(static_busybox)
     mkdir -p "$root/bin" "$root/etc" "$root/tmp" "$root/www" "$root/root"
@@ -49,11 +49,11 @@ furnish() {
 }
 
 web() {
-    furnish "$1"
+    add_base_files "$1"
     cp "$here/web.sh" "$1/bin/web"
 }
 
-# PostgreSQL and what it is linked with, without compilers, translations and manuals.
+# PostgreSQL and its shared libraries, without the JIT compiler, translations and documentation.
 database() {
     apt-cache show postgresql >/dev/null 2>&1 || apt-get update -qq >&2
     no=--no-
@@ -63,19 +63,19 @@ database() {
     unpack "$1" $needed
     (cd "$1" && rm -rf usr/share/doc usr/share/locale usr/share/man usr/share/lintian var \
         usr/lib/postgresql/*/lib/bitcode usr/lib/postgresql/*/lib/llvmjit*)
-    # Packages of newer releases have all their libraries below usr.
-    for folder in lib lib64; do [ -e "$1/$folder" ] || ln -s "usr/$folder" "$1/$folder"; done
+    # Packages of newer releases install all their libraries under usr.
+    for dir in lib lib64; do [ -e "$1/$dir" ] || ln -s "usr/$dir" "$1/$dir"; done
     mkdir -p "$1/bin"
     for program in "$1"/usr/lib/postgresql/*/bin/*; do ln -s "${program#"$1"}" "$1/bin/"; done
     cp "$here/database.sh" "$1/bin/database"
-    furnish "$1"
+    add_base_files "$1"
 }
 
-# image NAME VERSION [FLAGS]: made by the function NAME, which is also the command that it runs.
+# image NAME VERSION [FLAGS]: builds an image with the function NAME. Its entrypoint is /bin/NAME.
 image() {
     name=$1 version=$2 layout=$out/$1_$2
     shift 2
-    # Made already by these very scripts?
+    # Skip the build if the scripts have not changed since the last one.
     stamp=$(cat "$here/build.sh" "$here/$name.sh" | sha256sum)
     [ "$(cat "$layout/.made-by" 2>/dev/null)" = "$stamp" ] && return
     work=$(mktemp -d -p "$packages")
@@ -95,5 +95,5 @@ image() {
 
 image web 1 --config.exposedports 8080
 image web 2 --config.exposedports 8080
-# By TERM it would wait until its clients have left.
+# On SIGTERM, PostgreSQL would wait for all clients to disconnect.
 image database 1 --config.exposedports 5432 --config.stopsignal SIGINT

@@ -1,11 +1,11 @@
 #!/bin/sh
-# PostgreSQL as a pod of a StatefulSet: the first one takes writes, the others are copies of it that
-# follow. PGHOST is the first one's name, PGUSER and PGPASSWORD are the first user's, as for clients.
+# Runs PostgreSQL in a StatefulSet: pod 0 is the primary, and the other pods are streaming replicas.
+# PGHOST is the primary's host name; PGUSER and PGPASSWORD are the superuser's credentials, as for clients.
 set -eu
 data=/data/postgres
 export LANG=C.UTF-8
 if [ ! -s $data/PG_VERSION ]; then
-    # Made beside its place, so that nobody takes half a database for a whole one.
+    # Initialize in a temporary directory, so that a partial database is never mistaken for a complete one.
     rm -rf $data.new
     if [ "${HOSTNAME##*-}" = 0 ]; then
         printf %s "$PGPASSWORD" | initdb --pgdata $data.new --username "$PGUSER" --pwfile /dev/stdin \
@@ -19,6 +19,6 @@ if [ ! -s $data/PG_VERSION ]; then
     fi
     mv $data.new $data
 fi
-# The volume's files belong to the pod's group, which PostgreSQL takes for a mistake.
+# fsGroup makes the volume's files group-writable, which PostgreSQL rejects for its data directory.
 chmod 700 $data
 exec postgres -D $data -h '*' -k /tmp

@@ -1,6 +1,6 @@
 #!/bin/sh
-# Puts a kubectl into the directory $1, unless PATH has one of version 1.27 or newer. It is unpacked from
-# Debian 13's package, on the mirror that this machine uses, because Debian 12's is version 1.20.
+# Installs kubectl in the directory $1, unless PATH has version 1.27 or newer. The binary is unpacked from
+# Debian 13's package, downloaded from this machine's mirror, because Debian 12 has version 1.20.
 set -eu
 out=${1:?usage: kubectl.sh DIRECTORY}
 minor() { "$1" version --client -o json 2>/dev/null | sed -n 's/.*"minor": "\([0-9]*\).*/\1/p'; }

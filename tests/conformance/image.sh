@@ -1,6 +1,6 @@
 #!/bin/sh
-# Builds an image as an OCI layout: one program, the libraries that it needs, and in a layer
-# of its own a file that says what this is. In it, the environment says RKUBE_TEST_SERVER. Needs umoci and binutils.
+# Builds an image as an OCI layout: one binary, its shared libraries, and the file /about in a separate
+# layer. The image sets RKUBE_TEST_SERVER in its environment. Requires umoci and binutils.
 set -eu
 program=${1:?usage: image.sh PROGRAM LAYOUT TAG}
 layout=$2

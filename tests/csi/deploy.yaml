@@ -1,6 +1,6 @@
-# The test driver as other drivers are installed: a DaemonSet for the nodes' half, a Deployment for the
-# controller's, and what the latter may do. PROGRAM and POOL are paths of the machine, NAMESPACE is where
-# it runs. The program finds its libraries on the machine.
+# Deploys the test driver like any CSI driver: a DaemonSet for the node plugin, and a Deployment and RBAC rules
+# for the controller plugin. PROGRAM and POOL are host paths, and NAMESPACE is the driver's namespace.
+# The binary loads its shared libraries from the host.
 apiVersion: storage.k8s.io/v1
 kind: CSIDriver
 metadata:

@@ -1,4 +1,4 @@
-# The kinds of snapshots, as far as the tests need them: real definitions say what each field may be.
+# Minimal volume snapshot CRDs for the tests. Unlike the real CRDs, they do not validate each field.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:

@@ -1,9 +1,9 @@
 #!/bin/sh
-# A router with a server and a registry on it, and two networks behind it: nodes 1 and 3 are on the first, node 2
-# is on the second. The first one drops what is not the nodes' own, as clouds do; VXLAN passes once the folder has
-# a file `open`.
-# The first process of namespaces of its own; whoever ends it ends all.
-# usage: subnets.sh FOLDER RKUBE IMAGE   (IMAGE is an OCI layout with its tag: oci:FOLDER:TAG)
+# Sets up a router that runs a server and a registry, with two subnets behind it: nodes 1 and 3 are on the first,
+# node 2 is on the second. The bridges drop packets with a pod source address, as cloud networks do. VXLAN between
+# the subnets is blocked until the file DIR/open exists.
+# Run this script as PID 1 of new namespaces, so that killing it stops everything that it started.
+# usage: subnets.sh DIR RKUBE IMAGE   (IMAGE is an OCI layout with its tag: oci:PATH:TAG)
 set -eu
 dir=$1 rkube=$2 image=$3
 ip link set lo up

@@ -25,7 +25,7 @@ spec:
       containers:
         - name: web
           image: registry.rkube.local/web:1
-          # Kept as it was typed by releases that did not write quantities in their usual form.
+          # Releases that did not canonicalize quantities stored these values as written.
           resources: {requests: {cpu: 0.05, memory: 16000000}}
 ---
 apiVersion: v1
@@ -49,7 +49,7 @@ spec:
           type: object
           properties: {spec: {type: object, properties: {length: {type: integer}}}}
 ---
-# Waits for its claim until a release binds it.
+# The pod stays pending until a release binds its claim.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: {name: waiting}

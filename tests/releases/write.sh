@@ -1,8 +1,8 @@
 #!/bin/sh
-# Writes what a release stores, for later ones to open: the data directory of a `rkube up` whose control
-# plane was restored from a snapshot and went on, and that snapshot.
+# Archives the on-disk state of a release, for later releases to open: a snapshot, and the data directory of
+# an `rkube up` cluster that was restored from that snapshot and then received more writes.
 # usage: unshare --net --pid --mount --ipc --fork --kill-child --mount-proc --propagation private \
-#            tests/releases/write.sh FOLDER-OF-ITS-BINARIES FILE.tar.gz
+#            tests/releases/write.sh RELEASE_BIN_DIR FILE.tar.gz
 set -eu
 rkube=$1/rkube rkubectl=$1/rkubectl file=$(realpath "$2") images=$PWD/target/images
 dir=$(mktemp -d)
@@ -21,7 +21,7 @@ down() {
     wait $!
 }
 
-serves() {
+wait_for_workloads() {
     until "$rkubectl" get pods -l app=kept | grep -q 1/1; do sleep 0.1; done
     until "$rkubectl" get pvc data-waiting-0 >/dev/null 2>&1; do sleep 0.1; done
 }
@@ -31,16 +31,16 @@ up first
 "$rkubectl" wait --for=condition=Established crd/boats.example.org
 printf 'apiVersion: example.org/v1\nkind: Boat\nmetadata: {name: ada}\nspec: {length: 7}\n' |
     "$rkubectl" apply -f -
-serves
+wait_for_workloads
 "$rkubectl" delete configmap deleted
 "$rkube" snapshot save "$dir/state.snapshot" --data-dir "$dir/first"
 down
 
-# Some releases take a node for alive, and its name for taken, until this is over.
+# Some releases consider a node alive, and its name in use, until this time has passed.
 sleep 60
 "$rkube" snapshot restore "$dir/state.snapshot" --data-dir "$dir/data"
 up data
-serves
+wait_for_workloads
 "$rkubectl" create configmap after --from-literal=written=later
 "$rkubectl" patch configmap kept --type=merge -p '{"data":{"second":"two"}}'
 down

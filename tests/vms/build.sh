@@ -1,9 +1,9 @@
 #!/bin/sh
-# Makes the disk that all machines of `make vms` start from, in the folder that is named: a small Debian with
-# systemd and what rkube's package depends on. It is another release than most build on, with modules for
-# name lookup that a static program can't load.
+# Builds the boot disk for the VMs of `make vms` in the given directory: a minimal Debian with systemd and the
+# dependencies of the rkube package. It deliberately uses a different release from most build hosts, and NSS
+# modules that a static binary cannot load.
 set -eu
-out=${1:?usage: build.sh FOLDER}
+out=${1:?usage: build.sh DIRECTORY}
 release=${RELEASE:-trixie}
 packages="linux-image-cloud-$(dpkg --print-architecture) systemd-sysv udev dbus openssh-server libnss-myhostname
     containerd runc containernetworking-plugins nftables iptables iproute2 e2fsprogs procps curl"
@@ -17,7 +17,7 @@ mmdebstrap --quiet --variant=minbase --include="$(echo $packages | tr ' ' ',')" 
     --dpkgopt='path-exclude=/usr/share/locale/*' "$release" "$root"
 ssh-keygen -q -t ed25519 -N '' -C rkube -f "$out/key"
 install -D -m 600 "$out/key.pub" "$root/root/.ssh/authorized_keys"
-# Name and address come from the kernel's command line.
+# The host name and IP address come from the kernel command line.
 rm -f "$root/etc/hostname"
 : >"$root/etc/resolv.conf"
 printf '%s\n' '127.0.0.1 localhost' '192.168.77.11 a' '192.168.77.12 b' '192.168.77.13 c' >"$root/etc/hosts"

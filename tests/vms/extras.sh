@@ -1,12 +1,12 @@
 #!/bin/sh
-# Fetches the packages that node.sh installs on its way, into the folder that is named.
+# Downloads the packages that node.sh installs into the given directory.
 set -eu
-mkdir -p "${1:?usage: extras.sh FOLDER}"
+mkdir -p "${1:?usage: extras.sh DIRECTORY}"
 cd "$1"
 state=$(mktemp -d)
 trap 'rm -rf "$state"' EXIT
 
-# This machine's own lists stay as they are.
+# Uses temporary state, so that the host's package lists are not modified.
 apt() {
     apt-get -qq -o Dir::Etc::SourceList="$state/sources.list" -o Dir::Etc::SourceParts=- -o Dir::State="$state" \
         -o Dir::State::status=/dev/null -o Dir::Cache="$state" -o Acquire::Languages=none -o APT::Sandbox::User=root "$@"
@@ -16,7 +16,7 @@ apt() {
 fetch() {
     [ ! -e "$1.deb" ] || return 0
     mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | head -n 1)
-    : "${mirror:?apt knows no mirror of Debian; run apt-get update}"
+    : "${mirror:?apt has no Debian mirror; run apt-get update}"
     mkdir -p "$state/lists/partial"
     echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror $2 main" >"$state/sources.list"
     apt update

@@ -1,17 +1,17 @@
-# Three emulated machines a, b and c at a switch, in the caller's network namespace. For run.sh, which sets
-# $image and $work.
+# Helpers for three VMs, a, b and c, on a bridge in the caller's network namespace. Sourced by run.sh, which
+# sets $image and $work.
 
 address() { echo "192.168.77.1$(tr abc 123 <<<"$1")"; }
 
 # on MACHINE COMMAND
 on() { ssh -F "$work/ssh" "$@"; }
 
-# within SECONDS COMMAND...: tries until it succeeds.
+# within SECONDS COMMAND...: retries the command until it succeeds or the timeout expires.
 within() {
     local end=$((SECONDS + $1))
     shift
     until "$@" >"$work/tried" 2>&1; do
-        ((SECONDS < end)) || { cat "$work/tried"; echo "never: $*"; return 1; } >&2
+        ((SECONDS < end)) || { cat "$work/tried"; echo "timed out waiting for: $*"; return 1; } >&2
         sleep 2
     done
 }

@@ -1,9 +1,9 @@
 #!/bin/bash
-# run.sh play         a cluster on three emulated machines, set up as the manual says, until Ctrl-C
-# run.sh ssh MACHINE  a shell on one of them
-# run.sh test         the rest of the manual on them, and failures
-# run.sh node [SETUP...]  node.sh on one machine, with these of its runtimes or with all
-# VM_ACCEL=kvm is faster where the machine can do it.
+# run.sh play             runs a cluster on three VMs, set up by the manual's commands, until Ctrl-C
+# run.sh ssh MACHINE      opens a shell on one of the VMs
+# run.sh test             also runs the rest of the manual's commands, and failure tests
+# run.sh node [SETUP...]  runs node.sh on one VM with the given runtime setups (default: all)
+# Set VM_ACCEL=kvm for faster runs on a host that supports KVM.
 set -euo pipefail
 root=$(cd "$(dirname "$0")/../.." && pwd)
 image=$root/target/vms/image
@@ -11,7 +11,7 @@ work=$root/target/vms/run
 if [ "${1:?play, ssh, test or node}" = ssh ]; then
     exec nsenter --net --target "$(pgrep -of "pidfile $work/")" ssh -F "$work/ssh" "${@:2}"
 fi
-# The machines reach nothing but each other, and end with this process.
+# The VMs can reach only each other, and terminate with this process.
 [ $$ = 1 ] || exec flock "$image" unshare --net --pid --fork --kill-child "$0" "$@"
 . "$root/tests/vms/machines.sh"
 rm -rf "$work"
@@ -19,20 +19,20 @@ mkdir -p "$work"
 trap 'rm -f "$work"/*.disk' EXIT
 trap 'exit 130' INT TERM
 
-say() { printf '\n[%4d s] %s\n' $SECONDS "$*"; }
+log() { printf '\n[%4d s] %s\n' $SECONDS "$*"; }
 
-# Runs the lines of a page that begin with a machine's prompt, indented or not. TOKEN is the last token printed.
-follow() {
+# Runs the lines of a manual page that begin with a VM's prompt, indented or not. TOKEN stands for the last token printed.
+run_page() {
     local line token
     while read -r line <&3; do
-        say "$line"
+        log "$line"
         token=$(grep -os '[a-z0-9.]*:sha256:[0-9a-f]*' "$work/printed" | tail -1) || true
         line=${line//TOKEN/$token}
         on "${line%%\$*}" "set -o pipefail; export DEBIAN_FRONTEND=noninteractive; ${line#*\$ }" </dev/null | tee -a "$work/printed"
     done 3< <(grep '^ *[abc]\$ ' "$root/docs/$1.md")
 }
 
-# What rkube may change on a machine.
+# Lists the host state that rkube may change.
 inventory() {
     on "$1" 'find /etc /opt /usr/local /var/lib -path /var/lib/systemd -prune -o -path /var/lib/dpkg -prune \
             -o -path /var/lib/apt -prune -o -print
@@ -43,17 +43,17 @@ inventory() {
 
 containers() { on a "rkubectl get pods -l app=web -o jsonpath='{..containerStatuses[*].containerID}'"; }
 all_ready() { on a 'rkubectl wait --for=condition=Ready node/a node/b node/c && rkubectl rollout status deploy/web --timeout=30s'; }
-has_no_trouble() { on a '! rkube member list | grep Unreachable' && all_ready; }
+is_healthy() { on a '! rkube member list | grep Unreachable' && all_ready; }
 
-say "booting"
+log "booting"
 skopeo copy -q "oci:$root/target/images/web_1" "docker-archive:$work/web.tar:web:1"
 if [ "$1" = node ]; then
     wire a
     power_on a
     within 600 on a systemctl is-system-running --wait
     scp -F "$work/ssh" -q "$root"/target/{package,vms/extras}/*.deb "$work/web.tar" "$root"/tests/vms/node.sh a:
-    on a "$(declare -f say within); SECONDS=$SECONDS work=/tmp; . ./node.sh ${*:2}"
-    say "passed"
+    on a "$(declare -f log within); SECONDS=$SECONDS work=/tmp; . ./node.sh ${*:2}"
+    log "passed"
     exit
 fi
 wire a b c
@@ -63,12 +63,12 @@ for machine in a b c; do
     scp -F "$work/ssh" -q "$root"/target/package/*.deb "$work/web.tar" $machine:
     inventory $machine >"$work/$machine.before"
 done
-follow install
-follow tutorial
-follow high-availability
+run_page install
+run_page tutorial
+run_page high-availability
 if [ "$1" = play ]; then
-    say "ready: tests/vms/run.sh ssh a (or b, c); Ctrl-C ends the machines and forgets them"
+    log "ready: tests/vms/run.sh ssh a (or b, c); Ctrl-C stops and deletes the VMs"
     sleep infinity
 fi
 . "$root/tests/vms/trials.sh"
-say "passed"
+log "passed"

@@ -1,6 +1,6 @@
-# What `run.sh test` does with the cluster once it stands.
+# The tests that `run.sh test` runs once the cluster is up.
 
-say "a container that takes too much is OOMKilled, by cgroup v2"
+log "a container that exceeds its memory limit is OOMKilled under cgroup v2"
 on a rkubectl apply -f - <<'END'
 apiVersion: v1
 kind: Pod
@@ -12,40 +12,40 @@ spec:
 END
 within 180 on a 'rkubectl get pod greedy | grep OOMKilled'
 
-say "a setting that the service can't start with is told at once"
+log "a setting that prevents the service from starting is reported immediately"
 on c '! rkube install server --bind-address 192.168.77.99 2>said && grep 192.168.77.99:6443 said'
 on c 'rkube install server --bind-address 0.0.0.0'
 
 before=$(containers)
-follow upgrade
-within 180 has_no_trouble
+run_page upgrade
+within 180 is_healthy
 [ -n "$before" ]
 [ "$(containers)" = "$before" ]
 
-say "a is cut off, then b loses its power: the others take writes, and none is lost"
+log "a is partitioned, then b loses power: the others accept writes, and no write is lost"
 cable a down
 within 120 on b 'rkubectl annotate --overwrite namespace default without-a=written'
 cable a up
-within 180 has_no_trouble
+within 180 is_healthy
 power_off b
 within 120 on a 'rkubectl annotate --overwrite namespace default without-b=written'
 power_on b
 within 600 on b '[ $(rkubectl --server https://b:6443 get namespace default -o yaml | grep -c written) = 2 ]'
-within 300 has_no_trouble
+within 300 is_healthy
 
-follow backup
-within 300 has_no_trouble
+run_page backup
+within 300 is_healthy
 
-follow uninstall
+run_page uninstall
 for machine in a b c; do
-    say "$machine is as it was"
+    log "$machine is back in its original state"
     inventory $machine | diff "$work/$machine.before" -
 done
 
-say "from the tar, and a node by the command that the server prints"
+log "install from the tarball, and join a node with the command that the server prints"
 for machine in a b; do on $machine 'tar -xz --strip-components=1' <"$(ls "$root"/target/package/*.tar.gz)"; done
-invitation=$(on a bin/rkube install server | grep -o 'rkube install agent.*')
-on b "bin/$invitation"
+join_command=$(on a bin/rkube install server | grep -o 'rkube install agent.*')
+on b "bin/$join_command"
 within 120 on a rkube image load --nodes b web.tar
 on a rkubectl apply -f - <<'END'
 apiVersion: v1
@@ -58,6 +58,6 @@ spec:
 END
 on a rkubectl wait --for=condition=Ready pod/polite --timeout=3m
 
-say "a shutdown gives pods their grace"
+log "a host shutdown terminates pods gracefully"
 on b systemd-run --on-active=1 --timer-property=AccuracySec=1 systemctl poweroff
 within 240 on a "rkubectl get pod polite -o jsonpath='{.status.reason} {..terminated.exitCode}' | grep 'Terminated 42'"

@@ -1,6 +1,6 @@
-// The official JavaScript client, used as its documentation shows: lists, an informer that goes on
-// after a broken watch, server-side apply, exec. Called with a namespace that it may fill; the
-// cluster is the one that KUBECONFIG names.
+// Tests the official JavaScript client, used as documented: lists, an informer that restarts after a
+// watch error, server-side apply and exec. The argument is a namespace in which to create objects.
+// KUBECONFIG selects the cluster.
 
 import * as k8s from '@kubernetes/client-node';
 import assert from 'node:assert/strict';
@@ -15,7 +15,7 @@ const core = config.makeApiClient(k8s.CoreV1Api);
 // Resolves when `subscribe` calls back.
 function eventually(what, subscribe) {
     return new Promise((resolve, reject) => {
-        const timer = setTimeout(() => reject(new Error(`not within 60 s: ${what}`)), 60_000);
+        const timer = setTimeout(() => reject(new Error(`timed out after 60 s: ${what}`)), 60_000);
         subscribe((value) => {
             clearTimeout(timer);
             resolve(value);
@@ -23,7 +23,7 @@ function eventually(what, subscribe) {
     });
 }
 
-async function listsAndRefusals() {
+async function listsAndErrors() {
     for (const name of ['one', 'two', 'three']) {
         const metadata = { name, labels: { of: 'trial' } };
         await core.createNamespacedConfigMap({ namespace, body: { metadata, data: { name } } });
@@ -102,8 +102,8 @@ async function exec() {
     await core.deleteNamespacedPod({ namespace, name: 'run-node', gracePeriodSeconds: 0 });
 }
 
-for (const trial of [listsAndRefusals, informer, serverSideApply, exec]) {
-    await trial();
+for (const test of [listsAndErrors, informer, serverSideApply, exec]) {
+    await test();
 }
 console.log('all done');
 process.exit(0);

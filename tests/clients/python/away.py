@@ -1,5 +1,5 @@
-"""The official Python client, away for longer than the server remembers changes. Called with a
-KUBECONFIG of a server that forgets them after a second."""
+"""Tests the official Python client after a disconnection longer than the server's watch history.
+KUBECONFIG must select a server that retains that history for one second."""
 
 import time
 
@@ -26,7 +26,7 @@ def main():
         body = client.V1ConfigMap(metadata=client.V1ObjectMeta(name=name))
         return core.create_namespaced_config_map(NAMESPACE, body)
 
-    def is_forgotten(revision):
+    def is_expired(revision):
         core.patch_namespaced_config_map("busy", NAMESPACE, {"data": {"at": str(time.time())}})
         events = watch.Watch().stream(
             core.list_namespaced_config_map,
@@ -45,21 +45,21 @@ def main():
         create(name)
     informer = SharedInformer(core.list_namespaced_config_map, namespace=NAMESPACE)
 
-    def knows(name):
+    def is_cached(name):
         return f"{NAMESPACE}/{name}" in informer.cache.list_keys()
 
     informer.start()
-    until("the informer lists", lambda: knows("first"))
-    # stop() can't end a watch that is still being opened: an event shows that it is open.
+    until("the informer lists", lambda: is_cached("first"))
+    # stop() cannot cancel a watch that is still being opened. Receiving an event proves that it is open.
     create("watched")
-    until("the informer watches", lambda: knows("watched"))
+    until("the informer watches", lambda: is_cached("watched"))
     informer.stop()
     revision = core.list_namespaced_config_map(NAMESPACE).metadata.resource_version
     create("missed")
     core.delete_namespaced_config_map("first", NAMESPACE)
-    until("the server forgets", lambda: is_forgotten(revision))
+    until("the revision expires", lambda: is_expired(revision))
     informer.start()
-    until("the informer lists anew", lambda: knows("missed") and not knows("first"))
+    until("the informer relists", lambda: is_cached("missed") and not is_cached("first"))
     print("all done")
 
 

@@ -1,6 +1,6 @@
-"""The official Python client, used as its documentation shows: lists, watches that resume, an
-informer, server-side apply, exec, leader election. Called with a namespace that it may fill; the
-cluster is the one that KUBECONFIG names."""
+"""Tests the official Python client, used as documented: lists, resumed watches, server-side apply,
+exec and leader election. The argument is a namespace in which to create objects. KUBECONFIG
+selects the cluster."""
 
 import contextlib
 import json
@@ -41,7 +41,7 @@ def lists_and_pages(core):
     assert [item.data for item in one.items] == [{"n": "3"}]
 
 
-def conflicts_and_refusals(core):
+def conflicts_and_errors(core):
     stale = core.read_namespaced_config_map("page-0", NAMESPACE)
     core.patch_namespaced_config_map("page-0", NAMESPACE, {"data": {"n": "new"}})
     for expected, reason, call in [
@@ -52,7 +52,7 @@ def conflicts_and_refusals(core):
     ]:
         try:
             call()
-            raise AssertionError(f"{reason} was not refused")
+            raise AssertionError(f"{reason} was not returned")
         except ApiException as error:
             status = json.loads(error.body)
             assert (error.status, status["reason"]) == (expected, reason), error
@@ -65,7 +65,7 @@ def watch_resumes(core):
     core.delete_namespaced_config_map("watched", NAMESPACE)
     seen, last = [], start
     for _ in range(3):
-        # One event, then the next watch goes on after it.
+        # Read one event, then resume from it with a new watch.
         watcher = watch.Watch()
         events = watcher.stream(
             core.list_namespaced_config_map, NAMESPACE, resource_version=last, timeout_seconds=20
@@ -157,7 +157,7 @@ def runs_commands(core):
 
 
 class Stopped(Exception):
-    """Ends an election from within."""
+    """Raised inside the election loop to stop it."""
 
 
 def leader_election():
@@ -181,28 +181,28 @@ def leader_election():
 
     runs = threading.Thread(target=elect, daemon=True)
     runs.start()
-    assert led.wait(20), "nobody leads"
-    # A thread that is still in OpenSSL while the interpreter ends can crash it.
+    assert led.wait(20), "no leader was elected"
+    # A thread that is still inside OpenSSL when the interpreter exits can crash the process.
     lock.get = stop
     runs.join(20)
-    assert not runs.is_alive(), "the election goes on"
+    assert not runs.is_alive(), "the election did not stop"
 
 
 def main():
     config.load_kube_config()
     api = client.ApiClient()
     core = client.CoreV1Api(api)
-    trials = [
+    tests = [
         lambda: lists_and_pages(core),
-        lambda: conflicts_and_refusals(core),
+        lambda: conflicts_and_errors(core),
         lambda: watch_resumes(core),
         lambda: server_side_apply(api),
         lambda: from_yaml(api),
         leader_election,
         lambda: runs_commands(core),
     ]
-    for trial in trials:
-        trial()
+    for test in tests:
+        test()
     print("all done")
 
 

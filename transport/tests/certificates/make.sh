@@ -1,6 +1,6 @@
 #!/bin/sh
-# Makes the test certificates beside this script, each in one file with its key. They are valid for 100 years.
-# It needs OpenSSL 3.0 or 3.1, whose `x509 -req` makes version 1 unless extensions are given.
+# Generates the test certificates in this directory, each in one file with its key. They are valid for 100 years.
+# Requires OpenSSL 3.0 or 3.1, whose `x509 -req` issues a version 1 certificate unless extensions are given.
 set -eu
 cd "$(dirname "$0")"
 names=subjectAltName=DNS:hook.test

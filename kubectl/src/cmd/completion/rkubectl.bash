@@ -1,11 +1,11 @@
-# Completion of rkubectl for bash. `rkubectl __complete WORD…` knows the candidates.
+# bash completion for rkubectl. `rkubectl __complete WORD…` prints the candidates.
 
 _rkubectl() {
     local rest=${COMP_LINE:0:COMP_POINT} words=() found=() word directive
     local plain='^[[:alnum:]_./:=,@+-]*$' variable='^(-[^=]*=)?\$\{?([[:alpha:]_][[:alnum:]_]*)\}?(.*)'
     local next='^[[:space:]]*(([^[:space:]\"'\'']|\\.|"[^"]*"?|'\''[^'\'']*'\''?)*)(.*)'
 
-    # COMP_WORDS is split at = and : too, and eval would run what the line holds.
+    # Split the line here: COMP_WORDS is also split at = and :, and eval would execute commands in the line.
     while [[ $rest =~ $next && ${BASH_REMATCH[3]} != "$rest" ]]; do
         word=${BASH_REMATCH[1]//[\\\"\']/} rest=${BASH_REMATCH[3]}
         [[ $word == '~/'* ]] && word=$HOME${word:1}
@@ -31,7 +31,7 @@ _rkubectl() {
     ((directive & 2)) && compopt -o nospace
     if ! ((directive & 4)); then
         compopt -o default
-        # That offers files only if there is nothing else.
+        # `-o default` offers files only if there are no other candidates.
         ((${#COMPREPLY[@]})) && while IFS= read -r word; do
             COMPREPLY+=("$(printf %q "$word")")
         done < <(compgen -f -- "$2")

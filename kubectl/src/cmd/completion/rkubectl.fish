@@ -1,8 +1,8 @@
-# Completion of rkubectl for fish. `rkubectl __complete WORD…` knows the candidates.
+# fish completion for rkubectl. `rkubectl __complete WORD…` prints the candidates.
 
 function __rkubectl_complete
     set -l words
-    # Not by eval, which would run what the line holds.
+    # Expand ~ and variables without eval, which would execute commands in the line.
     for word in (commandline -opc | string replace -r '^~/' $HOME/)
         if set -l parts (string match -r -- '^(-[^=]*=|)\$(\w+)(.*)' $word)
             set -l name $parts[3]
@@ -18,7 +18,7 @@ function __rkubectl_complete
 
     set -l flag (string match -r -- '^-[^=]*=' "$partial")
     if contains -- $directive :0 :2
-        # Fish offers files to a command that it does not know.
+        # fish completes file names for an unknown command.
         set -a found (complete -C "__rkubectl_files "(commandline -ct | string replace -r '^-[^=]*=' ''))
     end
     string join -- \n "$flag"$found

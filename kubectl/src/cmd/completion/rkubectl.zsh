@@ -1,10 +1,10 @@
 #compdef rkubectl
-# Completion of rkubectl for zsh. `rkubectl __complete WORD…` knows the candidates.
+# zsh completion for rkubectl. `rkubectl __complete WORD…` prints the candidates.
 
 _rkubectl() {
     local -a typed found options match mbegin mend
     local word directive result=1
-    # Not by eval, which would run what the line holds.
+    # Expand ~ and variables without eval, which would execute commands in the line.
     for word in "${(@Q)words[1,CURRENT-1]}"; do
         [[ $word == (#b)(-[^=]#=|)\$(\{|)([[:IDENT:]]##)(\}|)(*) ]] && word=$match[1]${(P)match[3]}$match[5]
         typed+=("${word/#\~\//$HOME/}")
