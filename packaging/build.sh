@@ -26,7 +26,10 @@ done
 version=$("$root/usr/bin/rkube" --version | cut -d' ' -f2)
 mkdir -p "$share/man/man1"
 "$root/usr/bin/rkube" man-pages "$share/man/man1"
-install -D -m 644 -t "$share/doc/rkube" LICENSE docs/*.md
+# Keep the repository's layout, so that relative links between the pages work.
+install -D -m 644 -t "$share/doc/rkube" LICENSE CHANGELOG.md SECURITY.md
+install -D -m 644 -t "$share/doc/rkube/docs" docs/*.md
+install -D -m 644 -t "$share/doc/rkube/docs/reference" docs/reference/*.md
 packaging/licenses.sh >"$share/doc/rkube/LICENSES-OF-OTHERS"
 gzip -9n "$share"/man/man1/* "$share/doc/rkube/LICENSES-OF-OTHERS"
 rm -f "$out"/rkube[-_]*
