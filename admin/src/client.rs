@@ -40,7 +40,9 @@ pub async fn of_members(path: &Path, server: Option<&str>) -> Result<Client> {
         None => [vec![config.cluster_url.to_string()], others].concat(),
     };
     let endpoints = Endpoints::new(config, &urls);
-    Ok(endpoints.with_context(|| format!("using {}", path.display()))?.client())
+    Ok(endpoints
+        .with_context(|| format!("failed to create a client from {}", path.display()))?
+        .client())
 }
 
 /// A client that outlives the certificates of its kubeconfig, which a member writes anew in time.
@@ -75,11 +77,11 @@ impl Lasting {
 
 /// What a kubeconfig says of its current context, and the members that it names beside its server.
 async fn read(path: &Path) -> Result<(Config, Vec<String>)> {
-    let kubeconfig =
-        Kubeconfig::read_from(path).with_context(|| format!("reading {}", path.display()))?;
+    let kubeconfig = Kubeconfig::read_from(path)
+        .with_context(|| format!("failed to read {}", path.display()))?;
     let others = others(&kubeconfig)?;
     let config = rkube_client::load(kubeconfig).await;
-    Ok((config.with_context(|| format!("using {}", path.display()))?, others))
+    Ok((config.with_context(|| format!("failed to load {}", path.display()))?, others))
 }
 
 /// The members that the cluster of the current context names beside its server.
@@ -119,7 +121,7 @@ pub async fn ask(client: &Client, request: http::Request<Body>) -> Result<Body> 
     let status: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
     let text = String::from_utf8_lossy(&body);
     bail!(
-        "the server answered {}: {}",
+        "the server responded with {}: {}",
         head.status,
         status["message"].as_str().unwrap_or(text.trim())
     )

@@ -26,14 +26,14 @@ pub fn expand_for(
 ) -> Result<Vec<OsString>> {
     let Some(path) = config_path(&args) else { return Ok(args) };
     let bytes = std::fs::read(folder.join(&path))
-        .with_context(|| format!("reading the configuration file {path}"))?;
+        .with_context(|| format!("failed to read the configuration file {path}"))?;
     let text = rkube_api::text::decode(bytes).map_err(anyhow::Error::from);
     let from_file = text
         .and_then(|text| flags(&text, is_set))
-        .with_context(|| format!("configuration file {path}"))?;
+        .with_context(|| format!("invalid configuration file {path}"))?;
     let subcommand = args.iter().position(|a| WITH_FILE.iter().any(|name| a == name));
     let Some(at) = subcommand.map(|i| i + 1) else {
-        bail!("--config goes with {}", WITH_FILE.join(", "));
+        bail!("--config is supported only by {}", WITH_FILE.join(", "));
     };
     let mut all = args;
     all.splice(at..at, from_file.into_iter().map(OsString::from));
@@ -58,11 +58,11 @@ pub fn flags(text: &str, is_set: impl Fn(&str) -> bool) -> Result<Vec<String>> {
     let map = match serde_yaml::from_str(text)? {
         Value::Null => return Ok(Vec::new()),
         Value::Mapping(map) => map,
-        _ => bail!("a map from flags' names to values is expected"),
+        _ => bail!("expected a map of flag names to values"),
     };
     let mut flags = Vec::new();
     for (key, value) in &map {
-        let Some(key) = key.as_str() else { bail!("{key:?} is no flag's name") };
+        let Some(key) = key.as_str() else { bail!("{key:?} is not a flag name") };
         if is_set(&format!("RKUBE_{}", key.replace('-', "_").to_uppercase())) {
             continue;
         }
@@ -71,7 +71,7 @@ pub fn flags(text: &str, is_set: impl Fn(&str) -> bool) -> Result<Vec<String>> {
                 Value::String(s) => Ok(s.clone()),
                 Value::Number(n) => Ok(n.to_string()),
                 Value::Bool(b) => Ok(b.to_string()),
-                _ => bail!("{key}: a plain value or a list of them is expected"),
+                _ => bail!("{key}: expected a scalar or a list of scalars"),
             }
         };
         match value {

@@ -17,15 +17,15 @@ const RETRY: Duration = Duration::from_secs(1);
 pub async fn publish(client: kube::Client, timeout: Duration) {
     let value = timeout.as_millis().to_string();
     while let Err(error) = client::set(&client, CONTROL_PLANE, ELECTION_TIMEOUT, &value).await {
-        tracing::info!(%error, "the election timeout is not stored yet");
+        tracing::info!(%error, "failed to store the election timeout, will retry");
         tokio::time::sleep(RETRY).await;
     }
 }
 
 /// `rkube member measure`
 pub async fn measure(data_dir: &Path, peers: &BTreeMap<String, String>) -> Result<()> {
-    let sync =
-        slowest_sync(data_dir).with_context(|| format!("writing in {}", data_dir.display()))?;
+    let sync = slowest_sync(data_dir)
+        .with_context(|| format!("failed to write in {}", data_dir.display()))?;
     println!("slowest of {SYNCS} syncs: {sync:.1?}");
     let mut farthest = Duration::ZERO;
     for (name, address) in peers {
@@ -34,7 +34,7 @@ pub async fn measure(data_dir: &Path, peers: &BTreeMap<String, String>) -> Resul
                 println!("slowest of {CONNECTS} round trips to {name}: {took:.1?}");
                 farthest = farthest.max(took);
             }
-            Err(error) => println!("{name} at {address} is left out: {error}"),
+            Err(error) => println!("skipping {name} at {address}: {error}"),
         }
     }
     println!("{}", advice(sync, farthest));
@@ -66,12 +66,13 @@ fn advice(sync: Duration, round_trip: Duration) -> String {
     let needed = (2 * sync + round_trip) * 5;
     let (least, most) = ELECTION_TIMEOUTS.into_inner();
     if needed <= least {
-        format!("the usual --election-timeout of {least:?} is enough")
+        format!("the default --election-timeout of {least:?} is enough")
     } else if needed <= most {
-        format!("take --election-timeout {}ms", needed.as_millis().next_multiple_of(100))
+        format!("use --election-timeout {}ms", needed.as_millis().next_multiple_of(100))
     } else {
         format!(
-            "take --election-timeout {most:?}, the longest, and better a faster disk or nearer members"
+            "use --election-timeout {most:?}, the maximum, and consider a faster disk or lower latency \
+             between members"
         )
     }
 }
@@ -83,8 +84,8 @@ mod tests {
     #[test]
     fn slow_places_are_told_more() {
         let of = |sync, trip| advice(Duration::from_millis(sync), Duration::from_millis(trip));
-        assert_eq!(of(5, 1), "the usual --election-timeout of 500ms is enough");
-        assert_eq!(of(120, 31), "take --election-timeout 1400ms");
-        assert!(of(900, 1).starts_with("take --election-timeout 4s, the longest"));
+        assert_eq!(of(5, 1), "the default --election-timeout of 500ms is enough");
+        assert_eq!(of(120, 31), "use --election-timeout 1400ms");
+        assert!(of(900, 1).starts_with("use --election-timeout 4s, the maximum"));
     }
 }

@@ -24,7 +24,7 @@ pub async fn run(command: ImageCommand) -> Result<()> {
     let mut names = on.nodes.clone();
     if names.is_empty() {
         let all = Api::<Node>::all(client.clone()).list_metadata(&ListParams::default()).await;
-        names = all.context("asking for the nodes")?.iter().map(ResourceExt::name_any).collect();
+        names = all.context("failed to list nodes")?.iter().map(ResourceExt::name_any).collect();
         ensure!(!names.is_empty(), "the cluster has no nodes");
     }
     let mut nodes = Nodes { client, names, is_whole: true };
@@ -33,7 +33,7 @@ pub async fn run(command: ImageCommand) -> Result<()> {
             for file in files {
                 let name = file.display().to_string();
                 let archive = tokio::task::spawn_blocking(move || read(&file)).await?;
-                nodes.load(&name, archive.with_context(|| format!("reading {name}"))?).await;
+                nodes.load(&name, archive.with_context(|| format!("failed to read {name}"))?).await;
             }
         }
         ImageCommand::Push { images, .. } => {
@@ -48,7 +48,7 @@ pub async fn run(command: ImageCommand) -> Result<()> {
         }
         ImageCommand::List { .. } => nodes.list().await?,
     }
-    ensure!(nodes.is_whole, "it failed on the nodes named above");
+    ensure!(nodes.is_whole, "the command failed on the nodes listed above");
     Ok(())
 }
 
@@ -140,10 +140,10 @@ async fn saved(image: &str) -> Result<Vec<u8>> {
                 said.push(format!("{engine}: {}", rkube_process::child::failure(&output)))
             }
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                said.push(format!("there is no {engine}"))
+                said.push(format!("{engine} is not installed"))
             }
             Err(error) => said.push(format!("{engine}: {error}")),
         }
     }
-    bail!("saving {image}: {}", said.join("; "))
+    bail!("failed to export {image}: {}", said.join("; "))
 }

@@ -18,7 +18,7 @@ pub fn run(args: &KubeconfigArgs) -> Result<()> {
     let config = ApiServerConfig::new(&args.data.data_dir);
     let own = args.data.data_dir.join("admin.kubeconfig");
     let text = std::fs::read_to_string(&own).with_context(|| {
-        format!("reading {}, which `rkube server` and `rkube up` write", own.display())
+        format!("failed to read {}, which `rkube server` and `rkube up` write", own.display())
     })?;
     let server = args.server.as_deref().map(token::https_url).transpose()?;
     let names = certificate_names::of_server(&config)?;
@@ -38,8 +38,12 @@ fn elsewhere(text: &str, server: Option<Uri>, names: &[String]) -> Result<String
     let mut kubeconfig: Value = serde_yaml::from_str(text)?;
     let cluster = kubeconfig.get_mut("clusters").and_then(|all| all.get_mut(0));
     let cluster = cluster.and_then(|entry| entry.get_mut("cluster"));
-    let cluster = cluster.and_then(Value::as_mapping_mut).context("it names no cluster")?;
-    let own = cluster.get("server").and_then(Value::as_str).context("its cluster has no server")?;
+    let cluster =
+        cluster.and_then(Value::as_mapping_mut).context("the kubeconfig has no cluster")?;
+    let own = cluster
+        .get("server")
+        .and_then(Value::as_str)
+        .context("the kubeconfig's cluster has no server")?;
     let url = match server {
         Some(url) => url,
         None => reachable(token::https_url(own)?)?,

@@ -32,7 +32,9 @@ pub async fn revoke_node(admin: &AdminArgs, name: &str) -> Result<()> {
     let client = client::admin(admin).await?;
     revoke::node(&client, name).await?;
     if peer_addresses(&client).await?.contains_key(name) {
-        eprintln!("A member has that name too, and the cluster's keys: rkube member revoke {name}");
+        eprintln!(
+            "A member has the same name and holds the cluster's keys. Revoke it too: rkube member revoke {name}"
+        );
     }
     Ok(())
 }
@@ -84,7 +86,7 @@ impl Member {
 
 async fn members(client: &Client) -> Result<Members> {
     let request = http::Request::get("/apis/rkube.dev/v1/members").body(Vec::new())?;
-    client.request(request).await.context("asking for the members")
+    client.request(request).await.context("failed to list members")
 }
 
 /// Where the members speak to each other, by their names.
@@ -145,15 +147,15 @@ fn remarks(members: &[Member]) -> Vec<String> {
         voters.iter().filter(|m| !m.is_reachable()).map(|m| &*m.metadata.name).collect();
     if voters.len() - silent.len() < voters.len() / 2 + 1 {
         remarks.push(format!(
-            "No quorum: {} of {} voting members answer, {} are needed; missing: {}. If they are \
-             lost for good: rkube member recover",
+            "No quorum: {} of {} voting members are reachable, {} are needed; missing: {}. If they are \
+             permanently lost: rkube member recover",
             voters.len() - silent.len(),
             voters.len(),
             voters.len() / 2 + 1,
             silent.join(", ")
         ));
     } else if !voters.is_empty() && members.iter().all(|m| m.status.role != "leader") {
-        remarks.push("No leader at present: an election is under way.".into());
+        remarks.push("No leader at present: an election is in progress.".into());
     }
     remarks.extend(warning_of_two(voters.len()).map(|w| format!("Warning: {w}")));
     remarks
@@ -182,7 +184,7 @@ async fn ask_to_remove(client: &Client, member: &str, force: bool) -> Result<Rem
     let request = http::Request::delete(path).body(Vec::new())?;
     client.request(request).await.map_err(|error| match error {
         kube::Error::Api(status) => anyhow::anyhow!("{}", status.message),
-        error => anyhow::Error::new(error).context(format!("removing member {member}")),
+        error => anyhow::Error::new(error).context(format!("failed to remove member {member}")),
     })
 }
 
@@ -234,7 +236,11 @@ a2  m3    voter   -     -        -    0.1.0    10.0.0.3:2380  Unreachable: conne
         assert!(remarks(&members(["Ok", "Ok", "Unreachable: x"], 0)).is_empty());
         let lost = remarks(&members(["NoLeader: for 9 s", "Unreachable: x", "Unreachable: y"], 9));
         assert_eq!(lost.len(), 1);
-        assert!(lost[0].contains("1 of 3 voting members answer, 2 are needed"), "{}", lost[0]);
+        assert!(
+            lost[0].contains("1 of 3 voting members are reachable, 2 are needed"),
+            "{}",
+            lost[0]
+        );
         assert!(lost[0].contains("missing: m2, m3"), "{}", lost[0]);
         let elects = remarks(&members(["NoLeader", "NoLeader", "Ok"], 9));
         assert!(elects[0].contains("No leader"), "{elects:?}");

@@ -15,7 +15,7 @@ pub fn load(config: &ApiServerConfig, identity: Identity) -> Result<PeerConfig> 
     let pair = pki::peer(config, &peer_name(identity), SystemTime::now())?;
     let cas = CertificateDer::pem_slice_iter(pair.bundle.as_bytes())
         .collect::<Result<Vec<_>, _>>()
-        .map_err(|e| anyhow::anyhow!("the cluster's CA: {e:?}"))?;
+        .map_err(|e| anyhow::anyhow!("failed to parse the cluster CA: {e:?}"))?;
     let mut tls = PeerTls::showing(&cas, pair.own)?;
     let former = Former::load(&config.store_dir())?;
     for was in &former {

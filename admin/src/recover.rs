@@ -29,7 +29,7 @@ pub async fn run(args: &MemberRecoverArgs) -> Result<()> {
         bail!("there is no member in {}", config.data_dir.display());
     }
     let survey = store_setup::log_end(&dir, key.clone())
-        .with_context(|| format!("looking into {}", config.data_dir.display()))?;
+        .with_context(|| format!("failed to read the Raft log in {}", config.data_dir.display()))?;
     let answers = ask(&config, &survey).await?;
     print!("{}", table(&survey, &answers));
     for line in judge(&survey, &answers, args.accept_loss)? {
@@ -42,7 +42,7 @@ pub async fn run(args: &MemberRecoverArgs) -> Result<()> {
     MemberFile::forget(&dir)?;
     Former::note(&dir, survey.identity)?;
     let identity = store_setup::recover(&dir, key)
-        .with_context(|| format!("recovering {}", config.data_dir.display()))?;
+        .with_context(|| format!("failed to recover {}", config.data_dir.display()))?;
     print!("{}", farewell(&config, &survey, identity));
     Ok(())
 }
@@ -120,15 +120,15 @@ fn table(survey: &LogEnd, answers: &[Answer]) -> String {
 /// was not accepted.
 fn judge(survey: &LogEnd, answers: &[Answer], accept_loss: bool) -> Result<Vec<String>> {
     if answers.is_empty() {
-        bail!("there is nothing to recover: this cluster has one member, and that is this one");
+        bail!("there is nothing to recover: this is the cluster's only member");
     }
     let voters = survey.members.iter().filter(|m| m.role == Role::Voter).count();
     let majority = voters / 2 + 1;
     let answer = answers.iter().filter(|(m, a)| m.role == Role::Voter && a.is_ok()).count();
     if answer >= majority {
         bail!(
-            "the quorum is not lost: {answer} of {voters} voting members answer. To be rid of this \
-             one: rkube member remove, on one of them"
+            "the quorum is not lost: {answer} of {voters} voting members are reachable. To remove this \
+             member, run `rkube member remove` on one of them"
         );
     }
     let mut lines = Vec::new();
@@ -148,15 +148,17 @@ fn judge(survey: &LogEnd, answers: &[Answer], accept_loss: bool) -> Result<Vec<S
     let silent: Vec<&str> =
         answers.iter().filter(|(_, a)| a.is_err()).map(|(m, _)| &*m.info.name).collect();
     if !silent.is_empty() {
-        lines.push(format!("What only {} may have is lost too.", silent.join(", ")));
+        lines.push(format!(
+            "Any log entries that exist only on {} are lost too.",
+            silent.join(", ")
+        ));
     }
     if survey.members.iter().any(|m| m.id == survey.identity.member_id && m.role == Role::Voter)
         && answer + 1 >= majority
         && voters > 1
     {
         lines.push(
-            "With this member started there would be a quorum again: try that before you go on."
-                .into(),
+            "Starting this member would restore the quorum: try that before you continue.".into(),
         );
     }
     Ok(lines)
@@ -164,11 +166,11 @@ fn judge(survey: &LogEnd, answers: &[Answer], accept_loss: bool) -> Result<Vec<S
 
 fn confirm(config: &ApiServerConfig) -> Result<()> {
     if !std::io::stdin().is_terminal() {
-        bail!("recovering can't be undone: give --yes");
+        bail!("recovery cannot be undone; confirm it with --yes");
     }
     print!(
-        "{} becomes a new cluster of one member; the others can't come back into it. \
-         Type \"recover\" to go on: ",
+        "{} becomes a new cluster of one member; the other members cannot rejoin with their old data. Type \
+         \"recover\" to continue: ",
         config.data_dir.display()
     );
     std::io::stdout().flush()?;
@@ -236,7 +238,7 @@ mod tests {
     fn a_quorum_that_is_there_is_not_replaced() {
         let survey = survey(3);
         let said = judge(&survey, &answers(&survey, &[Some(90), Some(90)]), true).unwrap_err();
-        assert!(said.to_string().contains("2 of 3 voting members answer"), "{said}");
+        assert!(said.to_string().contains("2 of 3 voting members are reachable"), "{said}");
         let said = judge(&self::survey(1), &[], true).unwrap_err();
         assert!(said.to_string().contains("nothing to recover"), "{said}");
     }
@@ -246,7 +248,7 @@ mod tests {
         let survey = survey(5);
         let behind = answers(&survey, &[Some(90), None, None, None]);
         let lines = judge(&survey, &behind, false).unwrap();
-        assert_eq!(lines, ["What only m3, m4, m5 may have is lost too."]);
+        assert_eq!(lines, ["Any log entries that exist only on m3, m4, m5 are lost too."]);
         let ahead = answers(&survey, &[Some(123), None, None, None]);
         let said = judge(&survey, &ahead, false).unwrap_err().to_string();
         assert!(said.contains("m2 has 23 log entries") && said.contains("--accept-loss"), "{said}");
@@ -258,9 +260,9 @@ mod tests {
     fn what_may_heal_by_itself_is_told() {
         let survey = survey(3);
         let lines = judge(&survey, &answers(&survey, &[Some(100), None]), false).unwrap();
-        assert!(lines.iter().any(|l| l.contains("With this member started")), "{lines:?}");
+        assert!(lines.iter().any(|l| l.contains("Starting this member")), "{lines:?}");
         let lines = judge(&survey, &answers(&survey, &[None, None]), false).unwrap();
-        assert_eq!(lines, ["What only m2, m3 may have is lost too."]);
+        assert_eq!(lines, ["Any log entries that exist only on m2, m3 are lost too."]);
     }
 
     #[test]

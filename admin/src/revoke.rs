@@ -16,7 +16,8 @@ pub async fn node(client: &Client, name: &str) -> Result<()> {
         eprintln!("There is no node {name} at present.");
     }
     println!(
-        "{name} is shut out. It knew the Secrets of its pods and of Ingresses, and the token that it joined with."
+        "{name} is revoked. It had access to the Secrets of its pods and of Ingresses, and the token that \
+         it joined with."
     );
     Ok(())
 }
@@ -29,7 +30,8 @@ pub async fn removed_member(args: &KeysArgs, name: &str) -> Result<()> {
     };
     revoke.await.with_context(|| {
         format!(
-            "its keys may still hold; go on with `rkube node revoke {name}` and `rkube rotate all`"
+            "the member's keys may still be valid; continue with `rkube node revoke {name}` and `rkube \
+             rotate all`"
         )
     })
 }
@@ -38,7 +40,7 @@ pub async fn removed_member(args: &KeysArgs, name: &str) -> Result<()> {
 /// Whether there was such a node.
 async fn shut_out(client: &Client, name: &str) -> Result<bool> {
     let now = format!("{:.0}", Timestamp::now());
-    client::set(client, REVOKED_NODES, name, &now).await.context("shutting the node out")?;
+    client::set(client, REVOKED_NODES, name, &now).await.context("failed to revoke the node")?;
     let at_once = DeleteParams::default().grace_period(0);
     let found = was_there(Api::<Node>::all(client.clone()).delete(name, &at_once).await)?;
     let of_node = ListParams::default().fields(&format!("spec.nodeName={name}"));

@@ -56,9 +56,11 @@ async fn begin(key: SharedKey, args: &KeysArgs) -> Result<()> {
     let since = switch(key, args).await?;
     let meanwhile = match key {
         SharedKey::Ca => "Replace the copies of admin.kubeconfig and the certificates of users",
-        SharedKey::TokenKey => "Replace the tokens that were handed out, give pods an hour",
+        SharedKey::TokenKey => {
+            "Replace the tokens that were issued, allow an hour for pods to refresh theirs"
+        }
     };
-    println!("The new key signs since {since:.0}, and the old one still holds.");
+    println!("The new key has been signing since {since:.0}, and the old one is still valid.");
     println!("{meanwhile}, then: rkube rotate {} --finish", name(key));
     Ok(())
 }
@@ -66,7 +68,7 @@ async fn begin(key: SharedKey, args: &KeysArgs) -> Result<()> {
 async fn finish(key: SharedKey, args: &KeysArgs, force: bool) -> Result<()> {
     let status = settled(args).await?;
     let Some(Stage::Switched(since)) = stage(key, &status) else {
-        bail!("there is no old key to give up; `rkube rotate {}` makes a new one", name(key));
+        bail!("there is no old key to retire; start a rotation with `rkube rotate {}`", name(key));
     };
     match key {
         _ if force => {}
@@ -74,7 +76,10 @@ async fn finish(key: SharedKey, args: &KeysArgs, force: bool) -> Result<()> {
         SharedKey::TokenKey => check_pods(since)?,
     }
     give_up(key, args).await?;
-    println!("The old key no longer holds. Make a backup: earlier ones would bring it back.");
+    println!(
+        "The old key is retired. Create a new backup: restoring an earlier one would make the old key \
+         valid again."
+    );
     Ok(())
 }
 
@@ -88,14 +93,14 @@ pub async fn all(args: &KeysArgs) -> Result<()> {
     let left = replace_all(args).await?;
     if !left.is_empty() {
         eprintln!(
-            "These nodes did not follow, and still believe the old CA: {}. Start each with the token of \
+            "These nodes did not switch and still trust the old CA: {}. Restart each with a token from \
              `rkube token create --node NAME`.",
             names(&left)
         );
     }
     println!(
-        "The old keys no longer hold. Who had them could read all Secrets: change those. Replace the copies of \
-         admin.kubeconfig and the certificates of users, and make a backup."
+        "The old keys are revoked. Anyone who had them could read every Secret, so rotate all Secrets now. \
+         Replace the copies of admin.kubeconfig and the certificates of users, and create a new backup."
     );
     Ok(())
 }
@@ -133,7 +138,7 @@ async fn switch(key: SharedKey, args: &KeysArgs) -> Result<Timestamp> {
 
 async fn give_up(key: SharedKey, args: &KeysArgs) -> Result<()> {
     let given_up = advance(key, args, |stage| stage.is_none().then_some(())).await;
-    given_up.context("that all members have given the old key up is not confirmed")
+    given_up.context("failed to confirm that all members have retired the old key")
 }
 
 /// Takes steps until all members are at a stage of which `reached` makes something. A step that fails, in an
@@ -163,7 +168,9 @@ async fn show(admin: &AdminArgs) -> Result<()> {
     for key in [SharedKey::Ca, SharedKey::TokenKey] {
         let state = match stage(key, &status) {
             None => "one key".into(),
-            Some(Stage::Announced) => format!("begun; `rkube rotate {}` goes on", name(key)),
+            Some(Stage::Announced) => {
+                format!("rotation started; continue with `rkube rotate {}`", name(key))
+            }
             Some(Stage::Switched(since)) => {
                 let ready = match key {
                     SharedKey::Ca => check_nodes(admin, &status).await,
@@ -181,7 +188,8 @@ async fn show(admin: &AdminArgs) -> Result<()> {
 
 fn storage_key(data_dir: &Path) -> Result<()> {
     store_setup::add_key(&ApiServerConfig::new(data_dir).store_dir()).context(
-        "making a new key (in a file of --encryption-key-file, write it above the old one yourself)",
+        "failed to add a new encryption key (with --encryption-key-file, add it to that file yourself, \
+         above the old key)",
     )?;
     println!(
         "At its next start (systemctl restart rkube) this member encrypts its files with the new key and erases \
@@ -258,8 +266,8 @@ async fn check_nodes(admin: &AdminArgs, status: &Status) -> Result<()> {
     let behind = nodes_behind(admin, status).await?;
     ensure!(
         behind.is_empty(),
-        "these nodes have no certificate of the new CA: {}; start, upgrade or delete them, or after --force join \
-         them again",
+        "these nodes have no certificate from the new CA: {}; start, upgrade or delete them, or use --force \
+         and rejoin them",
         names(&behind)
     );
     Ok(())
@@ -269,7 +277,8 @@ fn check_pods(switched: Timestamp) -> Result<()> {
     let renewed = switched + TOKENS_RENEWED;
     ensure!(
         Timestamp::now() >= renewed,
-        "pods may have tokens of the old key until {renewed:.0}; wait, or after --force replace those that use the API"
+        "pods may have tokens signed by the old key until {renewed:.0}; wait, or use --force and recreate \
+         the pods that use the API"
     );
     Ok(())
 }

@@ -45,16 +45,16 @@ fn shown(summary: &Summary) -> String {
 /// A snapshot of a running cluster, as it comes.
 pub async fn download(client: &kube::Client) -> Result<Body> {
     let request = http::Request::get("/rkube/v1/snapshot").body(Body::empty())?;
-    client::ask(client, request).await.context("asking for a snapshot")
+    client::ask(client, request).await.context("failed to request a snapshot")
 }
 
 async fn save(args: &SnapshotSaveArgs) -> Result<()> {
-    ensure!(!args.file.is_dir(), "{} is a folder", args.file.display());
-    let writing = || format!("writing {}", args.file.display());
+    ensure!(!args.file.is_dir(), "{} is a directory", args.file.display());
+    let writing = || format!("failed to write {}", args.file.display());
     let replacement = Replacement::new(&args.file, PRIVATE).with_context(writing)?;
     let mut body = download(&client::admin(&args.admin).await?).await?;
     while let Some(frame) = body.frame().await {
-        if let Ok(data) = frame.context("receiving the snapshot")?.into_data() {
+        if let Ok(data) = frame.context("failed to receive the snapshot")?.into_data() {
             replacement.file().write_all(&data).with_context(writing)?;
         }
     }
@@ -68,7 +68,7 @@ async fn save(args: &SnapshotSaveArgs) -> Result<()> {
 fn create_private(path: &Path) -> Result<File> {
     let mut options = OpenOptions::new();
     let file = options.write(true).create(true).truncate(true).mode(PRIVATE).open(path);
-    file.with_context(|| format!("writing {}", path.display()))
+    file.with_context(|| format!("failed to write {}", path.display()))
 }
 
 /// Writes a snapshot's state out while it checks it.
@@ -117,12 +117,14 @@ pub fn restore_from(
     );
     match keys {
         true if present.is_none() => {
-            println!("Its keys are restored too: agents and kubeconfigs stay good.")
+            println!("The keys are restored too: agent certificates and kubeconfigs remain valid.")
         }
-        true => println!("The keys that were there are kept: agents and kubeconfigs stay good."),
+        true => {
+            println!("The existing keys are kept: agent certificates and kubeconfigs remain valid.")
+        }
         false => println!(
-            "A snapshot holds no keys: new ones are made at the first start. Agents must join \
-             again, and kubeconfigs of the lost cluster are no good any more."
+            "A snapshot holds no keys: new ones are generated at the first start. Agents must join again, \
+             and kubeconfigs of the lost cluster are no longer valid."
         ),
     }
     println!(
@@ -137,7 +139,7 @@ fn ensure_empty(config: &ApiServerConfig) -> Result<()> {
     let store = config.store_dir();
     if store_setup::member_in(config)?.is_some() {
         bail!(
-            "{} holds a member already; a snapshot is restored into a directory without one",
+            "{} already contains a member; restore into a data directory without one",
             config.data_dir.display()
         );
     }
@@ -148,13 +150,13 @@ fn ensure_empty(config: &ApiServerConfig) -> Result<()> {
         let entries = match std::fs::read_dir(dir) {
             Ok(entries) => entries,
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => continue,
-            Err(e) => return Err(e).with_context(|| format!("reading {}", dir.display())),
+            Err(e) => return Err(e).with_context(|| format!("failed to read {}", dir.display())),
         };
         for entry in entries {
             let name = entry?.file_name();
             if !may.iter().any(|m| name == *m) {
                 bail!(
-                    "{} is not empty: it holds {}; only keys (server/pki) may be there",
+                    "{} is not empty: it contains {}; only keys (server/pki) are allowed",
                     dir.display(),
                     name.to_string_lossy()
                 );
@@ -172,7 +174,7 @@ impl Staged {
         let dir = config.data_dir.join("server.restoring");
         match std::fs::remove_dir_all(&dir) {
             Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
-                return Err(e).with_context(|| format!("removing {}", dir.display()));
+                return Err(e).with_context(|| format!("failed to remove {}", dir.display()));
             }
             _ => {}
         }
@@ -196,7 +198,7 @@ impl Staged {
         gone.push(rkube_apiserver::membership::rotation::records());
         let key = config.encryption_key.clone();
         let identity = store_setup::restore(&state, &self.0, &info, key, &gone)
-            .context("restoring the snapshot")?;
+            .context("failed to restore the snapshot")?;
         std::fs::remove_file(&state)?;
         copy_keys(&config.pki_dir(), &self.0.join("pki"))?;
         Ok(identity)
@@ -213,7 +215,9 @@ impl Staged {
             }
             sync_parent(place)
         };
-        attempt().with_context(|| format!("putting the new cluster into {}", place.display()))
+        attempt().with_context(|| {
+            format!("failed to move the restored cluster into {}", place.display())
+        })
     }
 }
 
@@ -228,7 +232,7 @@ fn copy_keys(from: &Path, to: &Path) -> Result<()> {
     let entries = match std::fs::read_dir(from) {
         Ok(entries) => entries,
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-        Err(e) => return Err(e).with_context(|| format!("reading {}", from.display())),
+        Err(e) => return Err(e).with_context(|| format!("failed to read {}", from.display())),
     };
     let copy = |entry: std::fs::DirEntry| -> std::io::Result<()> {
         let target = to.join(entry.file_name());
@@ -237,7 +241,7 @@ fn copy_keys(from: &Path, to: &Path) -> Result<()> {
     };
     std::fs::create_dir_all(to)?;
     for entry in entries {
-        copy(entry?).with_context(|| format!("copying the keys in {}", from.display()))?;
+        copy(entry?).with_context(|| format!("failed to copy the keys in {}", from.display()))?;
     }
     Ok(File::open(to)?.sync_all()?)
 }
@@ -269,7 +273,7 @@ mod tests {
             file,
         };
         let said = restore(&args).unwrap_err().to_string();
-        assert!(said.contains("no snapshot"), "{said}");
+        assert!(said.contains("not a snapshot"), "{said}");
         assert!(!data_dir.exists());
     }
 
@@ -283,13 +287,13 @@ mod tests {
         ensure_empty(&config).unwrap();
         std::fs::write(config.data_dir.join("notes"), "").unwrap();
         let said = ensure_empty(&config).unwrap_err().to_string();
-        assert!(said.contains("holds notes"), "{said}");
+        assert!(said.contains("contains notes"), "{said}");
         std::fs::remove_file(config.data_dir.join("notes")).unwrap();
         let wal = config.store_dir().join("wal");
         std::fs::create_dir_all(&wal).unwrap();
         std::fs::write(wal.join("0"), "x").unwrap();
         let said = ensure_empty(&config).unwrap_err().to_string();
-        assert!(said.contains("holds wal"), "{said}");
+        assert!(said.contains("contains wal"), "{said}");
     }
 
     #[test]

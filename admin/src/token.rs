@@ -21,7 +21,8 @@ pub async fn run(command: TokenCommand) -> Result<()> {
         TokenCommand::Create(args) => create_and_print(&args).await,
         TokenCommand::List(args) => {
             let (api, params) = (secrets(&client::admin(&args).await?), ListParams::default());
-            let list = api.list(&params.fields(TYPE)).await.context("asking for the tokens")?;
+            let list =
+                api.list(&params.fields(TYPE)).await.context("failed to list join tokens")?;
             print!("{}", table(&list.items, Timestamp::now()));
             Ok(())
         }
@@ -32,7 +33,7 @@ pub async fn run(command: TokenCommand) -> Result<()> {
 async fn create_and_print(args: &TokenCreateArgs) -> Result<()> {
     let role = match (args.role, &args.node) {
         (Some(TokenRole::Any), Some(_)) => {
-            bail!("--node makes a token for a node: leave out --role any")
+            bail!("--node creates a node token and cannot be combined with --role any")
         }
         (Some(role), _) => role,
         (None, Some(_)) => TokenRole::Node,
@@ -40,7 +41,10 @@ async fn create_and_print(args: &TokenCreateArgs) -> Result<()> {
     };
     let seconds = args.ttl.as_secs();
     if seconds == 0 && !args.ttl.is_zero() {
-        bail!("--ttl {:?}: a token lives for a second at least, or for ever with 0", args.ttl);
+        bail!(
+            "invalid --ttl {:?}: must be at least one second, or 0 for a token that never expires",
+            args.ttl
+        );
     }
     let wanted = json!({
         "role": role.name(), "ttlSeconds": seconds, "description": args.description,
@@ -49,8 +53,8 @@ async fn create_and_print(args: &TokenCreateArgs) -> Result<()> {
     println!("{}", create(&client::admin(&args.admin).await?, &wanted).await?);
     if args.role.is_none() && role == TokenRole::Any {
         eprintln!(
-            "Whoever has this token can join the control plane and gets its keys. For nodes alone: \
-             rkube token create --role node"
+            "Anyone with this token can join the control plane and receive its keys. For nodes only: rkube \
+             token create --role node"
         );
     }
     Ok(())
@@ -69,8 +73,10 @@ pub async fn create(client: &Client, wanted: &Value) -> Result<String> {
     let created: kube::Result<Created> = client.request(request).await;
     let created = created.map_err(|error| match error {
         // The server's own words, without what is around them.
-        kube::Error::Api(status) => anyhow::anyhow!("creating a join token: {}", status.message),
-        error => anyhow::Error::new(error).context("creating a join token"),
+        kube::Error::Api(status) => {
+            anyhow::anyhow!("failed to create a join token: {}", status.message)
+        }
+        error => anyhow::Error::new(error).context("failed to create a join token"),
     });
     Ok(created?.token)
 }
@@ -116,7 +122,9 @@ async fn delete(args: &TokenDeleteArgs) -> Result<()> {
             Err(kube::Error::Api(status)) if status.code == 404 => {
                 bail!("there is no token {id:?}")
             }
-            Err(error) => return Err(error).with_context(|| format!("deleting the token {id}")),
+            Err(error) => {
+                return Err(error).with_context(|| format!("failed to delete token {id}"));
+            }
         }
     }
     Ok(())
@@ -127,7 +135,7 @@ fn id_of(token: &str) -> Result<&str> {
     let id = token.split('.').next().unwrap_or_default();
     let good = id.len() == 6 && id.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
     if !good {
-        bail!("a token's id has six small letters or digits; see `rkube token list`");
+        bail!("invalid token ID: expected six lowercase letters or digits; see `rkube token list`");
     }
     Ok(id)
 }

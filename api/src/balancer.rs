@@ -104,7 +104,7 @@ impl Settings {
         let unknown = data.keys().find(|key| ![ADDRESSES, INGRESS].contains(&key.as_str()));
         let pool = match unknown {
             Some(unknown) => Some(Err(format!(
-                "it has an entry {unknown:?}; {ADDRESSES:?} and {INGRESS:?} are known"
+                "unknown key {unknown:?}; the supported keys are {ADDRESSES:?} and {INGRESS:?}"
             ))),
             None => data.get(ADDRESSES).map(|text| Pool::read(text, taken)),
         };
@@ -126,7 +126,7 @@ impl Pool {
         let parts = text.split([',', ' ', '\t', '\r', '\n']).filter(|part| !part.is_empty());
         let ranges = parts.map(range).collect::<Result<Vec<_>, _>>()?;
         match ranges.is_empty() {
-            true => Err(format!("its entry {ADDRESSES:?} names no address")),
+            true => Err(format!("the key {ADDRESSES:?} lists no address")),
             false => Ok(Pool { ranges, without }),
         }
     }
@@ -156,14 +156,17 @@ fn between(first: IpAddr, last: IpAddr) -> Option<IpAddrRange> {
 
 fn address(text: &str) -> Result<IpAddr, String> {
     let ip: IpAddr = text.parse().map_err(|_| {
-        format!("{text:?} is no IP address; it takes 192.168.1.240-192.168.1.250, 192.168.1.240/28 and single ones")
+        format!(
+            "{text:?} is not an IP address; expected a range (192.168.1.240-192.168.1.250), a CIDR \
+             (192.168.1.240/28) or a single address"
+        )
     })?;
     let is_reserved = match ip {
         IpAddr::V4(ip) => ip.is_broadcast() || ip.octets()[0] == 0,
         IpAddr::V6(ip) => ip.is_unicast_link_local() || ip.octets()[0] == 0,
     };
     match is_reserved || ip.is_loopback() || ip.is_multicast() {
-        true => Err(format!("{ip} is no machine's address")),
+        true => Err(format!("{ip} is not a usable unicast address")),
         false => Ok(ip),
     }
 }
@@ -176,14 +179,15 @@ fn range(text: &str) -> Result<RangeInclusive<IpAddr>, String> {
         let ip = address(ip)?;
         let most = IpNet::from(ip).prefix_len();
         let net = text.parse::<IpNet>().ok().filter(|net| net.prefix_len() >= 8);
-        let net = net.ok_or_else(|| format!("{text:?}: the length is 8 to {most}"))?;
+        let net =
+            net.ok_or_else(|| format!("{text:?}: the prefix length must be between 8 and {most}"))?;
         let first = nth(net, u32::from(net.prefix_len() < most - 1));
         (first, net.hosts().next_back().unwrap_or(first))
     } else {
         (address(text)?, address(text)?)
     };
     match between(first, last) {
-        None => Err(format!("{text:?} has ends of two families")),
+        None => Err(format!("{text:?} mixes IP families")),
         Some(_) if first > last => Err(format!("{text:?} ends before it begins")),
         Some(_) => Ok(first..=last),
     }
@@ -221,16 +225,16 @@ mod tests {
     #[test]
     fn what_is_no_pool_is_told() {
         for (text, wanted) in [
-            ("", "names no address"),
-            ("192.0.2.1-x", "\"x\" is no IP address"),
-            ("192.0.2.1-2001:db8::1", "two families"),
-            ("fe80::1", "no machine's address"),
-            ("2001:db8::/129", "the length is 8 to 128"),
+            ("", "lists no address"),
+            ("192.0.2.1-x", "\"x\" is not an IP address"),
+            ("192.0.2.1-2001:db8::1", "mixes IP families"),
+            ("fe80::1", "not a usable unicast address"),
+            ("2001:db8::/129", "must be between 8 and 128"),
             ("192.0.2.9-192.0.2.1", "ends before it begins"),
-            ("192.0.2.0/33", "the length is 8 to 32"),
-            ("0.0.0.0/8", "no machine's address"),
-            ("127.0.0.1", "no machine's address"),
-            ("239.0.0.1", "no machine's address"),
+            ("192.0.2.0/33", "must be between 8 and 32"),
+            ("0.0.0.0/8", "not a usable unicast address"),
+            ("127.0.0.1", "not a usable unicast address"),
+            ("239.0.0.1", "not a usable unicast address"),
         ] {
             let error = pool(text).unwrap_err();
             assert!(error.contains(wanted), "{text}: {error}");
@@ -240,7 +244,7 @@ mod tests {
         assert_eq!(
             slip.ingress,
             Some(Ok(ip("192.0.2.2").into())),
-            "one slip is no reason for another"
+            "an error in one key does not affect the other"
         );
     }
 

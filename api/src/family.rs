@@ -175,7 +175,7 @@ impl<T: OfFamily + FromStr<Err: Display>> FromStr for Dual<T> {
         let all: Vec<T> = text.split(',').map(read).collect::<Result<_, _>>()?;
         let count = all.len();
         let dual = Dual::first_of(all).filter(|dual| dual.iter().count() == count);
-        dual.ok_or_else(|| "it takes one of IPv4, one of IPv6, or one of each".into())
+        dual.ok_or_else(|| "expected one IPv4 value, one IPv6 value, or one of each".into())
     }
 }
 

@@ -61,7 +61,7 @@ fn utf_32(bytes: &[u8], order: fn([u8; 4]) -> u32) -> Result<String, NotText> {
 fn gather(all: impl Iterator<Item = Option<char>>, encoding: &str) -> Result<String, NotText> {
     let mut text = String::new();
     for character in all {
-        let broken = || format!("the {encoding} text is broken here: save it anew, as UTF-8");
+        let broken = || format!("invalid {encoding}: save the file again as UTF-8");
         text.push(character.ok_or_else(|| NotText::after(&text, broken()))?);
     }
     Ok(text)
@@ -73,7 +73,7 @@ fn not_utf_8(error: &FromUtf8Error) -> NotText {
     NotText::after(
         &read,
         match bytes.contains(&0) {
-            true => "this is no text but a binary file".into(),
+            true => "this is a binary file, not text".into(),
             false => format!(
                 "not UTF-8 (byte 0x{:02X}), probably saved as Windows-1252 or ANSI: save it as UTF-8",
                 bytes[at]
@@ -131,7 +131,7 @@ mod tests {
              save it as UTF-8"
         );
         let refused = decode(b"\x89PNG\r\n\x1a\n\0\0\0\r".to_vec()).unwrap_err();
-        assert_eq!(refused.to_string(), "line 1, column 1: this is no text but a binary file");
+        assert_eq!(refused.to_string(), "line 1, column 1: this is a binary file, not text");
         let mut cut = saved("\u{feff}a\nb")[1].clone();
         cut.pop();
         let refused = decode(cut).unwrap_err();

@@ -35,14 +35,14 @@ pub fn read(secret: &Secret) -> Result<CertifiedKey, String> {
 /// What is wrong with them.
 pub fn from_pem(chain: &[u8], key: &[u8]) -> Result<CertifiedKey, String> {
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain).collect();
-    let chain = chain.map_err(|error| format!("its tls.crt can't be read: {error}"))?;
+    let chain = chain.map_err(|error| format!("cannot parse tls.crt: {error}"))?;
     if chain.is_empty() {
-        return Err("its tls.crt has no certificate".into());
+        return Err("tls.crt contains no certificate".into());
     }
     let key = PrivateKeyDer::from_pem_slice(key);
-    let key = key.map_err(|error| format!("its tls.key can't be read: {error}"))?;
+    let key = key.map_err(|error| format!("cannot parse tls.key: {error}"))?;
     CertifiedKey::from_der(chain, key, &ring::default_provider()).map_err(|error| match error {
-        Error::InconsistentKeys(_) => "its tls.key is not the key of its tls.crt".to_owned(),
-        error => format!("its certificate can't be used: {error}"),
+        Error::InconsistentKeys(_) => "tls.key does not match tls.crt".to_owned(),
+        error => format!("cannot use the certificate: {error}"),
     })
 }

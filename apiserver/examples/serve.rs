@@ -11,9 +11,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         .with_writer(std::io::stderr)
         .init();
     let mut arguments = std::env::args().skip(1);
-    let dir = arguments.next().ok_or("serve DIR PORT")?;
+    let dir = arguments.next().ok_or("usage: serve DIR PORT")?;
     let mut config = ApiServerConfig::new(dir);
-    config.secure_port = arguments.next().ok_or("serve DIR PORT")?.parse()?;
+    config.secure_port = arguments.next().ok_or("usage: serve DIR PORT")?.parse()?;
     let server = ApiServer::start(config).await?;
     let listener = server.listen().await?;
     let shutdown = CancellationToken::new();

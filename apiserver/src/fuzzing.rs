@@ -27,7 +27,7 @@ fn is_canonical(value: &Value) {
     let schema = schema::builtin();
     let again = schema::check(schema, pod(), value.clone(), FieldValidation::Strict);
     let again = again.expect("what was decoded can be decoded").value;
-    assert_eq!(&again, value, "decoding twice is decoding once");
+    assert_eq!(&again, value, "decoding is idempotent");
     protobuf_survives(value);
 }
 
@@ -35,9 +35,10 @@ fn protobuf_survives(value: &Value) {
     let schema = schema::builtin();
     let Ok(message) = protobuf::encode_message(schema, pod(), value) else { return };
     let once = protobuf::decode_message(schema, pod(), &message).expect("our own message");
-    let message = protobuf::encode_message(schema, pod(), &once).expect("what was a message");
+    let message =
+        protobuf::encode_message(schema, pod(), &once).expect("a decoded message encodes again");
     let twice = protobuf::decode_message(schema, pod(), &message).expect("our own message");
-    assert_eq!(once, twice, "protobuf keeps what it can hold");
+    assert_eq!(once, twice, "a protobuf round trip is lossless");
 }
 
 /// JSON bodies.
@@ -47,7 +48,11 @@ pub fn decode_json(bytes: &[u8]) {
     let strict = schema::decode(schema, pod(), bytes, FieldValidation::Strict);
     if let Ok(decoded) = &warned {
         is_canonical(&decoded.value);
-        assert_eq!(strict.is_ok(), decoded.warnings.is_empty(), "strict refuses what is warned of");
+        assert_eq!(
+            strict.is_ok(),
+            decoded.warnings.is_empty(),
+            "Strict rejects exactly the input that Warn warns about"
+        );
     }
     let _ = schema::read_any(schema, bytes);
     let _ = managed::parse(bytes);
@@ -102,7 +107,7 @@ pub fn patches(bytes: &[u8]) {
     merge::apply(&mut once, &patch);
     let mut twice = once.clone();
     merge::apply(&mut twice, &patch);
-    assert_eq!(once, twice, "merging twice is merging once");
+    assert_eq!(once, twice, "merging is idempotent");
 }
 
 /// Configurations to apply: a second time changes nothing.
@@ -126,8 +131,8 @@ pub fn apply(bytes: &[u8]) {
         schema::check(schema, pod(), merged, FieldValidation::Ignore).map(|new| new.value)
     };
     let Ok(once) = apply(&object()) else { return };
-    let twice = apply(&once).expect("what could be applied can be applied again");
-    assert_eq!(once, twice, "applying twice is applying once");
+    let twice = apply(&once).expect("an applied configuration applies again");
+    assert_eq!(once, twice, "applying is idempotent");
 }
 
 /// Label and field selectors: what they print means the same.
@@ -135,8 +140,8 @@ pub fn selectors(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     if let Ok(selector) = LabelSelector::parse(text) {
         let printed = selector.to_string();
-        let again = LabelSelector::parse(&printed).expect("what was printed can be read");
-        assert_eq!(printed, again.to_string(), "a printed selector is itself");
+        let again = LabelSelector::parse(&printed).expect("a printed selector parses");
+        assert_eq!(printed, again.to_string(), "a selector round-trips");
     }
     let _ = FieldSelector::parse(text);
 }
@@ -146,8 +151,8 @@ pub fn quantity(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     if let Ok(quantity) = text.parse::<Quantity>() {
         let printed = quantity.to_string();
-        let again: Quantity = printed.parse().expect("what was printed can be read");
-        assert_eq!(printed, again.to_string(), "a printed quantity is itself");
+        let again: Quantity = printed.parse().expect("a printed quantity parses");
+        assert_eq!(printed, again.to_string(), "a quantity round-trips");
     }
 }
 

@@ -18,7 +18,7 @@ impl std::str::FromStr for HexId {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let form = || format!("{text:?} is no id: 16 hexadecimal digits are expected");
+        let form = || format!("invalid ID {text:?}: expected 16 hexadecimal digits");
         let digits = text.len() == 16 && text.bytes().all(|b| b.is_ascii_hexdigit());
         if !digits {
             return Err(form());

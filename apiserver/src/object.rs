@@ -48,7 +48,7 @@ fn read(
     parse: impl FnOnce(&[u8]) -> serde_json::Result<Value>,
 ) -> Result<Value, ApiError> {
     let value = parse(&object.json())
-        .map_err(|e| ApiError::internal(format!("decoding {:?}: {e}", object.key)))?;
+        .map_err(|e| ApiError::internal(format!("failed to decode {:?}: {e}", object.key)))?;
     Ok(match &kind.stored_as {
         Some(conversion) => (conversion.from_stored)(value),
         None => value,

@@ -11,22 +11,22 @@ use std::path::PathBuf;
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// Keys or certificates.
-    #[error("opening the cluster's keys and certificates")]
+    #[error("failed to load the cluster's keys and certificates")]
     Pki(#[from] PkiError),
     /// A file of settings.
     #[error(transparent)]
     Settings(#[from] SettingsError),
     /// The store.
-    #[error("opening the store")]
+    #[error("failed to open the store")]
     Store(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// An object that every cluster has could not be made.
-    #[error("making the cluster's first objects: {0}")]
+    #[error("failed to create the bootstrap objects: {0}")]
     Bootstrap(ApiError),
     /// The member was removed from its cluster.
     #[error(
-        "this member ({id}) was removed from its cluster and can't come back; to make this machine \
-         a member anew, end its pods and remove its data: rkube cleanup --data-dir {dir} --delete-data; \
-         then join: rkube server --join URL --token TOKEN"
+        "this member ({id}) was removed from its cluster and cannot rejoin with its old data; to add this \
+         machine as a new member, stop its pods and remove its data: rkube cleanup --data-dir {dir} \
+         --delete-data; then join: rkube server --join URL --token TOKEN"
     )]
     Removed {
         /// Its id.
@@ -35,7 +35,7 @@ pub enum StartError {
         dir: PathBuf,
     },
     /// The address to listen on.
-    #[error("listening on {address}")]
+    #[error("failed to listen on {address}")]
     Listen {
         /// Where.
         address: SocketAddr,

@@ -182,7 +182,7 @@ impl Endpoints {
                 }
                 Err(error) => {
                     self.shared.state.lock().leave(&url);
-                    tracing::info!(url, error = chain(&error), "an API server does not answer");
+                    tracing::info!(url, error = chain(&error), "failed to reach API server");
                     match copy.filter(|copy| may_repeat(copy.method(), &error)) {
                         Some(copy) => request = copy,
                         None => return Err(error),
@@ -197,7 +197,7 @@ impl Endpoints {
         let at = state.current;
         let endpoint = state.list.get_mut(at);
         let endpoint =
-            endpoint.ok_or_else(|| kube::Error::Service("no API server is named".into()))?;
+            endpoint.ok_or_else(|| kube::Error::Service("no API server is configured".into()))?;
         let client = match &endpoint.client {
             Some(client) => client.clone(),
             None => endpoint.client.insert(self.shared.make.lock()(&endpoint.url)?).clone(),
@@ -272,7 +272,7 @@ async fn gone_as_event(answer: Response<Body>) -> Result<Response<Body>, kube::E
     let status = serde_json::from_slice(&text).ok().filter(|status: &Value| status["code"] == 410);
     let status = status.unwrap_or_else(|| {
         json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
-            "message": "the revision is gone", "reason": "Expired", "code": 410})
+            "message": "too old resource version", "reason": "Expired", "code": 410})
     });
     let event = json!({"type": "ERROR", "object": status});
     Ok(Response::new(Body::from(format!("{event}\n").into_bytes())))
@@ -322,7 +322,7 @@ pub fn chain(error: &(dyn StdError + 'static)) -> String {
         next = cause.source();
     }
     if text.contains("NotValidYet") || text.contains("not valid yet") {
-        text.push_str(" (is the clock of this machine or of the other one wrong?)");
+        text.push_str(" (check the clocks of this machine and the server)");
     }
     text
 }
@@ -481,7 +481,7 @@ mod tests {
             (first.as_u16(), second.as_u16(), std::mem::take(&mut *asked.lock()).len())
         };
         assert_eq!(send(&["https://full", "https://b"]).await, (201, 201, 3));
-        assert_eq!(send(&["https://full"]).await, (503, 503, 2), "there is no other");
+        assert_eq!(send(&["https://full"]).await, (503, 503, 2), "there is no other member");
     }
 
     #[tokio::test]

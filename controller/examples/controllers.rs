@@ -15,7 +15,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
         .with_writer(std::io::stderr)
         .init();
-    let path = std::env::args().nth(1).ok_or("controllers KUBECONFIG")?;
+    let path = std::env::args().nth(1).ok_or("usage: controllers KUBECONFIG [GRACE_SECONDS]")?;
     let kubeconfig = Kubeconfig::read_from(path)?;
     let options = KubeConfigOptions::default();
     let config = kube::Config::from_custom_kubeconfig(kubeconfig, &options).await?;

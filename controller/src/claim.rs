@@ -157,7 +157,7 @@ pub fn is_unknown(error: &ClientError) -> bool {
 /// The refusal of what was decided from a cache that lags behind. It is tried again like one that the
 /// API server made.
 pub fn overtaken<K: Cached>(key: &ObjectKey) -> ClientError {
-    let status = kube::core::Status::failure("the cache lags behind", "Conflict");
+    let status = kube::core::Status::failure("the cache is stale", "Conflict");
     ClientError::of::<K>("act on", key)(kube::Error::Api(status.boxed()))
 }
 

@@ -106,7 +106,7 @@ impl Model {
         state.life -= 1;
         let answer = state.answer(&head, &body);
         if answer_lost {
-            return Err("the answer was lost".into());
+            return Err("the response was lost".into());
         }
         let (code, value) = match answer {
             Ok(value) => (200, value),

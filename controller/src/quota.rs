@@ -104,7 +104,7 @@ pub(crate) async fn start(ctx: Context) {
     queue.feed(&quotas, |change: &Change<ResourceQuota>| vec![change.key.clone()]);
     let (served, changed) = (Served::default(), changes(&ctx));
     if let Err(error) = look(&ctx, &served, &queue, &quotas).await {
-        tracing::warn!(%error, "discovery for quotas");
+        tracing::warn!(%error, "failed to discover API resources for the resource quota controller");
         return;
     }
     let controller = Quotas {

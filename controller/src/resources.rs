@@ -140,7 +140,7 @@ where
     loop {
         changed.notified().await;
         while let Err(error) = look().await {
-            tracing::warn!(who, %error, "discovery");
+            tracing::warn!(who, %error, "failed to discover API resources, will retry");
             tokio::time::sleep(RETRY).await;
         }
     }

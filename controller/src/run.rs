@@ -144,7 +144,7 @@ async fn run_all(ctx: Context, keys: Option<Arc<dyn Authority>>, owner: Tasks) {
                 tasks.spawn(async move { owner.supervise(name, start).await });
             }
             (WithKeys(_), None) => {
-                tracing::info!(name, "without the cluster's keys this controller stays away")
+                tracing::info!(name, "controller not started: it needs the cluster's signing keys")
             }
         }
     }

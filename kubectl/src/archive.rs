@@ -68,11 +68,11 @@ pub fn unpack(
             (EntryType::XGlobalHeader, _) => {}
             (EntryType::Regular | EntryType::Continuous | EntryType::Directory, path) => {
                 let Some(path) = path else {
-                    warn(format!("skipping {entry_name:?}: it leads out of the destination"));
+                    warn(format!("skipping {entry_name:?}: the path is outside the destination"));
                     continue;
                 };
                 write(&mut entry, &path).map_err(|e| {
-                    io::Error::new(e.kind(), format!("writing {}: {e}", path.display()))
+                    io::Error::new(e.kind(), format!("failed to write {}: {e}", path.display()))
                 })?;
                 count += 1;
             }

@@ -102,7 +102,9 @@ impl Http {
         let mut urls = vec![server.clone()];
         for other in others {
             other.parse::<http::Uri>().map_err(|e| {
-                Error::msg(format!("the kubeconfig names a member {other:?}, which is no URL: {e}"))
+                Error::msg(format!(
+                    "the kubeconfig lists the member {other:?}, which is not a valid URL: {e}"
+                ))
             })?;
             urls.push(other.trim_end_matches('/').to_owned());
         }
@@ -119,8 +121,9 @@ impl Http {
                 rkube_client::connect(config, route, protocol)
             }
         };
-        let servers = Endpoints::over(&urls, client_by(Protocol::Http2))
-            .map_err(|e| Error::msg(format!("can't make a client for {server}: {}", chain(&e))))?;
+        let servers = Endpoints::over(&urls, client_by(Protocol::Http2)).map_err(|e| {
+            Error::msg(format!("failed to create a client for {server}: {}", chain(&e)))
+        })?;
         let upgrades = Endpoints::lazy(&urls, client_by(Protocol::Http1));
         let timeout = request_timeout(flags)?;
         Ok(Http { servers, upgrades, io, server, advice, verbosity: flags.verbosity, timeout })
@@ -188,7 +191,7 @@ impl Http {
             None => work.await?,
             Some(limit) => tokio::time::timeout(limit, work).await.map_err(|_| {
                 Error::Unreachable(format!(
-                    "Unable to connect to the server: no answer from {} within {limit:?} (--request-timeout)",
+                    "Unable to connect to the server: no response from {} within {limit:?} (--request-timeout)",
                     self.server
                 ))
             })??,
@@ -210,7 +213,7 @@ impl Http {
         let bytes = self.bytes(method, path, accept, content_type, body).await?;
         serde_json::from_slice(&bytes).map_err(|e| {
             Error::msg(format!(
-                "the server at {} answered something else than JSON: {e}",
+                "the server at {} returned a response that is not JSON: {e}",
                 self.server
             ))
         })
@@ -387,7 +390,8 @@ impl Http {
             )
         } else if text.contains("keep-alive timed out") {
             format!(
-                "Unable to connect to the server: http2: client connection lost\n{tried} has the request and may have carried it out"
+                "Unable to connect to the server: http2: client connection lost\n{tried} received the \
+                 request and may have executed it"
             )
         } else if text.contains("timed out") || text.contains("deadline has elapsed") {
             format!(
@@ -440,7 +444,8 @@ impl ResumingWatch {
         let revision = std::mem::take(&mut self.revision);
         self.known = revision.parse().unwrap_or(0);
         self.http.io.note(
-            "Warning: the watch was interrupted for too long: what changed meanwhile follows, but not what was deleted",
+            "Warning: the watch was interrupted for too long: objects that changed in the meantime follow, \
+             but deletions are not shown",
         );
     }
 
@@ -511,7 +516,8 @@ fn certificate_problem(text: &str) -> Option<&'static str> {
     let known = [
         (
             "UnknownIssuer",
-            "x509: certificate signed by unknown authority (the kubeconfig belongs to another cluster, or the cluster was made anew)",
+            "x509: certificate signed by unknown authority (the kubeconfig belongs to another cluster, or \
+             the cluster was recreated)",
         ),
         (
             "BadSignature",
@@ -541,10 +547,10 @@ fn certificate_problem(text: &str) -> Option<&'static str> {
         ),
         (
             "CertificateRequired",
-            "the server wants a client certificate and the kubeconfig has none",
+            "the server requires a client certificate and the kubeconfig has none",
         ),
         ("CertificateUnknown", "the server does not accept the client certificate"),
-        ("UnknownCA", "the server does not know the authority of the client certificate"),
+        ("UnknownCA", "the server does not trust the CA of the client certificate"),
         ("CertificateExpired", "the client certificate has expired"),
         ("DecryptError", "the server does not accept the client certificate"),
         ("invalid peer certificate", "x509: the server's certificate is not acceptable"),

@@ -89,10 +89,12 @@ impl Kubeconfig {
     pub fn advice(&self) -> String {
         match self.files.iter().find(|f| f.exists()) {
             Some(file) => format!(
-                "{} chooses no cluster, so the default address was tried: see `rkubectl config get-contexts`, or name a server with --server.",
+                "{} selects no cluster, so the default address was tried: see `rkubectl config \
+                 get-contexts`, or specify a server with --server.",
                 file.display()
             ),
-            None => "No kubeconfig was found, so the default address was tried: start a cluster with `rkube up`, or name one with --kubeconfig or --server.".into(),
+            None => "No kubeconfig was found, so the default address was tried: start a cluster with `rkube \
+                 up`, or specify one with --kubeconfig or --server.".into(),
         }
     }
 

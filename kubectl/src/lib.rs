@@ -39,7 +39,7 @@ pub fn main(args: Vec<OsString>) -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(e) => {
-            eprintln!("error: can't start: {e}");
+            eprintln!("error: failed to start the async runtime: {e}");
             return ExitCode::FAILURE;
         }
     };

@@ -114,7 +114,7 @@ impl Manifest {
         let twice = self.document.iter().flat_map(|document| &document.twice);
         twice.map(|e| {
             let place = format!("{}:{}:{}", self.source, e.line, e.column);
-            format!("{place}: {}, the last one counts", e.message)
+            format!("{place}: {}, the last value is used", e.message)
         })
     }
 

@@ -31,7 +31,7 @@ pub async fn resolve(ctx: &Context, typed: &str, timeout: Duration) -> Result<Ve
     let selector = selector_of(&info)?;
     let mut pods = selected(ctx, &selector, false).await?;
     if pods.is_empty() {
-        ctx.io.waiting(&format!("a pod of {}: none matches {selector}", info.shown()));
+        ctx.io.waiting(&format!("waiting for a pod of {}: none matches {selector}", info.shown()));
         let first = tokio::time::timeout(timeout, wait_for_pod(ctx, &selector)).await;
         pods.push(first.unwrap_or_else(|_| {
             Err(Error::msg(format!(

@@ -15,10 +15,10 @@ pub fn until_gone(named: &str, object: &Value) -> String {
     }
     match metadata["deletionGracePeriodSeconds"].as_i64() {
         Some(grace) => format!(
-            "waiting for {named} to end (it has {grace}s, until {})",
+            "waiting for {named} to terminate (grace period {grace}s, until {})",
             text(&metadata["deletionTimestamp"])
         ),
-        None => format!("waiting for {named} to end"),
+        None => format!("waiting for {named} to terminate"),
     }
 }
 

@@ -256,7 +256,9 @@ fn check_name_types(manifest: &Manifest) -> Result<()> {
         };
         let path = format!("metadata.{field}");
         let place = manifest.place(&path).map(|p| {
-            format!("\n{p}: {path}: a {kind} is not what belongs here; if it is text, quote it")
+            format!(
+                "\n{p}: {path}: this field cannot be a {kind}; quote the value to make it a string"
+            )
         });
         return Err(Error::msg(format!(
             "unable to decode {:?}: json: cannot unmarshal {kind} into Go struct field ObjectMeta.{path} of type string{}",

@@ -124,7 +124,7 @@ fn outcome(ctx: &Context, status: &Value, quiet: bool) -> Result<()> {
 /// Why a process did not end by itself.
 pub fn failure(status: &Value) -> String {
     match text(&status["message"]) {
-        "" => "the connection to the container was lost before the process's end".into(),
+        "" => "the connection to the container was lost before the process exited".into(),
         message => message.to_owned(),
     }
 }

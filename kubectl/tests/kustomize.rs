@@ -45,7 +45,7 @@ async fn what_the_builder_does_not_know_is_refused() {
         ("resources: [\"https://x.example/y\"]", "remote resources are not fetched"),
         ("resources: [../outside.yaml]", "is not in or below"),
         ("resources: [../inside]", "cycle detected"),
-        ("namePrefix: 3", "namePrefix: a text is expected"),
+        ("namePrefix: 3", "namePrefix: a string is expected"),
         ("resources: 3", "resources: a list is expected"),
         (
             "configMapGenerator: [{name: a, literals: [b]}]",

@@ -54,7 +54,7 @@ pub async fn answer_within<T>(
     call: &'static str,
     asked: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<T, CallError> {
-    let late = |_| Err(Status::deadline_exceeded(format!("no answer in {limit:?}")));
+    let late = |_| Err(Status::deadline_exceeded(format!("no response within {limit:?}")));
     let answered = tokio::time::timeout(limit, asked).await.unwrap_or_else(late);
     answered.map(Response::into_inner).map_err(|status| CallError::new(call, &status))
 }

@@ -142,7 +142,8 @@ impl Cgroups {
             return systemd::set(slice, &[("TasksMax", Some(most))]);
         }
         let dir = self.v1_dir("pids", cgroup).or_else(|| Some(below(self.v2.as_ref()?, cgroup)));
-        let dir = dir.ok_or_else(|| io::Error::other("no cgroup counts processes"))?;
+        let dir =
+            dir.ok_or_else(|| io::Error::other("the pids cgroup controller is not available"))?;
         fs::create_dir_all(&dir)?;
         fs::write(dir.join("pids.max"), most.to_string())
     }
@@ -331,7 +332,10 @@ mod tests {
         assert!(!found.is_strangers("/rkube/podx"));
         fs::write(root.path().join("rkube/podx/cgroup.events"), "populated 1\nfrozen 0\n").unwrap();
         fs::write(root.path().join("rkube/podx/cgroup.procs"), "0\n").unwrap();
-        assert!(found.is_strangers("/rkube/podx"), "somebody is in it whom nobody sees here");
+        assert!(
+            found.is_strangers("/rkube/podx"),
+            "it contains a process of another PID namespace"
+        );
         fs::write(root.path().join("rkube/podx/cgroup.procs"), "7\n").unwrap();
         assert!(!found.is_strangers("/rkube/podx"));
     }
@@ -363,7 +367,7 @@ mod tests {
         fs::write(pids.join("podx/pids.current"), "1\n").unwrap();
         let v1 = vec![(vec!["pids".to_owned()], pids)];
         let hybrid = Cgroups { v1, v2: Some(unified.clone()) };
-        assert!(hybrid.is_strangers("/podx"), "it is in no cgroup of v2");
+        assert!(hybrid.is_strangers("/podx"), "without cgroup.events, the v1 count decides");
         fs::write(unified.join("podx/cgroup.events"), "populated 0\nfrozen 0\n").unwrap();
         assert!(!hybrid.is_strangers("/podx"));
     }

@@ -19,7 +19,7 @@ pub fn forget(dir: &Path, sandbox: &str) -> io::Result<()> {
 pub fn forget_torn(dir: &Path, sandbox: &str) -> io::Result<()> {
     for file in of(dir, sandbox) {
         if serde_json::from_slice::<IgnoredAny>(&fs::read(&file)?).is_err() {
-            tracing::info!(file = %file.display(), "removing a network's torn result");
+            tracing::info!(file = %file.display(), "removing a corrupt cached CNI result");
             fs::remove_file(file)?;
         }
     }

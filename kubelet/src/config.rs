@@ -301,19 +301,20 @@ fn first_address() -> Option<IpAddr> {
 }
 
 fn threshold(text: &str) -> Result<(String, String), String> {
-    let (signal, value) = text.split_once('<').ok_or("a threshold has the form SIGNAL<VALUE")?;
+    let (signal, value) =
+        text.split_once('<').ok_or("expected a threshold of the form SIGNAL<VALUE")?;
     Ok((signal.to_owned(), value.to_owned()))
 }
 
 fn pair(text: &str) -> Result<(String, String), String> {
-    let (key, value) = text.split_once('=').ok_or("this has the form KEY=VALUE")?;
+    let (key, value) = text.split_once('=').ok_or("expected the form KEY=VALUE")?;
     Ok((key.to_owned(), value.to_owned()))
 }
 
 fn stage(text: &str) -> Result<(i32, u32), &'static str> {
     let parts = text.split_once('=');
     let numbers = parts.and_then(|(from, grace)| from.parse().ok().zip(grace.parse().ok()));
-    numbers.ok_or("this has the form PRIORITY=SECONDS")
+    numbers.ok_or("expected the form PRIORITY=SECONDS")
 }
 
 /// Pairs, which are a map in the file.

@@ -63,11 +63,14 @@ pub fn read(secret: &Secret) -> Result<Vec<Credential>, String> {
     let entries = match (get(".dockerconfigjson"), get(".dockercfg")) {
         (Some(json), _) => serde_json::from_slice(&json.0).map(|config: Config| config.auths),
         (None, Some(json)) => serde_json::from_slice(&json.0),
-        (None, None) => return Err("it has neither .dockerconfigjson nor .dockercfg".to_owned()),
+        (None, None) => {
+            return Err("the secret has neither .dockerconfigjson nor .dockercfg".to_owned());
+        }
     };
     let entries = entries.map_err(|error| error.to_string())?;
     let credential = |(key, entry): (String, Entry)| {
-        let auth = auth_of(entry).map_err(|why| format!("auth of {key:?}: {why}"))?;
+        let auth =
+            auth_of(entry).map_err(|why| format!("invalid auth for registry {key:?}: {why}"))?;
         Ok(Credential { place: place_of_entry(&key), auth })
     };
     entries.into_iter().map(credential).collect()
@@ -137,7 +140,7 @@ fn auth_of(entry: Entry) -> Result<AuthConfig, &'static str> {
     if !auth.trim().is_empty() {
         let decoded = BASE64.decode(auth.trim()).ok().and_then(|text| String::from_utf8(text).ok());
         let pair = decoded.as_deref().and_then(|text| text.split_once(':'));
-        let (user, secret) = pair.ok_or("it is not USER:PASSWORD in base64")?;
+        let (user, secret) = pair.ok_or("expected base64-encoded USER:PASSWORD")?;
         (username, password) = (user.to_owned(), secret.to_owned());
     }
     Ok(AuthConfig { username, password, identity_token, ..AuthConfig::default() })
@@ -226,7 +229,10 @@ mod tests {
     fn what_cannot_be_read_is_named() {
         let bad = json!({"auths": {"reg.x": {"auth": "nonsense"}}});
         let told = read(&secret(".dockerconfigjson", &bad)).unwrap_err();
-        assert_eq!(told, "auth of \"reg.x\": it is not USER:PASSWORD in base64");
+        assert_eq!(
+            told,
+            "invalid auth for registry \"reg.x\": expected base64-encoded USER:PASSWORD"
+        );
         assert!(read(&secret(".dockercfg", &json!([]))).is_err());
         assert!(read(&Secret::default()).unwrap_err().contains(".dockerconfigjson"));
     }

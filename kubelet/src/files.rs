@@ -43,7 +43,9 @@ pub fn read_versioned<T: DeserializeOwned>(file: &Path, known: u32) -> Result<Op
         let content: Value = serde_json::from_slice(&text)?;
         let version = &content["version"];
         if *version != known {
-            let why = format!("it is of version {version}, and this agent knows {known}");
+            let why = format!(
+                "unsupported format version {version}; this agent supports version {known}"
+            );
             return Err(io::Error::other(why));
         }
         Ok(serde_json::from_value(content)?)

@@ -133,7 +133,7 @@ async fn maintain_logs(context: &Context) {
             Ok(meta) if meta.len() > context.config.container_log_max_size => {
                 let keep = context.config.container_log_max_files;
                 if let Err(error) = log_files::rotate(&log, Timestamp::now(), keep) {
-                    tracing::warn!(%error, log = %log.display(), "rotate log");
+                    tracing::warn!(%error, log = %log.display(), "failed to rotate container log");
                     continue;
                 }
             }
@@ -142,7 +142,7 @@ async fn maintain_logs(context: &Context) {
             _ => continue,
         }
         if let Err(error) = context.runtime.reopen_log(&container.id).await {
-            tracing::warn!(%error, "reopen log");
+            tracing::warn!(%error, "failed to reopen container log");
         }
     }
 }

@@ -34,7 +34,9 @@ pub async fn import(socket: &Path, archive: impl AsyncRead + Unpin) -> io::Resul
         names.extend(usable);
     }
     if names.is_empty() {
-        return Err(io::Error::other("no image in it has a name such as example.com/app:1"));
+        return Err(io::Error::other(
+            "no image in the archive has a name such as example.com/app:1",
+        ));
     }
     Ok(names)
 }
@@ -135,7 +137,7 @@ pub async fn import_folder(socket: &Path, folder: &Path) {
         match imported.await {
             Ok(names) => tracing::info!(file = %path.display(), ?names, "images imported"),
             Err(error) => {
-                tracing::error!(file = %path.display(), %error, "importing images failed")
+                tracing::error!(file = %path.display(), %error, "failed to import images")
             }
         }
     }

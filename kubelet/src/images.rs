@@ -62,7 +62,7 @@ impl Images {
         if self.changed.load(Ordering::Relaxed)
             && let Err(error) = self.list().await
         {
-            tracing::debug!(%error, "images not listed; they are the next time");
+            tracing::debug!(%error, "failed to list images, will retry");
         }
     }
 

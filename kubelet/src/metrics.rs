@@ -43,15 +43,27 @@ static METRICS: LazyLock<Metrics> = LazyLock::new(|| {
 /// Registers everything except the results of probes.
 pub fn register(registry: &mut Registry) {
     let (registry, m) = (registry.sub_registry_with_prefix("kubelet"), &*METRICS);
-    registry.register("runtime_operations", "Calls to the runtime", m.runtime_calls.clone());
-    registry.register("runtime_operations_errors", "Failed calls", m.runtime_errors.clone());
-    let help = "Duration of calls to the runtime";
+    registry.register(
+        "runtime_operations",
+        "Number of container runtime operations",
+        m.runtime_calls.clone(),
+    );
+    registry.register(
+        "runtime_operations_errors",
+        "Number of failed container runtime operations",
+        m.runtime_errors.clone(),
+    );
+    let help = "Duration of container runtime operations";
     registry.register("runtime_operations_duration_seconds", help, m.runtime_durations.clone());
     let help = "Duration of operations on the cgroups of pods";
     registry.register("cgroup_manager_duration_seconds", help, m.cgroup_durations.clone());
-    let help = "Time from the first sight of a pod until it is Running";
+    let help = "Time from when the kubelet first sees a pod until the pod is Running";
     registry.register("pod_start_duration_seconds", help, m.pod_start_durations.clone());
-    registry.register("evictions", "Evictions for node pressure", m.evictions.clone());
+    registry.register(
+        "evictions",
+        "Number of pods evicted because of node pressure",
+        m.evictions.clone(),
+    );
 }
 
 /// See [`rkube_cri::OBSERVER`].

@@ -49,7 +49,7 @@ fn detach_from_server(target: &Path) -> io::Result<()> {
             break Ok(());
         }
         if status.is_some_and(|status| !status.success()) || began.elapsed() > PATIENCE {
-            break Err(io::Error::other(format!("{} can't be unmounted", target.display())));
+            break Err(io::Error::other(format!("failed to unmount {}", target.display())));
         }
         thread::sleep(POLL);
     };

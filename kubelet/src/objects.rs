@@ -359,7 +359,7 @@ mod tests {
         let mut versions = Versions::default();
         assert!(!versions.note_read(version("1")));
         assert!(versions.note_seen(version("2")));
-        assert!(!versions.note_read(version("2")), "made again, and that is all");
+        assert!(!versions.note_read(version("2")), "one refresh is enough");
         assert!(versions.note_seen(None), "it is gone");
         // The answer to a read may come after what the watch told.
         let mut versions = Versions::default();

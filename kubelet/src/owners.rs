@@ -53,11 +53,11 @@ mod tests {
         assert_eq!(owners.on_ended("c1"), Some("pod".into()));
         assert_eq!(owners.on_ended("c2"), None);
         assert!(owners.own("c2", "pod"));
-        assert!(!owners.own("c2", "pod"), "it is told once");
+        assert!(!owners.own("c2", "pod"), "an exit is reported once");
         for id in 0..=MAX_ENDED {
             owners.on_ended(&id.to_string());
         }
-        assert!(!owners.own("0", "pod"), "the oldest makes room");
+        assert!(!owners.own("0", "pod"), "the oldest exit is dropped");
         assert!(owners.own("1", "pod"));
         owners.disown("pod");
         assert_eq!(owners.on_ended("c1"), None);

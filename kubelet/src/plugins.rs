@@ -43,7 +43,7 @@ fn look(dir: &Path) -> io::Result<BTreeMap<PathBuf, Sign>> {
 pub async fn follow(context: Arc<Context>) {
     let dir = context.csi.registry();
     let Err(error) = try_follow(&context, &dir).await;
-    tracing::warn!(%error, folder = %dir.display(), "look for plugins");
+    tracing::warn!(%error, folder = %dir.display(), "failed to watch the plugin registration directory, will retry");
 }
 
 /// Each socket has a task of its own that registers who listens there.
@@ -74,7 +74,7 @@ async fn try_follow(context: &Arc<Context>, dir: &Path) -> io::Result<Infallible
 async fn keep(context: Arc<Context>, socket: PathBuf) {
     let mut pause = FIRST_PAUSE;
     while let Err(error) = register(&context, &socket).await {
-        tracing::warn!(error, socket = %socket.display(), "register a driver; it is tried again");
+        tracing::warn!(error, socket = %socket.display(), "failed to register plugin, will retry");
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(LONGEST_PAUSE);
     }
@@ -96,8 +96,12 @@ async fn register(context: &Context, socket: &Path) -> Result<(), String> {
     told.map_err(|error| error.to_string())?;
     // What is wrong with a driver it mends by itself, and comes back with another socket.
     match outcome {
-        Ok(()) => tracing::info!(plugin = info.name, kind = info.r#type, "a plugin has registered"),
-        Err(_) => tracing::warn!(error, plugin = info.name, "a plugin can't be used"),
+        Ok(()) => tracing::info!(plugin = info.name, kind = info.r#type, "plugin registered"),
+        Err(_) => tracing::warn!(
+            error,
+            plugin = info.name,
+            "failed to register plugin; the plugin was rejected"
+        ),
     }
     Ok(())
 }
@@ -130,7 +134,7 @@ impl Kind {
             "DevicePlugin" => Ok(Kind::Devices),
             "DRAPlugin" => Ok(Kind::Claims),
             other => Err(format!(
-                "plugins of type {other:?} are not supported: CSIPlugin, DevicePlugin and DRAPlugin are"
+                "unsupported plugin type {other:?}; supported types are CSIPlugin, DevicePlugin and DRAPlugin"
             )),
         }
     }
@@ -142,7 +146,7 @@ mod tests {
 
     #[test]
     fn another_type_is_refused_by_its_name() {
-        let why = "plugins of type \"Other\" are not supported: CSIPlugin, DevicePlugin and DRAPlugin are";
+        let why = "unsupported plugin type \"Other\"; supported types are CSIPlugin, DevicePlugin and DRAPlugin";
         assert_eq!(Kind::parse("Other").err().as_deref(), Some(why));
     }
 }

@@ -173,7 +173,9 @@ async fn listen(context: Arc<Context>, to: mpsc::Sender<Heard>) {
                     }
                 }
             }
-            Err(error) => tracing::debug!(%error, "runtime events"),
+            Err(error) => {
+                tracing::debug!(%error, "failed to subscribe to container runtime events")
+            }
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -184,7 +186,7 @@ async fn look_around(context: &Context) -> Leftovers {
     loop {
         match try_look_around(context).await {
             Ok(found) => return found,
-            Err(error) => tracing::warn!(%error, "list containers"),
+            Err(error) => tracing::warn!(%error, "failed to list containers, will retry"),
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -232,7 +234,7 @@ fn looked<T>(full: rkube_cri::Result<T>, listed: T) -> rkube_cri::Result<Option<
         Err(error) if error.is_not_found() => Ok(None),
         Err(error) if error.is_unanswered() => Err(error),
         Err(error) => {
-            tracing::warn!(%error, "look at what runs");
+            tracing::warn!(%error, "failed to get the status of a sandbox or container");
             Ok(Some(listed))
         }
     }
@@ -286,7 +288,9 @@ impl Pods {
                     worker.tell(News::Gone(pod.spec.is_some().then(|| Arc::new(pod)))).await;
                 }
             }
-            list_watch::Event::Failed(error) => tracing::warn!(%error, "list pods"),
+            list_watch::Event::Failed(error) => {
+                tracing::warn!(%error, "failed to list or watch pods")
+            }
         }
     }
 
@@ -302,7 +306,7 @@ impl Pods {
             tracing::warn!(
                 revision,
                 seen = self.seen.revision,
-                "an older list: nothing is removed by it"
+                "pod list is older than the last seen revision; not removing pods that it omits"
             );
             return;
         }
@@ -374,7 +378,7 @@ impl Pods {
             .partition(|(uid, found)| ours(found) && !self.known.has(uid));
         self.leftovers = others;
         for (uid, (sandboxes, containers)) in orphans {
-            tracing::info!(uid, "ending containers of a pod that is gone");
+            tracing::info!(uid, "stopping containers of an orphaned pod");
             let pod = Arc::new(ghost(&uid, &sandboxes, &containers));
             let begin = Begin { pod, is_orphan: true, rejection: None, sandboxes, containers };
             self.spawn(uid, begin);
@@ -391,7 +395,7 @@ impl Pods {
                 }
             }
             Heard::Event(Event::OutOfMemory { id }) => {
-                tracing::warn!(container = id, "a process was killed for memory");
+                tracing::warn!(container = id, "a process in the container was OOM-killed");
             }
         }
     }
@@ -437,7 +441,9 @@ impl Pods {
         };
         let (sandboxes, containers) = match lists.await {
             Ok(lists) => lists,
-            Err(error) => return tracing::warn!(%error, "relist"),
+            Err(error) => {
+                return tracing::warn!(%error, "failed to relist sandboxes and containers");
+            }
         };
         for (uid, worker) in &self.workers {
             let own = sandboxes.iter().filter(|s| s.uid == *uid).cloned().collect();
@@ -484,7 +490,7 @@ impl Pods {
         }
         match self.seen.write(&self.context.config.data_dir.join("seen.json")) {
             Ok(()) => self.noted = self.seen.clone(),
-            Err(error) => tracing::warn!(%error, "write down the last seen revision"),
+            Err(error) => tracing::warn!(%error, "failed to persist the last seen revision"),
         }
     }
 }
@@ -523,7 +529,7 @@ mod tests {
         assert!(seen.allows("a", "100"));
         assert!(!seen.allows("a", "99"));
         assert!(!seen.allows("a", ""));
-        assert!(seen.allows("b", "1"), "another cluster counts from its own start");
+        assert!(seen.allows("b", "1"), "another cluster has its own revisions");
     }
 
     #[test]

@@ -51,7 +51,7 @@ pub fn publish(config: &KubeletConfig, root: &Path) -> io::Result<()> {
         }
         if target.is_symlink() || kind_of(&target)?.is_some() || names(&target).next().is_some() {
             return Err(io::Error::other(format!(
-                "{} holds files or a mount of another program; remove them and restart rkube",
+                "{} contains files or a mount that rkube did not create; remove them and restart rkube",
                 target.display()
             )));
         }

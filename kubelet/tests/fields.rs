@@ -30,7 +30,7 @@ fn cares() -> BTreeMap<(&'static str, &'static str), Care<'static>> {
     for (kind, lines) in blocks(FIELDS) {
         for line in lines {
             let (care, fields) = line.split_once(": ").expect("CARE: FIELD…");
-            let care = care.split_once(' ').expect("what and by whom");
+            let care = care.split_once(' ').expect("a keyword, then a file or a reason");
             for field in fields.split(' ') {
                 let twice = cares.insert((kind, field), care);
                 assert_eq!(twice, None, "{kind}.{field} is listed twice");
@@ -88,9 +88,9 @@ fn every_field_of_a_pod_is_looked_after() {
     let cares = cares();
     let fields = fields(&cares);
     let forgotten: Vec<_> = fields.iter().filter(|field| !cares.contains_key(*field)).collect();
-    assert_eq!(forgotten, Vec::<&(&str, &str)>::new(), "say in fields.tbl who looks after them");
+    assert_eq!(forgotten, Vec::<&(&str, &str)>::new(), "add these fields to fields.tbl");
     let stale: Vec<_> = cares.keys().filter(|field| !fields.contains(*field)).collect();
-    assert_eq!(stale, Vec::<&(&str, &str)>::new(), "no pod has them");
+    assert_eq!(stale, Vec::<&(&str, &str)>::new(), "fields.tbl lists fields that no pod has");
 }
 
 #[test]

@@ -94,12 +94,12 @@ impl Door {
                 Ok(accepted) => return accepted,
                 Err(error) if descriptors::are_short(&error) => {
                     if !std::mem::replace(&mut told, true) {
-                        tracing::warn!(%error, "no connection can be accepted until others end");
+                        tracing::warn!(%error, "cannot accept connections until others close");
                     }
                     self.inside.book.lock().close_one();
                 }
                 // The client has gone already, mostly.
-                Err(error) => tracing::debug!(%error, "accepting a connection failed"),
+                Err(error) => tracing::debug!(%error, "failed to accept connection"),
             }
             tokio::time::sleep(PAUSE).await;
         }
@@ -127,7 +127,7 @@ impl Door {
                         tracing::warn!(
                             connections,
                             descriptors,
-                            "new connections wait until others end"
+                            "connection limit reached, new connections wait until others close"
                         );
                         Duration::MAX
                     }
@@ -282,6 +282,6 @@ mod tests {
         silent.is_over().await;
         assert!(known.is_over().now_or_never().is_none());
         silent.asks();
-        assert!(silent.is_over().now_or_never().is_none(), "he has asked since");
+        assert!(silent.is_over().now_or_never().is_none(), "activity resets the idle timeout");
     }
 }

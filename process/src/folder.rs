@@ -25,7 +25,10 @@ pub fn make_private(dir: &Path) -> Result<(), Error> {
         }
     };
     let told = |error: Error| {
-        Error::new(error.kind(), format!("making {} for its owner alone: {error}", dir.display()))
+        Error::new(
+            error.kind(),
+            format!("failed to create private directory {}: {error}", dir.display()),
+        )
     };
     make().map_err(told)
 }

@@ -35,7 +35,11 @@ impl Collector for Process {
             ("process_resident_memory_bytes", "Resident memory", stat.resident_bytes),
             ("process_virtual_memory_bytes", "Virtual memory", stat.virtual_bytes),
             ("process_open_fds", "Open file descriptors", stat.open_files),
-            ("process_start_time_seconds", "Start since 1970", stat.start_seconds),
+            (
+                "process_start_time_seconds",
+                "Start time of the process in seconds since the Unix epoch",
+                stat.start_seconds,
+            ),
         ];
         for (name, help, value) in gauges {
             let gauge = ConstGauge::<f64>::new(value);

@@ -35,7 +35,10 @@ impl<S: Unpin> Revocable<S> {
 
     fn open(&mut self, cx: &mut Context<'_>) -> io::Result<Pin<&mut S>> {
         if self.end.is_terminated() || self.end.poll_unpin(cx).is_ready() {
-            return Err(io::Error::new(ErrorKind::ConnectionAborted, "a key was given up"));
+            return Err(io::Error::new(
+                ErrorKind::ConnectionAborted,
+                "connection closed because a CA was retired",
+            ));
         }
         Ok(Pin::new(&mut self.stream))
     }

@@ -71,9 +71,13 @@ impl Tasks {
 
     /// Shows the tasks of all groups in `registry`; once for each.
     pub fn register(&self, registry: &mut Registry) {
-        let restarts = "Tasks taken up again after they fell";
+        let restarts = "Restarts of background tasks after a failure";
         registry.register("rkube_task_restarts", restarts, self.restarts.clone());
-        registry.register("rkube_tasks_up", "Tasks that run", self.up.clone());
+        registry.register(
+            "rkube_tasks_up",
+            "Whether a background task is running",
+            self.up.clone(),
+        );
         self.shown.0.lock().values().for_each(|show| show(registry));
     }
 
@@ -88,7 +92,7 @@ impl Tasks {
         F: FnMut() -> Fut,
         Fut: Future<Output = ()>,
     {
-        let start = || start().map(|()| Err("it ended".to_owned()));
+        let start = || start().map(|()| Err("exited unexpectedly".to_owned()));
         self.run(name, start).await
     }
 
@@ -125,11 +129,16 @@ impl Tasks {
             let last_words = match work.catch_unwind().await {
                 Ok(Ok(done)) => return done,
                 Ok(Err(why)) => why,
-                Err(panic) => format!("it panicked: {}", message(&*panic)),
+                Err(panic) => format!("panicked: {}", message(&*panic)),
             };
             falls = if began.elapsed() > STEADY { 1 } else { falls.saturating_add(1) };
             let again_after = RECONNECT.delay(falls);
-            tracing::error!(task = name, last_words, ?again_after, "a task fell");
+            tracing::error!(
+                task = name,
+                last_words,
+                ?again_after,
+                "background task failed, will restart"
+            );
             let _down = wanted.falls(last_words);
             tokio::time::sleep(again_after).await;
         }
@@ -146,7 +155,7 @@ impl Tasks {
         let down = known.iter().filter(|(name, task)| name.group == self.group && task.down > 0);
         let down: Vec<String> = down
             .map(|(Name { name, .. }, task)| {
-                format!("{name} fell and is started again (restart {})", task.restarts + 1)
+                format!("{name} failed and is restarting (restart {})", task.restarts + 1)
             })
             .collect();
         (!down.is_empty()).then(|| down.join(", "))
@@ -216,7 +225,8 @@ impl Drop for Down<'_> {
 /// What a panic said.
 pub fn message(panic: &(dyn Any + Send)) -> &str {
     let text = panic.downcast_ref::<&str>().copied();
-    text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("without a word")
+    text.or_else(|| panic.downcast_ref::<String>().map(String::as_str))
+        .unwrap_or("no panic message")
 }
 
 #[cfg(test)]
@@ -246,12 +256,12 @@ mod tests {
             }
         });
         let said = |words| tasks.get("t").is_some_and(|t| t.down == 1 && t.last_words == words);
-        until(|| said("it panicked: run 0")).await;
-        assert_eq!(tasks.fault().unwrap(), "t fell and is started again (restart 1)");
+        until(|| said("panicked: run 0")).await;
+        assert_eq!(tasks.fault().unwrap(), "t failed and is restarting (restart 1)");
         assert_eq!(tasks.group("node").fault(), None);
-        until(|| said("it ended")).await;
+        until(|| said("exited unexpectedly")).await;
         until(|| runs.load(Ordering::SeqCst) == 3 && tasks.fault().is_none()).await;
-        let last_words = "it ended".to_owned();
+        let last_words = "exited unexpectedly".to_owned();
         let fallen = Task { wanted: 1, down: 0, restarts: 2, last_words };
         assert_eq!(tasks.get("t").unwrap(), fallen);
         assert_eq!(tasks.get("beside").unwrap(), Task { wanted: 1, ..Task::default() });

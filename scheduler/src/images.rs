@@ -111,7 +111,7 @@ mod tests {
         let second = images.replace(&[], &web);
         assert_eq!((first.len(), &first), (2, &second));
         assert_eq!(images.worth(hashed("web:1"), 4), 50);
-        assert_eq!(images.replace(&first, &web), first, "told again");
+        assert_eq!(images.replace(&first, &web), first, "reported again");
         assert_eq!(images.worth(hashed("web:1"), 4), 50);
         assert_eq!(images.replace(&first, &[]).len(), 0);
         assert_eq!(images.worth(hashed("web:1"), 4), 25);

@@ -58,25 +58,25 @@ impl Metrics {
             "Attempts to schedule pods, by result",
             m.attempts.clone(),
         );
-        registry.register("scheduler_pending_pods", "Pods that wait, by queue", m.pending.clone());
+        registry.register("scheduler_pending_pods", "Pending pods, by queue", m.pending.clone());
         registry.register(
             "scheduler_scheduling_attempt_duration_seconds",
-            "How long a pod's share of a cycle takes",
+            "Duration of a scheduling cycle, per pod",
             m.attempt_seconds.clone(),
         );
         registry.register(
             "scheduler_pod_scheduling_sli_duration_seconds",
-            "From a pod's first sight to its binding",
+            "Time from when a pod enters the scheduling queue until it is bound",
             m.waited_seconds.clone(),
         );
         registry.register(
             "scheduler_preemption_attempts",
-            "Pods for which others were evicted",
+            "Preemption attempts",
             m.preemptions.clone(),
         );
         registry.register(
             "scheduler_preemption_victims",
-            "Pods that were evicted for one",
+            "Pods evicted per preemption",
             m.victims.clone(),
         );
         m

@@ -113,8 +113,8 @@ impl Refusal {
             names.push(format!("{more} more"));
         }
         match names.as_slice() {
-            [] => format!(" Waits for pods of lower priority to end on {node}."),
-            names => format!(" Preempts {} on {node}.", names.join(", ")),
+            [] => format!(" Waiting for lower-priority pods to terminate on {node}."),
+            names => format!(" Preempting {} on {node}.", names.join(", ")),
         }
     }
 }

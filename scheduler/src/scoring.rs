@@ -169,7 +169,11 @@ mod tests {
         assert_eq!(score(&Shape::MostAllocated, &[("cpu", 1)], cpu.clone()), 7500);
         assert_eq!(score(&Shape::LeastAllocated, &[("cpu", 1)], cpu.clone()), 2500);
         assert_eq!(score(&Shape::MostAllocated, &gpu, both), (7500 + 3 * 2500) / 4);
-        assert_eq!(score(&Shape::MostAllocated, &gpu, cpu.clone()), 7500, "it asks for no gpu");
+        assert_eq!(
+            score(&Shape::MostAllocated, &gpu, cpu.clone()),
+            7500,
+            "the pod requests no GPU"
+        );
         assert_eq!(score(&Shape::MostAllocated, &[("hugepages-2Mi", 1)], cpu.clone()), 0);
         let bend = Shape::RequestedToCapacityRatio(vec![(0, 0), (5000, BEST), (BEST, 0)]);
         assert_eq!(score(&bend, &[("cpu", 1)], cpu), 5000);

@@ -421,7 +421,7 @@ impl Shell {
     fn outcome(&mut self, outcome: Outcome, now: Instant) -> ClusterEvents {
         match outcome {
             Outcome::Told(pod, Err(error)) if !error.is_not_found() && !error.is_conflict() => {
-                tracing::warn!(pod = %pod.key, %error, "condition not written");
+                tracing::warn!(pod = %pod.key, %error, "failed to update the PodScheduled condition");
                 ClusterEvents::default()
             }
             Outcome::Told(..) => ClusterEvents::default(),
@@ -443,7 +443,7 @@ impl Shell {
         let mut events = ClusterEvents::default();
         for (victim, done) in victims {
             if let Err(error) = done {
-                tracing::warn!(pod = %victim.key, %error, "not evicted");
+                tracing::warn!(pod = %victim.key, %error, "failed to evict preemption victim");
                 self.snapshot.set_terminating(&victim.uid, false);
                 events = ClusterEvents::ROOM_FREED;
             }
@@ -469,9 +469,9 @@ impl Shell {
     ) -> ClusterEvents {
         let (pod, verdict) = (&attempt.pod, verdict(error));
         if verdict == Verdict::Contested || error.is_not_found() {
-            tracing::debug!(pod = %pod.key, %error, "binding overtaken");
+            tracing::debug!(pod = %pod.key, %error, "binding conflicted with a concurrent change");
         } else {
-            tracing::warn!(pod = %pod.key, ?verdict, %error, "binding failed");
+            tracing::warn!(pod = %pod.key, ?verdict, %error, "failed to bind pod");
         }
         if verdict == Verdict::Refused {
             return self.failed(&attempt, now);
@@ -505,7 +505,7 @@ impl Shell {
         }
         match read {
             Err(error) => {
-                tracing::warn!(pod = %attempt.pod.key, %error, "still unknown whether it is bound");
+                tracing::warn!(pod = %attempt.pod.key, %error, "failed to check whether the pod is bound, will retry");
                 attempt.unread = attempt.unread.saturating_add(1);
                 self.ask(attempt);
                 ClusterEvents::default()
@@ -537,7 +537,7 @@ impl Shell {
             return ClusterEvents::POD_ADDED;
         }
         let pod = &attempt.pod.key;
-        tracing::debug!(%pod, node, wanted = %attempt.node, "bound by somebody else");
+        tracing::debug!(%pod, node, wanted = %attempt.node, "pod was bound to a different node by another client");
         self.count_error(&attempt.pod);
         ClusterEvents::ROOM_FREED.or(ClusterEvents::POD_ADDED).or(ClusterEvents::POD_REMOVED)
     }

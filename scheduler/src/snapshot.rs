@@ -439,7 +439,11 @@ pub(crate) mod tests {
         );
         s.assume(info(pod("c", "1")), "n");
         s.place(info(pod("c", "1")), "m");
-        assert_eq!(s.node("n").unwrap().requested.cpu_milli, 250, "the API server said otherwise");
+        assert_eq!(
+            s.node("n").unwrap().requested.cpu_milli,
+            250,
+            "the pod was bound to another node"
+        );
         assert!(!s.forget("c"));
     }
 

@@ -24,7 +24,7 @@ pub fn start() -> Vec<Figure> {
         value: fresh,
         unit: "ms",
         target: Target::Below(150.0),
-        note: "fresh data directory, certificates made".into(),
+        note: "fresh data directory, certificates generated".into(),
     }]
 }
 
@@ -47,7 +47,7 @@ pub fn creates() -> Vec<Figure> {
             note: format!("one fdatasync of 64 KiB at a time: {floor:.0}/s"),
         },
         Figure {
-            name: "server CPU a create",
+            name: "server CPU per create",
             value: cpu,
             unit: "µs",
             target: Target::Below(100.0),
@@ -81,17 +81,17 @@ pub fn members() -> Vec<Figure> {
             "spread over the members, which share this machine with their clients",
         ),
         figure("  p99", measured[1], "ms", Target::Below(75.0), ""),
-        figure("  CPU a create, all members", each, "µs", Target::Below(450.0), "TLS included"),
+        figure("  CPU per create, all members", each, "µs", Target::Below(450.0), "TLS included"),
     ]
 }
 
 /// How often this disk takes so many bytes durably in a second, in a file that is there already, as
 /// the log's are.
 pub fn sync_floor(bytes: usize) -> f64 {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let mut file = std::fs::File::create(dir.path().join("f")).expect("a file");
     let block = vec![1; bytes];
-    file.write_all(&block.repeat(500)).and_then(|()| file.sync_all()).expect("room");
+    file.write_all(&block.repeat(500)).and_then(|()| file.sync_all()).expect("disk space");
     file.rewind().expect("its beginning");
     let began = std::time::Instant::now();
     for _ in 0..500 {
@@ -106,7 +106,7 @@ pub fn list() -> Vec<Figure> {
     let (server, _) = Server::start();
     load(&server.kubeconfig(), &["pods", "10000"]);
     let cases = [
-        ("server CPU a LIST of 10,000 pods", "json", 5, 40.0),
+        ("server CPU per LIST of 10,000 pods", "json", 5, 40.0),
         ("  with gzip", "gzip", 5, 250.0),
         ("  as protobuf, the first time", "protobuf", 1, 30.0),
         ("  as protobuf, again", "protobuf", 5, 30.0),
@@ -143,14 +143,14 @@ pub fn watch() -> Vec<Figure> {
     let mut line = || lines.next().expect("a line").expect("text");
     assert_eq!(line(), "0");
     let before = cpu_us(server.pid());
-    writeln!(child.stdin.take().expect("its input")).expect("the word to begin");
+    writeln!(child.stdin.take().expect("its input")).expect("the start signal");
     let answer = line();
     let cpu = cpu_us(server.pid()) - before;
     child.wait().expect("its end");
     server.stop();
     let numbers: Vec<f64> = answer.split(' ').map(|n| n.parse().expect("a number")).collect();
     vec![Figure {
-        name: "server CPU a delivery, 1 writer, 1,000 watchers",
+        name: "server CPU per delivery, 1 writer, 1,000 watchers",
         value: cpu / numbers[0],
         unit: "µs",
         target: Target::Below(5.0),

@@ -156,7 +156,7 @@ impl Connection {
     }
 
     async fn must(&mut self, method: &str, path: &str, body: Bytes) {
-        let answer = self.send(method, path, &[], body).await.expect("an answer");
+        let answer = self.send(method, path, &[], body).await.expect("a response");
         let status = answer.status();
         let body = answer.into_body().collect().await.expect("a body").to_bytes();
         assert!(status.is_success(), "{method} {path}: {}", String::from_utf8_lossy(&body));

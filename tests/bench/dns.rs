@@ -61,7 +61,7 @@ where
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.expect("a runtime").block_on(async {
             let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.expect("a port");
-            tell.send(socket.local_addr().expect("bound")).expect("who listens");
+            tell.send(socket.local_addr().expect("bound")).expect("a receiver");
             work(Arc::new(socket)).await;
         });
     });

@@ -35,7 +35,7 @@ struct Run {
 
 pub fn requests() -> Vec<Figure> {
     let up = Up::start();
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a directory");
     let (node, own) = block_on(addresses(&up));
     let text = "x".repeat(100);
     let answer = format!("http-request return status 200 content-type text/plain string {text}");
@@ -76,7 +76,7 @@ pub fn requests() -> Vec<Figure> {
         value: rate(runs) / rate(beside) * 100.0,
         unit: "%",
         target: Target::Above(target),
-        note: format!("{}; beside {}", told(runs), told(beside)),
+        note: format!("{}; compared with {}", told(runs), told(beside)),
     };
     let [direct, cluster_ip, node_port, haproxy, ingress] = &runs;
     vec![

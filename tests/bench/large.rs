@@ -57,7 +57,7 @@ async fn measure(server: &Server, nodes: usize, replicas: u32) -> Vec<Figure> {
     let mut calls = Vec::new();
     let starts = tokio::select! {
         starts = fill(&credentials, running, replicas) => starts,
-        () = probe(&credentials, &mut calls) => unreachable!("it has no end"),
+        () = probe(&credentials, &mut calls) => unreachable!("the probe never returns"),
     };
     let rate = pods as f64 / began.elapsed().as_secs_f64();
     let cpu = (cpu_all_us(server.pid()) - before) / pods as f64;
@@ -74,15 +74,15 @@ async fn measure(server: &Server, nodes: usize, replicas: u32) -> Vec<Figure> {
     let (peak, memory_limit) = (peak_mib(server), 4096.0 * (pods as f64 / 3e5).max(1.0));
     vec![
         Figure {
-            note: format!("{pods} pods at {rate:.0}/s; server CPU a pod {cpu:.0} µs"),
+            note: format!("{pods} pods at {rate:.0}/s; server CPU per pod {cpu:.0} µs"),
             ..at_most("a Deployment until its pods run, p99", percentile(starts, 99), "s", 5.0)
         },
         at_most("a call for one object meanwhile, p99", percentile(calls, 99), "ms", 1000.0),
-        at_most("events of nodes taken for dead", lost as f64, "", 0.0),
+        at_most("NodeNotReady events", lost as f64, "", 0.0),
         at_most("a list of all pods, in pages of 500", list, "s", 30.0),
         at_most("server CPU afterwards", rest, "% core", 100.0),
         Figure {
-            note: format!("{:.1} KiB a pod; {events} events", peak * 1024.0 / pods as f64),
+            note: format!("{:.1} KiB per pod; {events} events", peak * 1024.0 / pods as f64),
             ..at_most("the server's memory at its peak", peak, "MiB", memory_limit)
         },
     ]
@@ -101,7 +101,7 @@ async fn watch_as_nodes(credentials: &Credentials, nodes: usize) -> Running {
              &fieldSelector=spec.nodeName%3Dhollow-{node}"
         );
         let request = http::Request::get(path).body(Default::default()).expect("a request");
-        let answer = connection.send_request(request).await.expect("an answer");
+        let answer = connection.send_request(request).await.expect("a response");
         assert_eq!(answer.status(), 200);
         let running = running.clone();
         tokio::spawn(async move {
@@ -159,7 +159,7 @@ async fn probe(credentials: &Credentials, times: &mut Vec<f64>) {
         let began = Instant::now();
         match step % 3 {
             0 => connection.create(ALL, r#"{"metadata":{"name":"probe"}}"#.into()).await,
-            1 => assert_eq!(connection.get(&one).await.expect("an answer").0, 200),
+            1 => assert_eq!(connection.get(&one).await.expect("a response").0, 200),
             _ => connection.delete(&one).await,
         }
         times.push(began.elapsed().as_secs_f64() * 1e3);
@@ -176,7 +176,7 @@ async fn count(connection: &mut Connection, query: &str) -> usize {
     }
     let (mut count, mut path) = (0, format!("{query}&limit=500"));
     loop {
-        let (status, body) = connection.get(&path).await.expect("an answer");
+        let (status, body) = connection.get(&path).await.expect("a response");
         assert_eq!(status, 200, "{}", String::from_utf8_lossy(&body));
         let page: Page = serde_json::from_slice(&body).expect("a list");
         count += page.items.len();

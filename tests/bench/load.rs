@@ -124,7 +124,7 @@ async fn requests(
         let headers: &[(&str, &str)] = &[("content-type", kind)];
         let headers = if body.is_empty() { &[] } else { headers };
         let asked = Instant::now();
-        let answer = connection.send(method, &path, headers, body).await.expect("an answer");
+        let answer = connection.send(method, &path, headers, body).await.expect("a response");
         assert!(answer.status().is_success(), "{method} {path}: {}", answer.status());
         let mut body = answer.into_body();
         let mut length = 0;
@@ -224,7 +224,7 @@ async fn lists(credentials: &Credentials, times: usize, form: &str) {
     let began = Instant::now();
     let mut bytes = 0;
     for _ in 0..times {
-        let answer = connection.send("GET", PODS, headers, Bytes::new()).await.expect("an answer");
+        let answer = connection.send("GET", PODS, headers, Bytes::new()).await.expect("a response");
         assert_eq!(answer.status(), 200);
         assert_eq!(answer.headers().contains_key("content-encoding"), form == "gzip");
         bytes = 0;
@@ -254,7 +254,7 @@ async fn watchers(credentials: &Credentials, count: usize, writes: usize) {
              &resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true\
              &labelSelector=bench%3Dwatch"
         );
-        let answer = connection.send("GET", &path, &[], Bytes::new()).await.expect("an answer");
+        let answer = connection.send("GET", &path, &[], Bytes::new()).await.expect("a response");
         assert_eq!(answer.status(), 200);
         let (delivered, done) = (delivered.clone(), done.clone());
         let (sent, times) = (sent.clone(), times.clone());
@@ -274,7 +274,7 @@ async fn watchers(credentials: &Credentials, count: usize, writes: usize) {
     }
     println!("0");
     let mut line = String::new();
-    std::io::stdin().read_line(&mut line).expect("the word to begin");
+    std::io::stdin().read_line(&mut line).expect("the start signal");
     let began = Instant::now();
     let mut writer = credentials.connect().await;
     for index in 0..writes {
@@ -341,12 +341,12 @@ pub async fn bindings(
         "{pods}?watch=true&timeoutSeconds=600&fieldSelector=spec.nodeName%21%3D\
          &resourceVersion={revision}"
     );
-    let answer = connection.send("GET", &path, &[], Bytes::new()).await.expect("an answer");
+    let answer = connection.send("GET", &path, &[], Bytes::new()).await.expect("a response");
     assert_eq!(answer.status(), 200);
     async move {
         let (mut lines, mut left) = (Lines::new(answer.into_body()), total);
         while left > 0 {
-            let line = lines.next().await.expect("the watch goes on");
+            let line = lines.next().await.expect("an open watch");
             left -= usize::from(line.starts_with(ADDED));
         }
         drop(connection);

@@ -122,7 +122,7 @@ impl User {
 
     /// The next event: its type and the pod.
     async fn event(&mut self) -> (String, Value) {
-        let line = self.pods.next().await.expect("the watch goes on");
+        let line = self.pods.next().await.expect("an open watch");
         let mut event: Value = serde_json::from_slice(line).expect("JSON");
         (event["type"].as_str().unwrap_or_default().into(), event["object"].take())
     }

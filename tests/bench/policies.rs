@@ -77,8 +77,8 @@ pub fn one_pod_more() -> Vec<Figure> {
     let mut kernel = Kernel::default();
     runtime.block_on(kernel.sync(&place, known.table())).expect("the first rules");
     let cases = [
-        ("a pod more elsewhere, of 10,000: rules", PODS, "the same: nft"),
-        ("a pod more on this node: rules", 0, "the same: nft "),
+        ("one more pod elsewhere, of 10,000: rules", PODS, "the same: nft"),
+        ("one more pod on this node: rules", 0, "the same: nft "),
     ];
     let mut figures = Vec::new();
     for (of_rules, number, of_kernel) in cases {

@@ -22,7 +22,7 @@ pub fn rkube() -> &'static str {
 impl Server {
     /// Starts a server and returns once it is ready, with the time that took.
     pub fn start() -> (Self, Duration) {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         Self::start_in(dir)
     }
 
@@ -46,7 +46,7 @@ impl Server {
         for number in 2..=count {
             let name = format!("member-{number}");
             let join = ["--join", &url, "--token", token.trim(), "--node-name", &name];
-            let dir = tempfile::tempdir().expect("a folder");
+            let dir = tempfile::tempdir().expect("a directory");
             members.push(Self::start_with(dir, &join).0);
         }
         members

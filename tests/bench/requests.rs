@@ -93,7 +93,7 @@ pub fn pods() -> Vec<Figure> {
         run("create of a pod", "create-pod", 150.0),
         run("get of a pod", "get-pod", 20.0),
         Figure {
-            name: "memory a pod",
+            name: "memory per pod",
             value: (resident_mb(server.pid()) - empty) * 1000.0 / f64::from(TOTAL),
             unit: "KB",
             target: Target::Below(5.0),
@@ -174,7 +174,7 @@ struct Constant {
 impl Constant {
     /// `large` is the size of what a list gets.
     fn start(large: usize) -> Self {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let certificates = dir.path().join("tls");
         Certificates::make(certificates.clone(), 1).expect("certificates");
         let mut child = Command::new(std::env::current_exe().expect("a path of this program"))

@@ -30,8 +30,8 @@ pub fn hollow() -> Vec<Figure> {
         unit: "/s",
         target: Target::Above(5000.0),
         note: format!(
-            "10,000 created in {:.1} s; CPU a pod: server {cpu:.0} µs, nodes {nodes_cpu:.0} µs; \
-             nodes registered in {registered:.1} s, {memory:.0} MB",
+            "10,000 created in {:.1} s; CPU per pod: server {cpu:.0} µs, nodes {nodes_cpu:.0} µs; nodes \
+             registered in {registered:.1} s, {memory:.0} MB",
             numbers[1]
         ),
     });
@@ -54,7 +54,7 @@ pub fn came_and_went() -> Vec<Figure> {
         value,
         unit: "MB",
         target: Target::Below(50.0),
-        note: format!("{before:.0} MB before; {heap:.0} MB are not the program's file"),
+        note: format!("{before:.0} MB before; {heap:.0} MB anonymous"),
     }]
 }
 
@@ -72,7 +72,7 @@ fn leases(server: &Server) -> Vec<Figure> {
     let one_round = || std::thread::sleep(Duration::from_secs(10));
     let floor = format!("a bare fdatasync at that pace: {:.0} µs of CPU", lone_sync());
     vec![
-        figure("server CPU a lease, 100 a second", NODES, &floor, &one_round),
+        figure("server CPU per lease, 100 a second", NODES, &floor, &one_round),
         figure("  flat out", 20_000, "64 connections", &flat_out),
     ]
 }
@@ -122,7 +122,7 @@ pub fn wait_for_nodes(server: &Server, count: usize) {
         let credentials = Credentials::read(&server.kubeconfig()).expect("a kubeconfig");
         let mut connection = credentials.connect().await;
         loop {
-            let (status, body) = connection.get("/api/v1/nodes").await.expect("an answer");
+            let (status, body) = connection.get("/api/v1/nodes").await.expect("a response");
             assert_eq!(status, 200);
             let list: serde_json::Value = serde_json::from_slice(&body).expect("JSON");
             let nodes = list["items"].as_array().expect("nodes");

@@ -62,6 +62,6 @@ pub fn programmed() -> Vec<Figure> {
     };
     vec![
         figure("10,000 Services programmed", first, 3000.0),
-        figure("  an endpoint more", (median(whole), median(writing)), 200.0),
+        figure("  one more endpoint", (median(whole), median(writing)), 200.0),
     ]
 }

@@ -41,7 +41,7 @@ impl Up {
     pub fn start() -> Self {
         let status = Command::new("ip").args(["link", "set", "lo", "up"]).status();
         assert!(status.expect("ip").success(), "no loopback");
-        let dir = tempfile::Builder::new().prefix("rkube-bench-").tempdir().expect("a folder");
+        let dir = tempfile::Builder::new().prefix("rkube-bench-").tempdir().expect("a directory");
         let log = std::fs::File::create(dir.path().join("up.log")).expect("a log");
         let child = Command::new(rkube())
             .args(["up", "--nodes", "1", "--secure-port", &free_port().to_string()])

@@ -45,7 +45,9 @@ pub fn thousand_pods() -> Vec<Figure> {
             value: seconds,
             unit: "s",
             target: Target::Below(2.0),
-            note: format!("server CPU a pod {cpu:.0} µs, its end included; 50 simulated nodes"),
+            note: format!(
+                "server CPU per pod {cpu:.0} µs, termination included; 50 simulated nodes"
+            ),
         }
     });
     nodes.stop();
@@ -92,7 +94,7 @@ pub fn finished_jobs() -> Vec<Figure> {
             note: "200 cron jobs wait; 50 simulated nodes renew their leases".into(),
         },
         Figure {
-            name: "memory an object",
+            name: "memory per object",
             value: memory * 1000.0 / objects as f64,
             unit: "KB",
             target: Target::Below(30.0),
@@ -147,7 +149,7 @@ async fn rolled_out(server: &Server, kind: &str, group: &str, spec: &Value, coun
     }
     let seconds = began.elapsed().as_secs_f64();
     connection.delete(&format!("{object}?propagationPolicy=Foreground")).await;
-    while connection.get(&object).await.expect("an answer").0 != 404 {
+    while connection.get(&object).await.expect("a response").0 != 404 {
         assert!(Instant::now() < deadline, "{kind} is still there");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -161,7 +163,7 @@ async fn complete(connection: &mut Connection) -> usize {
 }
 
 async fn read(connection: &mut Connection, path: &str) -> Value {
-    let (status, body) = connection.get(path).await.expect("an answer");
+    let (status, body) = connection.get(path).await.expect("a response");
     assert_eq!(status, 200, "{path}");
     serde_json::from_slice(&body).expect("JSON")
 }

@@ -61,7 +61,7 @@ impl Cluster {
 
     /// A cluster that is not started: its data directory may be filled before.
     pub fn stopped(nodes: usize, images: &Path) -> Self {
-        let dir = tempfile::Builder::new().prefix("rkube-test-").tempdir().expect("a folder");
+        let dir = tempfile::Builder::new().prefix("rkube-test-").tempdir().expect("a directory");
         Cluster {
             dir,
             nodes,
@@ -205,7 +205,7 @@ impl Cluster {
         let alive = ["-r", "DRSt", "-af", &format!("containerd|{dir}")];
         none("processes", run("pgrep", &alive).stdout);
         none("links", run("ip", &["-o", "link", "show", "type", "bridge"]).stdout);
-        none("cables", run("ip", &["-o", "link", "show", "type", "veth"]).stdout);
+        none("veth pairs", run("ip", &["-o", "link", "show", "type", "veth"]).stdout);
         none("rules", run("nft", &["list", "ruleset"]).stdout);
         let mounts = std::fs::read_to_string("/proc/mounts").expect("mounts");
         none("mounts", mounts.lines().filter(|l| l.contains(&dir)).collect());

@@ -238,7 +238,7 @@ async fn subject_review(scene: &Scene<'_>) -> Result<()> {
     let mut cluster_wide = review(&user);
     cluster_wide["metadata"] = json!({});
     let answer = rest.create(path, &cluster_wide).await?;
-    let allowed = at(&answer, "/status/allowed")?.as_bool().context("an answer")?;
+    let allowed = at(&answer, "/status/allowed")?.as_bool().context("status.allowed")?;
     let path = scene.path("authorization.k8s.io/v1", "localsubjectaccessreviews");
     let answer = rest.create(&path, &review("e2e")).await?;
     ensure!(answer["status"]["allowed"] == allowed, "{answer}");
@@ -247,8 +247,8 @@ async fn subject_review(scene: &Scene<'_>) -> Result<()> {
     config.auth_info.impersonate_groups = Some(groups.to_vec());
     let other = crate::wire::Rest(kube::Client::try_from(config)?);
     match other.get(&scene.path("v1", "configmaps")).await {
-        Ok(_) => ensure!(allowed, "a review said no"),
-        Err(error) if code(&error) == 403 => ensure!(!allowed, "a review said yes"),
+        Ok(_) => ensure!(allowed, "the review denied the request"),
+        Err(error) if code(&error) == 403 => ensure!(!allowed, "the review allowed the request"),
         Err(error) => return Err(error),
     }
     Ok(())

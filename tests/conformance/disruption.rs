@@ -132,7 +132,7 @@ async fn refused(scene: &Scene<'_>, pod: &str) -> Result<()> {
             ensure!(causes.iter().any(|cause| cause.reason == "DisruptionBudget"), "{causes:?}");
             Ok(())
         }
-        other => bail!("not refused: {other:?}"),
+        other => bail!("not rejected: {other:?}"),
     }
 }
 

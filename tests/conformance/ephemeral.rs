@@ -42,7 +42,7 @@ async fn starts(scene: &Scene<'_>) -> Result<()> {
     pods.patch_ephemeral_containers(POD, &PatchParams::default(), &patch).await?;
     let pod = wait(scene, POD, |pod: &Pod| runs(pod, ADDED)).await?;
     ensure!(pod.metadata.generation == Some(2), "{:?}", pod.metadata.generation);
-    ensure!(is_ready(&pod), "an added container is nothing to the pod's readiness");
+    ensure!(is_ready(&pod), "an ephemeral container must not affect readiness");
 
     let said = exec(scene, POD, ADDED, &["/bin/echo", "marco"]).await?;
     ensure!(said.contains("marco"), "{said}");

@@ -11,14 +11,14 @@ pub const WEB: &str = "registry.rkube.local/web:1";
 
 /// A folder with all of them, as OCI layouts.
 pub fn all() -> tempfile::TempDir {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     for demo in std::fs::read_dir(demo_images()).expect("the demo's images").flatten() {
         symlink(demo.path(), dir.path().join(demo.file_name())).expect("a link");
     }
-    let own = std::env::current_exe().expect("a path of this program");
+    let own = std::env::current_exe().expect("the path of this binary");
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/conformance/image.sh");
     let layout = dir.path().join("server_1");
-    let path = |path: &std::path::Path| path.to_str().expect("a path of text").to_owned();
+    let path = |path: &std::path::Path| path.to_str().expect("a UTF-8 path").to_owned();
     run(script, &[&path(&own), &path(&layout), "1"]).ok();
     dir
 }

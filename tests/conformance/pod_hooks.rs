@@ -293,7 +293,7 @@ impl<'a> Hooked<'a> {
 /// What was refused, with these words.
 pub fn refused<T: Debug>(result: Result<T>, words: &str) -> Result<()> {
     match result {
-        Ok(made) => bail!("not refused: {made:?}"),
+        Ok(made) => bail!("not rejected: {made:?}"),
         Err(error) => {
             let text = error.to_string();
             ensure!(text.contains(words), "{words:?} is not in {text:?}");

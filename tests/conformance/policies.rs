@@ -85,7 +85,7 @@ async fn denied(scene: &Scene<'_>, name: &str, replicas: u32) -> Result<String> 
             message = refused::<()>(Err(error), 422)?;
             Ok(true)
         }
-        Err(error) => Err(error).context("not the refusal of a policy"),
+        Err(error) => Err(error).context("not a policy denial"),
     })
     .await?;
     Ok(message)

@@ -103,7 +103,7 @@ async fn serves<K: Replicated>(scene: &Scene<'_>) -> Result<()> {
     let ip = pod.status.clone().and_then(|s| s.pod_ip).context("an address")?;
     let url = format!("http://{ip}:8080/");
     let page = tokio::task::block_in_place(|| {
-        eventually("an answer", 30, || {
+        eventually("a response", 30, || {
             let ran = run("curl", &["-s", "--max-time", "5", &url]);
             (ran.code == 0).then_some(ran.stdout)
         })

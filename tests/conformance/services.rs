@@ -137,7 +137,7 @@ async fn basic(asker: &Asker<'_>) -> Result<()> {
     let service = asker.service("basic", spec).await?;
     let ip = service.spec.and_then(|s| s.cluster_ip).context("an address")?;
     // Without an endpoint a connection is refused, not left waiting.
-    ensure!(asker.page(&ip).await?.is_empty(), "who answered?");
+    ensure!(asker.page(&ip).await?.is_empty(), "a Service without endpoints responded");
     asker.pods(&["one", "two"], json!({"app": "basic"}), 8080).await?;
     let mut seen = BTreeSet::new();
     until(async || {
@@ -293,7 +293,7 @@ async fn own_entries(asker: &Asker<'_>) -> Result<()> {
     let mut lines = hosts.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
     ensure!(lines.any(|line| line == [ip.as_str(), name.as_str(), "querier"]), "{hosts}");
     let page = exec(asker.scene, "named-pod", "web", &["wget", "-qO-", "http://querier:8080/"]);
-    ensure!(page.await?.contains("from querier"), "another answers");
+    ensure!(page.await?.contains("from querier"), "another pod responded");
     Ok(())
 }
 

@@ -87,7 +87,7 @@ async fn denies(scene: &Scene<'_>) -> Result<()> {
     refused(create(&pods, bad).await, "the pod contains unwanted label")?;
     let hanging = pod("hanging-pod", "wait-forever", json!({DISALLOWED.0: "wait-forever"}));
     let refusal = create(&pods, hanging).await.map_err(|error| error.to_string());
-    let Err(why) = refusal else { anyhow::bail!("the hanging pod was made") };
+    let Err(why) = refusal else { anyhow::bail!("the hanging pod was created") };
     ensure!(why.contains("webhook") && why.contains("deadline"), "{why}");
     ensure!(pods.get_opt("hanging-pod").await?.is_none());
     let maps = hooked.maps();

@@ -142,10 +142,11 @@ pub fn code(error: &anyhow::Error) -> u16 {
 
 /// The message of a request that has to be refused with this status.
 pub fn refused<T>(result: Result<T>, status: u16) -> Result<String> {
-    let error = result.err().with_context(|| format!("accepted what has to get {status}"))?;
+    let error =
+        result.err().with_context(|| format!("the request succeeded, expected status {status}"))?;
     match error.downcast_ref::<kube::Error>() {
         Some(kube::Error::Api(answer)) if answer.code == status => Ok(answer.message.clone()),
-        _ => Err(error.context(format!("not the {status} that it has to be"))),
+        _ => Err(error.context(format!("expected status {status}"))),
     }
 }
 
@@ -160,7 +161,7 @@ impl Watch {
             let mut event = next.context("the watch has ended")??;
             let kind = event["type"].as_str().context("an event has a type")?.to_owned();
             if kind == "ERROR" {
-                bail!("the watch says {event}");
+                bail!("the watch failed: {event}");
             }
             if kind != "BOOKMARK" {
                 return Ok((kind, event["object"].take()));
@@ -171,7 +172,7 @@ impl Watch {
     /// The next event's object, if the event is of this type.
     pub async fn expect(&mut self, wanted: &str) -> Result<Value> {
         let (kind, object) = self.next().await?;
-        ensure!(kind == wanted, "{kind} where {wanted} has to come: {object}");
+        ensure!(kind == wanted, "got {kind}, expected {wanted}: {object}");
         Ok(object)
     }
 

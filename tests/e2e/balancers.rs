@@ -11,14 +11,14 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 pub const TESTS: &[Test] = &[
-    ("a_load_balancer_is_every_nodes_own_address", everywhere),
-    ("a_program_of_the_node_keeps_its_port", programs),
-    ("a_port_goes_from_service_to_service", in_turn),
-    ("a_local_balancer_shows_who_asks", local),
-    ("host_ports_answer_on_the_nodes_loopback", host_ports),
-    ("a_client_of_udp_follows_the_endpoints", datagrams),
-    ("a_port_that_an_ingress_holds_shows_no_address", behind_ingress),
-    ("the_address_of_a_dead_node_goes", dead_node),
+    ("load_balancer_is_served_on_every_node_address", everywhere),
+    ("host_process_keeps_its_port", programs),
+    ("released_port_passes_to_the_next_service", in_turn),
+    ("local_traffic_policy_preserves_the_client_ip", local),
+    ("host_ports_are_served_on_the_nodes_loopback", host_ports),
+    ("udp_client_follows_endpoint_changes", datagrams),
+    ("service_has_no_address_while_an_ingress_holds_its_port", behind_ingress),
+    ("address_of_a_dead_node_is_removed", dead_node),
 ];
 
 /// A web server, and a load balancer in front of it.
@@ -70,7 +70,7 @@ pub fn page(place: &str) -> String {
 
 pub fn until_page(what: &str, wanted: &str, page: impl Fn() -> String) {
     let mut last = String::new();
-    eventually(&format!("{what} answers {wanted:?}"), 30, || {
+    eventually(&format!("{what} responds with {wanted:?}"), 30, || {
         last = page();
         last.contains(wanted).then_some(())
     });
@@ -171,9 +171,9 @@ fn programs(cluster: &Cluster) {
     let greedy = "apiVersion: v1\nkind: Service\nmetadata: {name: greedy, namespace: programs}\n\
         spec: {type: LoadBalancer, selector: {app: web}, ports: [{port: 10250, targetPort: 8080}]}\n";
     cluster.apply(greedy);
-    eventually("`why` refuses the port", 30, || {
+    eventually("`why` reports the reserved port", 30, || {
         let told = cluster.rkubectl(&["-n", ns, "why", "svc/greedy"]).ok();
-        told.contains("port 10250/TCP of the nodes is the kubelets'").then_some(())
+        told.contains("port 10250/TCP on the nodes is reserved for the kubelet").then_some(())
     });
 }
 
@@ -185,8 +185,7 @@ fn in_turn(cluster: &Cluster) {
     serve(cluster, ns, "second", 8102, "");
     eventually("the second one waits", 30, || {
         let told = cluster.rkubectl(&["-n", ns, "why", "svc/second"]).ok();
-        told.contains("port 8102/TCP of the nodes belongs to the service in-turn/first")
-            .then_some(())
+        told.contains("port 8102/TCP on the nodes is in use by Service in-turn/first").then_some(())
     });
     until_page("the first one", "from first-", || page(&place));
     cluster.rkubectl(&["-n", ns, "delete", "svc", "first"]).ok();
@@ -219,7 +218,7 @@ fn local(cluster: &Cluster) {
     let patch = r#"{"spec": {"loadBalancerSourceRanges": ["192.0.2.0/24"]}}"#;
     cluster.rkubectl(&["-n", ns, "patch", "svc", "web", "-p", patch]).ok();
     let ask = format!("http://{ip}:8103/");
-    eventually("nobody else is let in", 30, || {
+    eventually("other clients are blocked", 30, || {
         (run("curl", &["-s", "--max-time", "1", &ask]).code == 28).then_some(())
     });
 }
@@ -312,7 +311,7 @@ fn behind_ingress(cluster: &Cluster) {
     serve(cluster, ns, "web", 80, "");
     eventually("the Service names the Ingress", 30, || {
         let report = cluster.rkubectl(&["-n", ns, "why", "svc/web"]).stdout;
-        report.contains(&format!("starting with the older {ns}/site")).then_some(())
+        report.contains(&format!("including the older {ns}/site")).then_some(())
     });
     addresses(cluster, ns, "web", 0);
     cluster.rkubectl(&["-n", ns, "delete", "ingress", "site"]).ok();

@@ -7,7 +7,7 @@ use crate::run::{Ran, eventually, finish, run};
 use std::path::Path;
 use std::process::Command;
 
-pub const TESTS: &[Test] = &[("it_trusts_an_ingress_with_tls", shows)];
+pub const TESTS: &[Test] = &[("browser_trusts_an_ingress_with_tls", shows)];
 
 /// The page at a URL, whose host is the node's.
 fn browse(home: &Path, node: &str, url: &str) -> Ran {
@@ -30,14 +30,14 @@ fn shows(cluster: &Cluster) {
     cluster.rkubectl(&["-n", ns, "create", "ingress", "web", "--rule", rule]).ok();
     cluster.rkubectl(&["-n", ns, "rollout", "status", "deploy/web", "--timeout=60s"]).ok();
 
-    let home = tempfile::tempdir().expect("a folder");
+    let home = tempfile::tempdir().expect("a directory");
     let database = home.path().join(".pki/nssdb");
-    std::fs::create_dir_all(&database).expect("a folder");
+    std::fs::create_dir_all(&database).expect("a directory");
     let database = format!("sql:{}", database.display());
     run("certutil", &["-d", &database, "-N", "--empty-password"]).ok();
     let node = &nodes(cluster)[0];
     let browse = || browse(home.path(), node, "https://a.web.example/");
-    eventually("a stranger's certificate is refused", 30, || {
+    eventually("the untrusted certificate is rejected", 30, || {
         browse().stderr.contains("ERR_CERT_AUTHORITY_INVALID").then_some(())
     });
     let trust = ["-d", &database, "-A", "-t", "C,,", "-n", "test", "-i", authority.path()];

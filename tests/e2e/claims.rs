@@ -6,9 +6,9 @@ use crate::run::eventually;
 use serde_json::{Value, json};
 
 pub const TESTS: &[Test] = &[
-    ("a_volume_is_as_large_as_its_claim_says_and_grows", sizes),
-    ("an_ephemeral_volume_goes_with_its_pod", ephemeral),
-    ("a_claim_may_be_for_a_block_device", block_device),
+    ("volume_is_limited_to_its_claim_and_can_be_expanded", sizes),
+    ("ephemeral_volume_is_deleted_with_its_pod", ephemeral),
+    ("claim_can_request_a_block_device", block_device),
     ("a_pinned_pod_gets_a_volume_of_class_standard_that_keeps_its_modes", foreign_manifests),
 ];
 

@@ -7,8 +7,8 @@ use crate::machine::Machine;
 use crate::run::eventually;
 
 pub const TESTS: &[Test] = &[
-    ("a_machine_is_cleaned_and_used_again", clean_and_use_again),
-    ("a_machine_with_ipv6_and_other_folders", other_machine),
+    ("host_is_reusable_after_cleanup", clean_and_use_again),
+    ("cleanup_works_with_ipv6_and_other_cni_paths", other_machine),
 ];
 
 fn clean_and_use_again(_: &Cluster) {
@@ -16,10 +16,10 @@ fn clean_and_use_again(_: &Cluster) {
     machine.serve(&[]);
     let first = machine.container_after("");
     let said = machine.cleanup();
-    assert!(said.contains("ended `rkube server`") && said.contains("the data stays"), "{said}");
+    assert!(said.contains("stopped `rkube server`") && said.contains("the data is kept"), "{said}");
     machine.assert_nothing_left();
     let again = machine.cleanup();
-    assert!(again.starts_with("nothing of rkube runs here"), "{again}");
+    assert!(again.starts_with("nothing to clean up"), "{again}");
 
     machine.serve(&[]);
     let second = machine.container_after(&first);
@@ -56,7 +56,7 @@ fn other_machine(_: &Cluster) {
     assert_eq!(
         shell("cat /proc/sys/net/ipv6/conf/eth9/accept_ra"),
         "2\n",
-        "routers are still heard"
+        "router advertisements are still accepted"
     );
     eventually("pods may pass", 30, || {
         shell("ip6tables-save").contains("-s fd00:10:42::/56").then_some(())

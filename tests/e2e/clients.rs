@@ -15,7 +15,7 @@ fn root() -> &'static Path {
 /// What `make clients` has made.
 fn made(name: &str) -> PathBuf {
     let path = root().join("target/clients").join(name);
-    assert!(path.exists(), "{} is missing: `make clients` makes it", path.display());
+    assert!(path.exists(), "{} is missing: `make clients` installs it", path.display());
     path
 }
 

@@ -11,16 +11,16 @@ use std::process::{Child, Command, Stdio};
 pub const TESTS: &[Test] = &[
     ("a_terminal_has_a_size_and_an_exit_code", terminal),
     ("exec_specs_are_written_to_the_data_directory", exec_specs),
-    ("run_gives_its_input_to_the_container", run_with_input),
+    ("run_forwards_stdin_to_the_container", run_with_input),
     ("security_contexts_and_volumes_of_all_kinds", security_and_volumes),
     ("a_sub_path_does_not_leave_its_volume", sub_path),
-    ("sidecars_and_last_words", sidecars),
-    ("a_pod_on_the_nodes_network", host_network),
+    ("sidecars_stop_and_termination_messages_are_reported", sidecars),
+    ("host_network_pod_uses_the_nodes_ip_and_hostname", host_network),
     ("slow_starts_and_deadlines", deadlines),
-    ("a_registry_with_a_password", private_registry),
+    ("private_registry_needs_a_valid_pull_secret", private_registry),
     ("large_logs_are_rotated", rotation),
     ("a_killed_containerd_is_started_again", killed_containerd),
-    ("the_pause_image_is_kept_and_comes_back", pause_image),
+    ("pause_image_is_pinned_and_reimported", pause_image),
 ];
 
 /// Applies a pod of this name and the rest of its spec.
@@ -228,7 +228,7 @@ fn deadlines(cluster: &Cluster) {
     wait_ready(cluster, ns, "slow");
     let restarts = "{.status.containerStatuses[0].restartCount}";
     assert_eq!(cluster.get(&["-n", ns, "pod", "slow"], restarts), "0");
-    eventually("its time is over", 30, || {
+    eventually("the active deadline is exceeded", 30, || {
         let why = cluster.get(&["-n", ns, "pod", "late"], "{.status.phase} {.status.reason}");
         (why == "Failed DeadlineExceeded").then_some(())
     });
@@ -289,7 +289,7 @@ fn private_registry(cluster: &Cluster) {
         pod(cluster, ns, name, &format!("{spec}\ncontainers: [{{{container}}}]"));
     }
     wait_ready(cluster, ns, "good");
-    eventually("the registry's answer is told", 30, || {
+    eventually("the registry's error is reported", 30, || {
         let message = state(cluster, ns, "bad", "waiting.message");
         message.contains("401 Unauthorized").then_some(())
     });

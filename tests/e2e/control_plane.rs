@@ -5,13 +5,13 @@ use crate::cluster::Cluster;
 use crate::run::{eventually, run};
 
 pub const TESTS: &[Test] = &[
-    ("bad_input_is_told_as_kubectl_users_know_it", bad_input),
+    ("invalid_input_gets_upstream_error_messages", bad_input),
     ("broken_yaml_names_line_and_column", broken_yaml),
-    ("nobody_gets_in_without_a_certificate", nobody_gets_in),
-    ("a_second_server_on_the_data_directory_is_refused", second_server),
-    ("an_unreachable_server_says_what_was_tried", unreachable),
-    ("killed_and_started_again_everything_is_as_before", killed_and_started),
-    ("a_wrong_token_joins_nothing", wrong_token),
+    ("unauthenticated_requests_are_rejected", nobody_gets_in),
+    ("a_second_server_on_the_data_directory_is_rejected", second_server),
+    ("unreachable_server_error_names_the_address", unreachable),
+    ("objects_survive_a_control_plane_kill", killed_and_started),
+    ("join_with_a_wrong_token_fails", wrong_token),
 ];
 
 fn refused(cluster: &Cluster, manifest: &str) -> String {

@@ -11,12 +11,12 @@ use std::process::ExitCode;
 
 pub const TESTS: &[Test] = &[
     ("a_volume_follows_its_pod_to_another_node_and_grows", moves),
-    ("a_snapshot_becomes_another_volume", snapshot),
-    ("a_volume_of_a_pods_own_goes_with_it", inline),
-    ("a_volume_is_made_where_its_pod_is_and_keeps_it_there", zones),
-    ("a_claim_may_be_for_a_drivers_block_device", block_device),
-    ("a_volume_is_seized_from_a_node_that_is_given_up", seized),
-    ("a_driver_that_dies_in_the_midst_of_a_call_is_asked_again", killed),
+    ("volumes_are_restored_from_snapshots_and_cloned", snapshot),
+    ("inline_volume_is_removed_with_its_pod", inline),
+    ("volume_is_provisioned_in_its_pods_zone_and_pins_later_pods", zones),
+    ("claim_can_request_a_csi_block_device", block_device),
+    ("volume_is_force_detached_from_an_out_of_service_node", seized),
+    ("call_is_retried_after_the_driver_is_killed", killed),
 ];
 
 const DRIVER: &str = "folders.test.rkube.io";
@@ -48,7 +48,7 @@ impl<'a> Scene<'a> {
 
     /// Installs the driver with another manifest.
     fn start_as(cluster: &'a Cluster, name: &str, change: impl FnOnce(&str) -> String) -> Self {
-        let folder = tempfile::tempdir().expect("a folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let pool = Pool::open(folder.path()).expect("a pool");
         let system = cluster.namespace(&format!("{name}-driver"));
         let namespace = cluster.namespace(name);
@@ -164,7 +164,7 @@ fn moves(cluster: &Cluster) {
 
     // One node at a time: the second pod is told why it waits.
     place.apply(&[on(nodes[2], user("reader", "c"))]);
-    eventually("the reader is told why it waits", 30, || {
+    eventually("the reader has a multi-attach event", 30, || {
         let about = "involvedObject.name=reader,reason=FailedAttachVolume";
         let said = place.k(&["get", "events", "--field-selector", about, "-o", "wide"]);
         said.contains("Volume is already used by pod(s) writer").then_some(())
@@ -277,7 +277,7 @@ fn zones(cluster: &Cluster) {
 
     cluster.rkubectl(&["cordon", &node]).ok();
     place.apply(&[user("second", "c")]);
-    let waits = eventually("the scheduler says why", 30, || {
+    let waits = eventually("the scheduler reports a reason", 30, || {
         let path = "{.status.conditions[?(@.type=='PodScheduled')].message}";
         Some(place.get("pod/second", path)).filter(|message| !message.is_empty())
     });
@@ -353,7 +353,7 @@ fn killed(cluster: &Cluster) {
     let node = nodes.split(' ').nth(1).expect("a node");
     let held = ["NodeStageVolume", "NodePublishVolume", "NodeUnpublishVolume", "NodeUnstageVolume"];
     let die_in = |call: &str| {
-        eventually("the call is under way", 60, || orders.is_held(call).then_some(()));
+        eventually("the call is in flight", 60, || orders.is_held(call).then_some(()));
         let driver = scene.driver_on(node);
         cluster.rkubectl(&["-n", &scene.system.name, "delete", "pod", &driver]).ok();
         // The old driver outlives its pod's object, and would complete the call if it were released.
@@ -363,7 +363,7 @@ fn killed(cluster: &Cluster) {
         });
     };
     for call in held {
-        orders.give(call, &Order::HoldAfter).expect("an order");
+        orders.give(call, &Order::HoldAfter).expect("an injection");
     }
     place.apply(&[of_driver("c", "10Mi"), on(node, user("p", "c"))]);
     die_in("NodeStageVolume");

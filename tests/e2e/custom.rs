@@ -9,7 +9,7 @@ use crate::run::eventually;
 use serde_json::{Value, json};
 
 pub const TESTS: &[Test] = &[
-    ("a_large_set_of_definitions_comes_and_goes", large_set),
+    ("large_crd_set_is_installed_served_and_deleted", large_set),
     ("custom_objects_are_collected_with_their_owners_and_namespaces", collected),
 ];
 
@@ -129,7 +129,7 @@ fn collected(cluster: &Cluster) {
     cluster.apply(&owner("held", json!(["example.com/hold"])).to_string());
     cluster.rkubectl(&["delete", "namespace", ns, "--wait=false"]).ok();
     let condition = "{.status.conditions[?(@.type==\"NamespaceFinalizersRemaining\")].message}";
-    eventually("the namespace says what holds it", 30, || {
+    eventually("the namespace reports the remaining finalizer", 30, || {
         let said = cluster.get(&["namespace", ns], condition);
         said.contains("example.com/hold in 1 resource instances").then_some(())
     });

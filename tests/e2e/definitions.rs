@@ -51,8 +51,8 @@ fn definition((kind, plural, scope, short, categories): &Names) -> Value {
                 "selectableFields": [{"jsonPath": ".spec.notaryRef.name"}],
                 "schema": {"openAPIV3Schema": {
                     "type": "object", "required": ["spec"],
-                    "description": format!("A {kind} stands for what a notary has to do, or has done, \
-                        for somebody who asked for it.\nIts status tells how far that has come."),
+                    "description": format!("A {kind} stands for what a notary has to do, or has done, for the client that \
+                         asked for it.\nIts status tells how far that has come."),
                     "properties": {
                         "apiVersion": text("The version of the schema that this object is written in."),
                         "kind": text("The kind of thing that this object stands for."),
@@ -459,7 +459,7 @@ fn status() -> Value {
                     ("observedGeneration", json!({"type": "integer", "format": "int64"})),
                 ])}),
             ),
-            ("revision", number("How often it was done anew.")),
+            ("revision", number("How often it was done again.")),
         ],
     )
 }

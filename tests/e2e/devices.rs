@@ -22,7 +22,7 @@ fn pod(name: &str) -> Value {
 }
 
 fn one_after_another(cluster: &Cluster) {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a directory");
     // Another /dev/zero.
     let file = folder.path().join("widget0").display().to_string();
     run("mknod", &["-m", "444", &file, "c", "1", "5"]).ok();
@@ -41,7 +41,7 @@ fn one_after_another(cluster: &Cluster) {
     place.apply(&[pod("first")]);
     has_it("first");
     place.apply(&[pod("second")]);
-    eventually("the second pod is told to wait", 60, || {
+    eventually("the second pod is unschedulable", 60, || {
         let why = place.get("pod/second", "{.status.conditions[*].message}");
         why.contains(&format!("Insufficient {RESOURCE}")).then_some(())
     });
@@ -92,7 +92,7 @@ fn by_claims(cluster: &Cluster) {
     place.apply(&[claiming("first")]);
     let first = has_it("first");
     place.apply(&[claiming("second")]);
-    eventually("the second pod is told to wait", 60, || {
+    eventually("the second pod is unschedulable", 60, || {
         let why = place.get("pod/second", "{.status.conditions[*].message}");
         why.contains("cannot allocate all claims").then_some(())
     });
@@ -102,7 +102,7 @@ fn by_claims(cluster: &Cluster) {
     let calls =
         [first, second].map(|claim| [format!("Prepare {claim}"), format!("Unprepare {claim}")]);
     assert_eq!(gadgets.calls(), calls.concat());
-    eventually("the claims go with their pods", 60, || {
+    eventually("the claims are deleted with their pods", 60, || {
         place.k(&["get", "resourceclaims", "-o", "name"]).is_empty().then_some(())
     });
 }

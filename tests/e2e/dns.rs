@@ -11,7 +11,7 @@ use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
 pub const TESTS: &[Test] = &[
-    ("a_domain_has_its_own_server", stub_domain),
+    ("stub_domain_is_forwarded_to_its_server", stub_domain),
     ("coredns_custom_applies_and_warns", custom),
     ("a_dns_server_of_the_host_runs_beside_cluster_dns", host_port_53),
 ];
@@ -61,7 +61,7 @@ fn stub_domain(cluster: &Cluster) {
     let _settings = Settings(cluster, SETTINGS);
     cluster.rkubectl(&[&["create"], &SETTINGS[..], &[&servers]].concat()).ok();
     let ask = ["exec", "asker", "--", "nslookup", "-type=a", "db.corp.example"];
-    eventually("the domain's own server is asked", 20, || {
+    eventually("the stub domain's server is queried", 20, || {
         cluster.rkubectl(&[&ns[..], &ask].concat()).stdout.contains("192.0.2.7").then_some(())
     });
 }

@@ -5,11 +5,11 @@ use crate::cluster::Cluster;
 use crate::run::{eventually, run};
 
 pub const TESTS: &[Test] = &[
-    ("a_killed_process_is_back", killed_process),
+    ("killed_container_is_restarted", killed_process),
     ("a_killed_agent_disturbs_no_container", killed_agent),
     ("a_killed_control_plane_disturbs_no_container", killed_control_plane),
     ("a_killed_node_is_replaced_and_comes_back_clean", killed_node),
-    ("all_killed_and_started_again", all_killed),
+    ("pods_recover_after_the_whole_cluster_is_killed", all_killed),
 ];
 
 const WEB: &str = "--image=registry.rkube.local/web:1";
@@ -73,7 +73,9 @@ fn killed_control_plane(cluster: &Cluster) {
     let before = lives(cluster, ns);
     cluster.node("kill", "control-plane");
     cluster.node("start", "control-plane");
-    let after = eventually("it answers", 20, || Some(lives(cluster, ns)).filter(|l| !l.is_empty()));
+    let after = eventually("the API server responds", 20, || {
+        Some(lives(cluster, ns)).filter(|l| !l.is_empty())
+    });
     assert_eq!(after, before);
     cluster.rkubectl(&["-n", ns, "scale", "deploy/d", "--replicas=4"]).ok();
     cluster.rkubectl(&["-n", ns, "rollout", "status", "deploy/d", "--timeout=60s"]).ok();

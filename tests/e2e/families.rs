@@ -13,9 +13,9 @@ use rkube_api::uri::authority;
 use serde_json::json;
 
 pub const TESTS: &[Test] = &[
-    ("everything_is_reached_by_both", both),
-    ("ipv6_alone_through_vxlan", ipv6_alone),
-    ("wireguard_shows_the_network_no_pod", wireguard),
+    ("dual_stack_reaches_everything_over_both_ip_families", both),
+    ("ipv6_only_works_over_vxlan", ipv6_alone),
+    ("wireguard_encapsulates_all_pod_traffic", wireguard),
 ];
 
 const NS: &str = "default";

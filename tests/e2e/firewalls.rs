@@ -5,8 +5,8 @@ use crate::cluster::Cluster;
 use crate::run::{Ran, eventually, run};
 
 pub const TESTS: &[Test] = &[
-    ("a_firewall_that_drops_lets_the_cluster_pass", closed_machines),
-    ("rules_and_routes_that_somebody_removes_are_put_back", removed),
+    ("cluster_traffic_passes_a_default_drop_firewall", closed_machines),
+    ("removed_rules_and_routes_are_restored", removed),
 ];
 
 /// What ufw and Docker make of the filter table, as far as it concerns others.
@@ -75,14 +75,14 @@ spec: {{selector: {{app: {name}}}, ports: [{{port: 80, targetPort: 8080}}]}}
         let answer = cluster.rkubectl(&["-n", ns, "exec", "client", "--", "sh", "-c", ask]);
         answer.stdout.contains("Hello from server").then_some(())
     };
-    eventually("pods of closed nodes meet by name", 20, page);
+    eventually("pods on firewalled nodes connect by name", 20, page);
     let rules =
         || shell(Some("node-1"), "iptables-save -t filter | grep -c 'comment rkube '").stdout;
     assert_eq!(rules().trim(), "5");
     // What an administrator writes anew gets them again.
     shell(Some("node-1"), CLOSED).ok();
     eventually("the rules are back", 10, || (rules().trim() == "5").then_some(()));
-    eventually("pods still meet", 20, page);
+    eventually("pods still connect", 20, page);
     drop(_closed);
     eventually("an open machine has no rules of ours", 10, || {
         (rules().trim() == "0").then_some(())

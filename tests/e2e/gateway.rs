@@ -10,7 +10,7 @@ use rkube_testing::gateway as kinds;
 
 pub const TESTS: &[Test] = &[
     ("every_node_and_localhost_serve_the_demo", demo),
-    ("tls_beside_an_ingress_by_leave_of_another_namespace", granted),
+    ("tls_with_reference_grants_coexists_with_an_ingress", granted),
 ];
 
 const GATEWAY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/manifests/gateway.yaml");
@@ -125,7 +125,7 @@ fn granted(cluster: &Cluster) {
     let _installed = Installed::new(cluster);
     cluster.apply(ENTRANCE);
     until_told(cluster, &edge.name, "gateway/edge", "RefNotPermitted");
-    until_told(cluster, &edge.name, "gateway/edge", "can't serve at port 80");
+    until_told(cluster, &edge.name, "gateway/edge", "cannot listen on port 80");
     until_answer(
         &["--connect-to", &to_node, "-k", "https://api.example:8443/version"],
         "gitVersion",

@@ -7,8 +7,8 @@ use crate::run::eventually;
 use serde_json::{Value, json};
 
 pub const TESTS: &[Test] = &[
-    ("the_files_of_an_image_are_there_to_be_read", files),
-    ("an_image_that_is_not_to_be_had_is_told_as_a_containers_own_is", missing),
+    ("image_volume_is_read_only_and_noexec", files),
+    ("missing_image_is_reported_as_image_pull_back_off", missing),
 ];
 
 fn pod(name: &str, image: &str, mounts: Value) -> Value {

@@ -23,7 +23,7 @@ pub const TESTS: &[Test] = &[
     ("a_network_policy_has_the_same_effect_at_every_node", policies),
     ("websockets_and_grpc", streams),
     ("tls_backends_are_reached_after_authentication_outside_the_cluster", tls_backends),
-    ("a_port_that_is_taken_is_told_and_used_once_it_is_free", taken_port),
+    ("occupied_port_is_reported_and_used_once_it_is_free", taken_port),
     ("an_older_load_balancer_keeps_its_port", older_balancer),
 ];
 
@@ -247,7 +247,7 @@ fn certificates(cluster: &Cluster) {
         (answer.contains("Hello from rkube") && answer.ends_with(" 2")).then_some(())
     };
     eventually("HTTPS by HTTP/2", 20, || served(&first));
-    assert_ne!(ask(&second).code, 0, "another authority's is not believed");
+    assert_ne!(ask(&second).code, 0, "a certificate from another CA is not trusted");
     second.certify(cluster, ns, "web", "*.web.example");
     eventually("the new certificate", 20, || served(&second));
     let told = cluster.rkubectl(&["-n", ns, "why", "ingress/web"]).ok();
@@ -426,7 +426,7 @@ fn taken_port(cluster: &Cluster) {
     let node = cluster.get(&["-n", ns, "pod", "squatter"], "{.status.hostIP}");
     let options = ["-n", ns, "create", "ingress", "web", "--rule", "/*=web:80"];
     cluster.rkubectl(&options).ok();
-    let told = eventually("the Ingress tells of the port", 30, || {
+    let told = eventually("the Ingress reports the occupied port", 30, || {
         let told = cluster.rkubectl(&["-n", ns, "why", "ingress/web"]).ok();
         told.contains("PortClosed").then_some(told)
     });
@@ -469,11 +469,11 @@ fn older_balancer(cluster: &Cluster) {
         }
         is_younger.then_some(())
     });
-    let told = eventually("the Ingress tells who has the port", 30, || {
+    let told = eventually("the Ingress reports the port's owner", 30, || {
         let told = k(&["why", "ingress/late"]);
         told.contains("PortClosed").then_some(told)
     });
-    assert!(told.contains(&format!("the load balancer {ns}/web was there before")), "{told}");
+    assert!(told.contains(&format!("in use by the older LoadBalancer Service {ns}/web")), "{told}");
     assert!(page().contains("Hello from rkube"), "{}", page());
     k(&["delete", "service", "web"]);
     eventually("the Ingress takes over", 30, || {

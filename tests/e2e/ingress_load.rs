@@ -71,7 +71,7 @@ fn under_load(node: &str, what: impl FnOnce(&AtomicUsize)) {
         let ask = || ask(node, &is_over, &answered);
         let clients: Vec<_> = (0..CLIENTS).map(|_| scope.spawn(ask)).collect();
         let over = Over(&is_over);
-        eventually("answers", 20, || (answered.load(Ordering::Relaxed) > 100).then_some(()));
+        eventually("responses", 20, || (answered.load(Ordering::Relaxed) > 100).then_some(()));
         what(&answered);
         drop(over);
         clients.into_iter().flat_map(|client| client.join().expect("a client")).collect()
@@ -127,7 +127,7 @@ fn killed_node(cluster: &Cluster) {
     under_load(&address("node-1"), |answered| {
         cluster.node("kill", "node-3");
         let before = answered.load(Ordering::Relaxed);
-        eventually("requests are answered without the node", 30, || {
+        eventually("requests are served without the node", 30, || {
             (answered.load(Ordering::Relaxed) > before + 1000).then_some(())
         });
         let gone = address("node-3");

@@ -6,7 +6,7 @@ use crate::cluster::Cluster;
 use crate::run::eventually;
 use std::panic::resume_unwind;
 
-pub const TESTS: &[Test] = &[("each_kind_of_workload_lives", all)];
+pub const TESTS: &[Test] = &[("each_workload_kind_completes_its_lifecycle", all)];
 
 fn all(cluster: &Cluster) {
     let lives = [stateful_set, daemon_set, indexed_job, cron_job, autoscaler];

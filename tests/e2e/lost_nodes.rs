@@ -7,8 +7,8 @@ use crate::run::eventually;
 use serde_json::{Value, json};
 
 pub const TESTS: &[Test] = &[
-    ("updates_and_jobs_end_once_a_lost_node_is_back", comes_back),
-    ("updates_and_jobs_end_without_a_node_that_is_given_up", given_up),
+    ("updates_and_jobs_complete_once_a_lost_node_is_back", comes_back),
+    ("updates_and_jobs_complete_once_a_lost_node_is_out_of_service", given_up),
 ];
 
 /// Each workload has so many pods, one a node.
@@ -216,7 +216,7 @@ fn given_up(cluster: &Cluster) {
     workloads.assert_jobs_complete();
     workloads.assert_updated();
     let nodes = cluster.get(&["-n", workloads.ns, "pods"], "{.items[*].spec.nodeName}");
-    assert!(!nodes.contains(&away.node), "{} is given up: {nodes}", away.node);
+    assert!(!nodes.contains(&away.node), "{} is out of service: {nodes}", away.node);
     drop(away);
     workloads.until("daemonset/everywhere", "{.status.numberAvailable}", &PODS.to_string());
 }

@@ -138,7 +138,7 @@ impl Machine {
             "processes",
             self.run(&["pgrep", "-r", "DRSt", "-af", &format!("{own}|/pause")]).stdout,
         );
-        assert_eq!(self.rules_now(), self.rules, "the firewall is another");
+        assert_eq!(self.rules_now(), self.rules, "the firewall rules changed");
         let links = self.run(&["ip", "-brief", "link"]).ok();
         let of_pods = |link: &&str| ["cni0", "veth", "rkube"].iter().any(|n| link.starts_with(n));
         none("devices", links.lines().filter(of_pods).collect());

@@ -10,8 +10,8 @@ pub const TESTS: &[Test] = &[
     ("a_failing_liveness_probe_restarts", liveness),
     ("limits_reach_the_cgroup", limits),
     ("logs_of_this_and_the_previous_container", logs),
-    ("a_command_that_does_not_exist_says_so", no_command),
-    ("pre_stop_runs_and_term_ends_in_good_order", pre_stop),
+    ("missing_command_is_reported", no_command),
+    ("pre_stop_runs_and_sigterm_stops_the_pod_gracefully", pre_stop),
 ];
 
 fn pod(cluster: &Cluster, ns: &str, spec: &str) {
@@ -139,7 +139,7 @@ fn logs(cluster: &Cluster) {
         "containers:
 - {name: c, image: 'registry.rkube.local/web:1', command: [sh, -c, 'echo life of $$; echo two; sleep 1; exit 3']}",
     );
-    eventually("a second life", 60, || {
+    eventually("a restart", 60, || {
         let path = "{.status.containerStatuses[0].restartCount}";
         (cluster.get(&["-n", ns, "pod", "p"], path) == "1").then_some(())
     });
@@ -148,7 +148,7 @@ fn logs(cluster: &Cluster) {
     assert_eq!(cluster.rkubectl(&["-n", ns, "logs", "p", "--previous", "--tail=1"]).ok(), "two\n");
     let code = "{.status.containerStatuses[0].lastState.terminated.exitCode}";
     assert_eq!(cluster.get(&["-n", ns, "pod", "p"], code), "3");
-    eventually("the back-off is told", 60, || {
+    eventually("the back-off is reported", 60, || {
         let path = "{.status.containerStatuses[0].state.waiting.reason}";
         (cluster.get(&["-n", ns, "pod", "p"], path) == "CrashLoopBackOff").then_some(())
     });
@@ -162,7 +162,7 @@ fn no_command(cluster: &Cluster) {
         ns,
         "containers: [{name: c, image: 'registry.rkube.local/web:1', command: [/no/such]}]",
     );
-    eventually("the failure is told", 60, || {
+    eventually("the failure is reported", 60, || {
         let described = cluster.rkubectl(&["-n", ns, "describe", "pod", "p"]).ok();
         described.contains("no such file or directory").then_some(())
     });

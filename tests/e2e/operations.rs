@@ -6,10 +6,10 @@ use crate::machine::Machine;
 use crate::run::eventually;
 
 pub const TESTS: &[Test] = &[
-    ("years_pass_and_nothing_is_restarted", years),
+    ("certificates_renew_over_years_without_restarts", years),
     ("keys_are_rotated_and_nothing_is_restarted", rotated),
-    ("keys_in_other_hands_are_worthless_at_once", all_rotated),
-    ("a_node_moves_and_is_shut_out", moved_and_shut_out),
+    ("rotate_all_revokes_stolen_keys_immediately", all_rotated),
+    ("node_changes_address_and_is_revoked", moved_and_shut_out),
     ("installed_without_systemd_and_without_a_registry", installed),
     ("upgraded_one_at_a_time (make test-upgrade)", upgraded),
 ];
@@ -102,7 +102,7 @@ fn rotated(_: &Cluster) {
 
     shell("pkill -STOP -f '^rkube agent'; rkube rotate ca && rkube rotate token-key");
     let early = machine.shell("rkube rotate ca --finish --timeout=0s").fails();
-    assert!(early.contains("no certificate of the new CA: n;"), "{early}");
+    assert!(early.contains("no certificate from the new CA: n;"), "{early}");
     shell(&format!("pkill -CONT -f '^rkube agent'; {reach_node}"));
     until(&machine, "rkube rotate status | grep '^ca .*ready'");
     shell(&format!("{} && test ! -e ended", of_old_keys.join(" && ")));
@@ -174,7 +174,7 @@ fn all_rotated(_: &Cluster) {
 
     // It would take an hour if it waited for the silent node.
     let said = shell("timeout 120 rkube rotate all --timeout=1h 2>&1");
-    assert!(said.contains("still believe the old CA: away."), "{said}");
+    assert!(said.contains("still trust the old CA: away."), "{said}");
     machine.shell(&by_token("$(cat stolen/token)")).fails();
     until(&machine, "test -e api.ended -a -e node.ended");
     until(&machine, &format!("! {curl} https://10.9.0.1:10250/healthz"));
@@ -219,7 +219,7 @@ fn moved_and_shut_out(_: &Cluster) {
     let again = machine
         .shell(&format!("{AGENT} --data-dir=other --node-name=before --token=$(cat token)"))
         .fails();
-    assert!(again.contains("is shut out"), "{again}");
+    assert!(again.contains("is revoked"), "{again}");
     machine.shell("rkubectl -n kube-system delete configmap revoked-nodes").ok();
     until(&machine, &format!("{as_node} | grep ServiceList"));
     machine.cleanup();
@@ -263,7 +263,7 @@ fn installed(_: &Cluster) {
         PATH=$PWD:$PATH rkube image push engine:1"#,
     );
     let refused = machine.shell("head -c 9000000 /dev/urandom | rkube image load -").fails();
-    assert!(refused.starts_with("m: the server answered 400"), "{refused}");
+    assert!(refused.starts_with("m: the server responded with 400"), "{refused}");
     for name in ["folder", "file", "piped", "engine"] {
         until(&machine, &format!("rkube image list | grep '^docker.io/library/{name}:1 .* m$'"));
     }
@@ -271,7 +271,12 @@ fn installed(_: &Cluster) {
         "rkubectl run web --image=file:1 --image-pull-policy=Never; rkubectl wait --for=condition=Ready pod/web",
     );
 
-    assert!(machine.shell("rkube install agent").fails().contains("`rkube server` is installed"));
+    assert!(
+        machine
+            .shell("rkube install agent")
+            .fails()
+            .contains("`rkube server` is already installed")
+    );
     shell("rkube stop --all; test -d data/server");
     machine.assert_nothing_left();
     shell("rkube uninstall --delete-data; test ! -e data");
@@ -279,7 +284,7 @@ fn installed(_: &Cluster) {
 }
 
 fn upgraded(_: &Cluster) {
-    let earlier = std::env::var("RKUBE_EARLIER").expect("the program of an earlier version");
+    let earlier = std::env::var("RKUBE_EARLIER").expect("the binary of an earlier version");
     let machine = Machine::start();
     let member = |n: u16, more: &str| {
         format!("{SERVER} --secure-port={} --peer-port={} {more}", 6443 + n, 2380 + n)

@@ -7,12 +7,12 @@ use rkube_cri::Runtime;
 use std::os::unix::fs::PermissionsExt;
 
 pub const TESTS: &[Test] = &[
-    ("a_restart_gets_the_files_as_they_are", changed_sub_paths),
-    ("a_container_ends_by_its_own_signal", stop_signal),
-    ("the_kernel_is_told_the_whole_name", full_hostname),
-    ("a_class_names_the_runtime", runtime_class),
-    ("a_pod_cannot_take_all_processes_of_its_machine", pids),
-    ("what_cannot_be_carried_out_is_named", refusals),
+    ("restarted_container_sees_updated_sub_path_files", changed_sub_paths),
+    ("container_is_stopped_with_its_stop_signal", stop_signal),
+    ("set_hostname_as_fqdn_sets_the_kernel_hostname", full_hostname),
+    ("runtime_class_selects_the_handler", runtime_class),
+    ("pod_has_a_pid_limit", pids),
+    ("unsupported_fields_are_reported_by_name", refusals),
 ];
 
 /// Applies a pod with one container `c` that has these further fields.
@@ -167,6 +167,6 @@ fn refusals(cluster: &Cluster) {
     let ns = namespace.name.as_str();
     pod(cluster, ns, "users", "", "hostUsers: false");
     pod(cluster, ns, "signal", "lifecycle: {stopSignal: SIGNONE}", "os: {name: linux}");
-    told(cluster, ns, "users", "spec.hostUsers can't be carried out: ");
-    told(cluster, ns, "signal", "spec.containers{c}.lifecycle.stopSignal can't be carried out: ");
+    told(cluster, ns, "users", "spec.hostUsers cannot be applied: ");
+    told(cluster, ns, "signal", "spec.containers{c}.lifecycle.stopSignal cannot be applied: ");
 }

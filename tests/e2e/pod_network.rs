@@ -5,8 +5,8 @@ use crate::cluster::Cluster;
 use crate::run::{eventually, run};
 
 pub const TESTS: &[Test] = &[
-    ("pods_are_seen_under_their_own_addresses", own_addresses),
-    ("pods_on_the_bridge_of_earlier_versions_meet_new_ones", earlier_bridge),
+    ("source_addresses_are_preserved_and_cannot_be_spoofed", own_addresses),
+    ("pods_on_the_bridge_of_earlier_versions_reach_new_pods", earlier_bridge),
 ];
 
 /// A pod of the demo's web server on this node.
@@ -60,7 +60,10 @@ spec: {{selector: {{app: server}}, ports: [{{port: 80, targetPort: 8080}}]}}
     });
     let seen = cluster.rkubectl(&["-n", ns, "logs", "server"]);
     assert!((seen.stdout + &seen.stderr).contains(&client), "{client} is not among the clients");
-    assert!(exec(cluster, ns, "server", ask).contains("Hello from server"), "a pod asks itself");
+    assert!(
+        exec(cluster, ns, "server", ask).contains("Hello from server"),
+        "hairpin traffic works"
+    );
 
     // The server counts what reaches it from an address that the client has, and from another.
     let forged = server.rsplit_once('.').unwrap().0.to_owned() + ".250";

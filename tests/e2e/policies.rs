@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 pub const TESTS: &[Test] = &[
-    ("the_whole_truth_table", truth_table),
-    ("a_table_that_somebody_flushes_is_put_back", flushed),
+    ("connectivity_matches_the_policies", truth_table),
+    ("deleted_nftables_table_is_restored", flushed),
     ("manifests_for_kube_dns_and_services_work", dns_and_services),
     ("a_denied_connection_is_cut_and_a_restart_opens_nothing", cut_and_kept),
 ];
@@ -253,7 +253,7 @@ spec:
         "{podSelector: {}, ingress: [{ports: [{port: 81}]}], egress: [{ports: [{port: 81}]}]}",
     );
     let other = format!("tcp/{}:81", server.1);
-    eventually("a later policy holds", 30, || {
+    eventually("a later policy is enforced", 30, || {
         let said = client.0.start("ask", std::slice::from_ref(&other)).output();
         (!said.is_empty()).then_some(())
     });
@@ -294,13 +294,13 @@ spec: {{selector: {{pod: c}}, ports: [{{port: 80, targetPort: 8080}}]}}
     eventually("the Service leads to its pod", 20, || works("a").then_some(()));
 
     scene.policy(0, "deny", "{podSelector: {}, policyTypes: [Ingress, Egress]}");
-    eventually("nobody gets through", 10, || (!works("a") && !works("b")).then_some(()));
+    eventually("all traffic is blocked", 10, || (!works("a") && !works("b")).then_some(()));
     // The server lets a and b in, and b may send to it; neither finds its name yet.
     scene.policy(0, "server", "{podSelector: {matchLabels: {pod: c}}, ingress: [{from: [{podSelector: {}}], ports: [{port: 8080}]}]}");
     scene.policy(0, "client", "{podSelector: {matchLabels: {pod: b}}, policyTypes: [Egress], egress: [{to: [{podSelector: {matchLabels: {pod: c}}}]}]}");
     scene.policy(0, "dns", "{podSelector: {}, policyTypes: [Egress], egress: [{to: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: kube-system}}, podSelector: {matchLabels: {k8s-app: kube-dns}}}], ports: [{protocol: UDP, port: 53}, {port: 53}]}]}");
     eventually("b may", 10, || works("b").then_some(()));
-    assert!(!works("a"), "a may only ask for names");
+    assert!(!works("a"), "a may only query DNS");
     scene.delete(0, "dns");
     eventually("b finds no name", 10, || (!works("b")).then_some(()));
     // The node itself is none of their business: kubelets have to reach their pods.

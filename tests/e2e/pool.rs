@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 pub const TESTS: &[Test] = &[
-    ("services_get_addresses_of_their_own", own_addresses),
-    ("ingresses_have_an_address_of_their_own", of_ingresses),
+    ("services_get_virtual_ips", own_addresses),
+    ("ingresses_get_a_virtual_ip", of_ingresses),
     ("services_for_tcp_and_udp_share_an_address", shared),
     ("an_address_moves_when_its_node_dies", moves),
 ];
@@ -82,9 +82,7 @@ fn own_addresses(cluster: &Cluster) {
     // Without a pool all is as before, and the address is nobody's.
     drop(pool);
     addresses(cluster, ns, "web", 3);
-    eventually("nobody answers at the address", 20, || {
-        page("10.99.0.200:80").is_empty().then_some(())
-    });
+    eventually("the address is released", 20, || page("10.99.0.200:80").is_empty().then_some(()));
 }
 
 fn shared(cluster: &Cluster) {
@@ -193,8 +191,8 @@ fn moves(cluster: &Cluster) {
         assert_ne!(next, own);
         longest.join().expect("a client")
     });
-    eprintln!("no answer for {silence:?} after {first} was killed");
-    assert!(silence < Duration::from_secs(8), "it took the cluster's word to move it");
+    eprintln!("no response for {silence:?} after {first} was killed");
+    assert!(silence < Duration::from_secs(8), "failover waited for the control plane");
     cluster.node("start", &first);
     cluster.rkubectl(&["label", "node", &own, &format!("{EXCLUDED}-")]).ok();
     let ready = format!("node/{first}");

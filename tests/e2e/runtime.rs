@@ -6,10 +6,10 @@ use crate::run::{eventually, run};
 use rkube_cri::Runtime;
 
 pub const TESTS: &[Test] = &[
-    ("a_runtime_away_for_a_moment_disturbs_no_service", blinks),
-    ("a_pod_that_was_marked_unready_is_put_right", marked),
-    ("an_end_during_the_agents_start_is_not_missed", end_during_start),
-    ("a_pod_ends_though_its_networks_result_was_torn", torn_result),
+    ("brief_runtime_outage_does_not_affect_readiness", blinks),
+    ("a_pod_that_was_marked_unready_becomes_ready_again", marked),
+    ("container_exit_during_agent_startup_is_detected", end_during_start),
+    ("pod_is_deleted_despite_a_truncated_cni_result", torn_result),
 ];
 
 const READY: &str = "{.status.conditions[?(@.type=='Ready')].status}";
@@ -84,7 +84,9 @@ fn end_during_start(cluster: &Cluster) {
     cluster.node("start", "node-2");
     eventually("the agent misses the API", 20, || {
         let log = log();
-        String::from_utf8_lossy(log.get(so_far..)?).contains("list pods").then_some(())
+        String::from_utf8_lossy(log.get(so_far..)?)
+            .contains("failed to list or watch pods")
+            .then_some(())
     });
     run("pkill", &["-KILL", "-f", "^sleep 86399"]).ok();
     cluster.node("start", "control-plane");

@@ -7,7 +7,7 @@ use crate::run::{Ran, eventually, run};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-pub const TESTS: &[Test] = &[("pods_of_nodes_on_different_networks_meet", meet)];
+pub const TESTS: &[Test] = &[("pods_on_nodes_in_different_subnets_reach_each_other", meet)];
 
 /// The machines; all ends with it.
 struct Machines {
@@ -93,13 +93,13 @@ fn meet(_: &Cluster) {
         let ran = machines.rkubectl(&["get", "nodes", "-o", path]);
         (ran.stdout.trim() == "True True True").then_some(())
     });
-    let told = eventually("a node says which port is closed", 60, || {
+    let told = eventually("a node reports which port is closed", 60, || {
         let told = machines.rkubectl(&["why", "node/n2"]).ok();
         told.contains("PodNetworkBlocked").then_some(told)
     });
     assert!(told.contains("ufw allow 8472/udp") && told.contains("10.2.0.12"), "{told}");
     std::fs::write(machines.path("open"), "").unwrap();
-    eventually("a node takes that back", 60, || {
+    eventually("the node clears the condition", 60, || {
         machines.rkubectl(&["why", "node/n2"]).ok().contains("node/n2: ready").then_some(())
     });
 

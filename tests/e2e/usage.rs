@@ -6,8 +6,8 @@ use crate::kubectls::kubectls;
 use crate::run::{Ran, eventually, run};
 
 pub const TESTS: &[Test] = &[
-    ("top_tells_who_burns_cpu", top),
-    ("agents_tell_monitors_what_is_used", monitors),
+    ("top_reports_cpu_usage", top),
+    ("agents_serve_usage_metrics", monitors),
     ("agents_serve_the_series_of_the_standard_dashboards", dashboards),
 ];
 

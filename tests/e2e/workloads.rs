@@ -5,12 +5,12 @@ use crate::cluster::Cluster;
 use crate::run::{eventually, run};
 
 pub const TESTS: &[Test] = &[
-    ("a_deployment_runs_answers_scales_and_rolls", deployment),
+    ("a_deployment_runs_serves_scales_and_rolls", deployment),
     ("a_deleted_pod_is_replaced", replaced),
     ("pods_reach_each_other_across_nodes", across_nodes),
-    ("port_forward_answers", port_forward),
-    ("an_image_that_does_not_exist_says_so", no_image),
-    ("a_pod_that_fits_nowhere_says_why", fits_nowhere),
+    ("port_forward_reaches_the_pod", port_forward),
+    ("missing_image_is_reported", no_image),
+    ("unschedulable_pod_reports_the_reason", fits_nowhere),
     ("a_profile_packs_the_pods_that_name_it", packed),
     ("deleting_a_namespace_empties_it", namespace_deleted),
     ("a_watch_shows_what_happens", watch),
@@ -125,7 +125,7 @@ fn port_forward(cluster: &Cluster) {
         .stderr(told.reopen().expect("a file"))
         .spawn()
         .expect("rkubectl");
-    let page = eventually("an answer through the tunnel", 20, || {
+    let page = eventually("a response through the tunnel", 20, || {
         let ran = run("curl", &["-s", "--max-time", "2", "http://127.0.0.1:18080/"]);
         (ran.code == 0).then_some(ran.stdout)
     });
@@ -138,7 +138,7 @@ fn port_forward(cluster: &Cluster) {
     let _ = child.kill();
     let _ = child.wait();
     assert!(page.contains("from web"), "{page}");
-    assert!([52, 56].contains(&closed.code), "an answer that ends at once: {closed:?}");
+    assert!([52, 56].contains(&closed.code), "the connection closes immediately: {closed:?}");
     assert!(told.contains("refused"), "{told}");
 }
 
@@ -146,13 +146,13 @@ fn no_image(cluster: &Cluster) {
     let namespace = cluster.namespace("noimage");
     let ns = namespace.name.as_str();
     cluster.rkubectl(&["-n", ns, "run", "x", "--image=registry.rkube.local/missing:1"]).ok();
-    eventually("the image's failure is told", 60, || {
+    eventually("the image's failure is reported", 60, || {
         let reason = cluster
             .get(&["-n", ns, "pod", "x"], "{.status.containerStatuses[0].state.waiting.reason}");
         ["ErrImagePull", "ImagePullBackOff"].contains(&reason.as_str()).then_some(())
     });
     let described = cluster.rkubectl(&["-n", ns, "describe", "pod", "x"]).ok();
-    assert!(described.contains("not found"), "the registry's answer: {described}");
+    assert!(described.contains("not found"), "the registry's error: {described}");
 }
 
 fn fits_nowhere(cluster: &Cluster) {

@@ -35,18 +35,18 @@ fn a_client_survives_its_member() {
     };
     let mut moves = 0;
     for member in 0..3 {
-        eventually("the API answers at its address", PATIENCE, ask);
-        let before = cluster.log(member).matches("is this machine's from now on").count();
+        eventually("the API responds at its virtual IP", PATIENCE, ask);
+        let before = cluster.log(member).matches("this machine now announces").count();
         moves += usize::from(before > 0);
         cluster.kill(member);
         let killed = Instant::now();
-        eventually("the API answers without the member", PATIENCE, ask);
+        eventually("the API responds without the member", PATIENCE, ask);
         let silence = killed.elapsed();
-        eprintln!("answered {silence:?} after m{} was killed", member + 1);
+        eprintln!("responded {silence:?} after m{} was killed", member + 1);
         assert!(silence < Duration::from_secs(10));
         cluster.spawn(member, &flag);
         cluster.await_ready(member);
         cluster.await_voters(3);
     }
-    assert!(moves > 0, "nobody had the address");
+    assert!(moves > 0, "no member held the virtual IP");
 }

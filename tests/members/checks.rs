@@ -67,7 +67,7 @@ pub fn judge(records: &Records, start: &Objects, end: &[Objects]) -> Vec<String>
     let added: BTreeSet<&str> =
         events.iter().filter(|e| e.kind == Kind::Added).map(|e| &*e.name).collect();
     let refused = records.refused.iter().filter(|name| added.contains(&***name));
-    wrong.extend(refused.map(|name| format!("{name} was refused and stands nevertheless")));
+    wrong.extend(refused.map(|name| format!("{name} was rejected but exists")));
     let known: BTreeSet<&str> = records
         .acknowledged
         .iter()
@@ -170,7 +170,7 @@ pub fn find_what_they_should() {
     finds("follows", &|r, _| both(r, &|e| e.push(event(Kind::Added, "w1-1", 20, 1))));
     finds("follows", &|r, _| both(r, &|e| e[1].value = 2));
     finds("something else", &|_, m| m.retain(|name, _| name != "w1-1"));
-    finds("was refused", &|r, _| r.refused.push("w1-1".into()));
+    finds("was rejected", &|r, _| r.refused.push("w1-1".into()));
     finds("never written", &|r, _| r.unknown.clear());
     finds("no watcher saw it", &|r, _| r.acknowledged[0].revision = 13);
     finds("out loud", &|r, _| r.broken.push("out loud".into()));

@@ -28,7 +28,7 @@ pub struct Cluster {
 impl Cluster {
     /// Machines, and nothing on them.
     pub fn machines(count: usize) -> Self {
-        let dir = tempfile::Builder::new().prefix("rkube-members-").tempdir().expect("a folder");
+        let dir = tempfile::Builder::new().prefix("rkube-members-").tempdir().expect("a directory");
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime = runtime.worker_threads(2).enable_all().build();
         Cluster {

@@ -11,8 +11,8 @@ use serde_json::json;
 use std::process::{Child, Command, Stdio};
 
 pub const TESTS: &[Test] = &[
-    ("nothing is made twice when the leader dies", nothing_is_made_twice),
-    ("a node goes on when its server dies", a_node_goes_on),
+    ("nothing is created twice when the leader dies", nothing_is_made_twice),
+    ("a node fails over when its server dies", a_node_goes_on),
 ];
 
 const REPLICAS: usize = 60;
@@ -52,7 +52,7 @@ fn nothing_is_made_twice() {
     cluster.block_on(make).expect("a deployment");
     let made = eventually("the first pods", 10, || count(&cluster, &pods).filter(|n| *n > 0));
     cluster.kill(leader);
-    eprintln!("the leader died when {made} of {REPLICAS} pods were made");
+    eprintln!("the leader died when {made} of {REPLICAS} pods were created");
 
     eventually("all pods", 20, || count(&cluster, &pods).filter(|n| *n >= REPLICAS));
     let status = || {
@@ -67,7 +67,9 @@ fn nothing_is_made_twice() {
     assert_eq!(count(&cluster, &pods), Some(REPLICAS));
     assert_eq!(count(&cluster, &sets), Some(1));
     let scopes: Vec<usize> = (0..3)
-        .map(|member| cluster.log(member).matches("leading scope=\"control-plane\"").count())
+        .map(|member| {
+            cluster.log(member).matches("acquired leadership scope=\"control-plane\"").count()
+        })
         .collect();
     assert!(scopes.iter().sum::<usize>() >= 2, "the leader scope did not move: {scopes:?}");
 }

@@ -9,8 +9,8 @@ use serde_json::Value;
 use std::time::{Duration, Instant};
 
 pub const TESTS: &[Test] = &[
-    ("the checks find what they should", crate::checks::find_what_they_should),
-    ("nothing is lost and writes go on", nothing_is_lost_and_writes_go_on),
+    ("the checks detect violations", crate::checks::find_what_they_should),
+    ("nothing is lost and writes continue", nothing_is_lost_and_writes_go_on),
     ("a clean stop of the leader hands over", a_clean_stop_hands_over),
 ];
 
@@ -101,8 +101,8 @@ fn nothing_is_lost_and_writes_go_on() {
     let records = load.finish(&cluster);
     let told = cluster.await_voters(3);
     eprintln!(
-        "{} writes acknowledged, {} of unknown outcome, {} refused; m{} leads; the machine was late \
-         by {late:.0?} at worst",
+        "{} writes acknowledged, {} of unknown outcome, {} rejected; m{} leads; the machine was late by \
+         {late:.0?} at worst",
         acknowledged.len(),
         records.unknown.len(),
         records.refused.len(),

@@ -13,8 +13,10 @@ use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-pub const TESTS: &[Test] =
-    &[("an administrator does not notice", an_administrator_does_not_notice)];
+pub const TESTS: &[Test] = &[(
+    "idle unauthenticated connections do not slow down an admin",
+    an_administrator_does_not_notice,
+)];
 
 /// What the server may open.
 const DESCRIPTORS: usize = 400;
@@ -34,13 +36,15 @@ fn an_administrator_does_not_notice() {
     cluster.await_ready(0);
     let calm = slowest(&cluster);
     let strangers = cluster.block_on(flood(&cluster));
-    assert!(strangers >= STRANGERS, "only {strangers} have come through the door");
+    assert!(strangers >= STRANGERS, "only {strangers} connections were accepted");
 
     let flooded = eventually("requests take less than twice their time", 60, || {
         let flooded = slowest(&cluster);
         (flooded < 2 * calm).then_some(flooded)
     });
-    eprintln!("99 of 100 requests within {calm:.1?}, among {strangers} strangers {flooded:.1?}");
+    eprintln!(
+        "99 of 100 requests within {calm:.1?}, among {strangers} idle connections {flooded:.1?}"
+    );
     let file = cluster.path("large");
     std::fs::write(&file, "x".repeat(900_000)).unwrap();
     for n in 0..WRITES {

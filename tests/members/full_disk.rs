@@ -12,7 +12,8 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-pub const TESTS: &[Test] = &[("one of three has no room", one_of_three_has_no_room)];
+pub const TESTS: &[Test] =
+    &[("clients fail over from a member with a full disk", one_of_three_has_no_room)];
 
 const STARVED: usize = 2;
 /// Longer than a client needs to find another member.
@@ -90,7 +91,7 @@ fn one_of_three_has_no_room() {
     });
 
     let said = cluster.rkubectl(STARVED, &["get", "--raw", "/readyz?verbose"]).fails();
-    assert!(said.contains("[-]disk failed: no room for the log"), "{said}");
+    assert!(said.contains("[-]disk failed: no disk space for the write-ahead log"), "{said}");
     assert!(said.contains("[+]leader ok"), "{said}");
     cluster.rkubectl(STARVED, &["get", "--raw", "/livez"]).ok();
     for member in [STARVED, 0] {

@@ -11,10 +11,10 @@ use std::time::Duration;
 
 pub const TESTS: &[Test] = &[
     ("members join and any of them serves", members_join_and_any_serves),
-    ("who must not join is refused", who_must_not_join_is_refused),
+    ("invalid joins are rejected", who_must_not_join_is_refused),
     ("members are removed and replaced", members_are_removed_and_replaced),
-    ("a member comes back elsewhere", a_member_comes_back_elsewhere),
-    ("writes go on while their member is removed", writes_go_on_while_their_member_is_removed),
+    ("a member restarts on another peer port", a_member_comes_back_elsewhere),
+    ("writes continue while their member is removed", writes_go_on_while_their_member_is_removed),
 ];
 
 /// Upstream's newest kubectl, and ours.
@@ -36,7 +36,10 @@ fn members_join_and_any_serves() {
     std::fs::write(&file, made.to_string()).unwrap();
     cluster.rkubectl(0, &["apply", "-f", &file]).ok();
     cluster.join_all(1..3);
-    assert!(cluster.log(1).contains("the cluster has two voting members"), "no honest warning");
+    assert!(
+        cluster.log(1).contains("the cluster has two voting members"),
+        "no warning about two voters"
+    );
     for member in 0..3 {
         roles_are_shown(&cluster, member);
         cluster.rkubectl(member, &["get", "configmap", "before"]).ok();
@@ -52,7 +55,7 @@ fn a_member_comes_back_elsewhere() {
     cluster.await_ready(2);
     cluster.await_voters(3);
     let told = || cluster.rkube(0, &["member", "list"]).ok().contains(":2399").then_some(());
-    eventually("everybody knows where it is", 20, told);
+    eventually("the new address is listed", 20, told);
 }
 
 /// Everywhere one leader and two voters are shown, none of them behind.
@@ -111,19 +114,22 @@ fn who_must_not_join_is_refused() {
     std::fs::rename(&dir, &aside).unwrap();
 
     let said = refused(2, &["--join", &url, "--token", &token]);
-    assert!(said.contains("member m3 exists; if its disk is lost remove it first"), "{said}");
+    assert!(
+        said.contains("member m3 already exists; if its disk is lost, remove it first"),
+        "{said}"
+    );
     assert!(said.contains("rkube member remove m3"), "{said}");
     let (_, hash) = token.split_once(':').unwrap();
     let wrong = format!("abcdef.{}:{hash}", "0".repeat(32));
     let said = refused(2, &["--node-name", "m4", "--join", &url, "--token", &wrong]);
-    assert!(said.contains("the token is unknown or at its end"), "{said}");
+    assert!(said.contains("the join token is invalid or has expired"), "{said}");
     let for_nodes = cluster.token(0, &["--role", "node"]);
     let said = refused(2, &["--node-name", "m4", "--join", &url, "--token", &for_nodes]);
     assert!(said.contains("this token is for nodes only"), "{said}");
     let nobody = format!("https://{}:1", cluster.net.address(0));
     let said = refused(2, &["--node-name", "m4", "--join", &nobody, "--token", &token]);
     assert!(said.contains(&nobody) && said.contains("Connection refused"), "{said}");
-    assert!(!dir.exists(), "a refused member leaves nothing behind");
+    assert!(!dir.exists(), "a rejected member leaves nothing behind");
 
     // The disk is back: it goes on as who it was, though it is told to join.
     std::fs::rename(&aside, &dir).unwrap();
@@ -204,12 +210,12 @@ fn goes_for_good(cluster: &Cluster, member: usize, asked: usize) {
     let status = cluster.await_end(member);
     let said = cluster.log(member);
     assert!(!status.success(), "{status}");
-    let why = "was removed from its cluster and can't come back";
+    let why = "was removed from its cluster and cannot rejoin";
     assert!(last_line(&said).contains(why), "{said}");
     let again = cluster.server_ends(member, &[]).fails();
     assert!(last_line(&again).contains(why), "{again}");
     let client = cluster.client(asked, &[asked]);
-    eventually("the others go on", 10, || {
+    eventually("the others keep serving", 10, || {
         let path = "/api/v1/namespaces/default/configmaps";
         cluster.get(&client, path, Duration::from_secs(5)).filter(|a| a.code == 200)
     });

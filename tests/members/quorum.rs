@@ -5,7 +5,8 @@ use crate::cluster::Cluster;
 use crate::run::eventually;
 use std::time::{Duration, Instant};
 
-pub const TESTS: &[Test] = &[("one of three is left", one_of_three_is_left)];
+pub const TESTS: &[Test] =
+    &[("only stale reads are served without a quorum", one_of_three_is_left)];
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// Within which a request is refused.
@@ -28,8 +29,8 @@ fn one_of_three_is_left() {
         let answer = cluster.get(&client, &path, REFUSED_WITHIN).expect("an answer in time");
         let message = answer.body["message"].as_str().unwrap_or_default();
         assert_eq!(answer.code, 503, "{path}: {answer:?}");
-        assert!(names_them(message), "{path}: who is missing is not said: {message}");
-        eprintln!("{path}: refused after {:.1?}: {message}", began.elapsed());
+        assert!(names_them(message), "{path}: the missing members are not named: {message}");
+        eprintln!("{path}: rejected after {:.1?}: {message}", began.elapsed());
     }
     let began = Instant::now();
     let said = cluster.rkubectl(left, &["create", "configmap", "refused"]).fails();
@@ -44,7 +45,7 @@ fn one_of_three_is_left() {
         assert!(answer.body.to_string().contains("\"kept\""), "{answer:?}");
     }
     let listed = cluster.rkube(left, &["member", "list"]);
-    assert!(listed.stderr.contains("No quorum: 1 of 3 voting members answer"), "{listed:?}");
+    assert!(listed.stderr.contains("No quorum: 1 of 3 voting members are reachable"), "{listed:?}");
     assert!(names_them(&listed.stderr), "{listed:?}");
     let unreachable = listed.ok().matches("Unreachable").count();
     assert_eq!(unreachable, 2);
@@ -56,7 +57,7 @@ fn one_of_three_is_left() {
         let ran = cluster.rkubectl(left, &["create", "configmap", "after"]);
         (ran.code == 0).then_some(())
     };
-    eventually("writes go on once there is a quorum", 10, create);
+    eventually("writes resume once there is a quorum", 10, create);
     cluster.rkubectl(left, &["get", "configmap", "kept"]).ok();
     let said = cluster.rkubectl(left, &["get", "configmap", "refused"]).fails();
     assert!(said.contains("not found"), "{said}");

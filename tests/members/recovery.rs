@@ -7,8 +7,8 @@ use crate::run::run;
 use std::time::Duration;
 
 pub const TESTS: &[Test] = &[
-    ("a snapshot is a new cluster", a_snapshot_is_a_new_cluster),
-    ("one of three is made a cluster of its own", one_of_three_is_recovered),
+    ("a snapshot is restored as a new cluster", a_snapshot_is_a_new_cluster),
+    ("one of three is recovered as a new cluster", one_of_three_is_recovered),
 ];
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -50,7 +50,7 @@ fn a_snapshot_is_a_new_cluster() {
     let said = cluster.rkube(0, &["snapshot", "restore", &file]).ok();
     assert!(said.contains("restored"), "{said}");
     let again = cluster.rkube(0, &["snapshot", "restore", &file]).fails();
-    assert!(again.contains("holds a member already"), "{again}");
+    assert!(again.contains("already contains a member"), "{again}");
 
     cluster.found(0);
     cluster.rkubectl(0, &["get", "configmap", "saved"]).ok();
@@ -99,7 +99,7 @@ fn one_of_three_is_recovered() {
     for member in [0, 2] {
         assert!(!cluster.await_end(member).success());
         let log = cluster.log(member);
-        assert!(log.contains("was removed from its cluster and can't come back"), "{log}");
+        assert!(log.contains("was removed from its cluster and cannot rejoin"), "{log}");
     }
     cluster.rkubectl(1, &["get", "configmap", "new"]).ok();
     let list = cluster.rkube(1, &["member", "list"]).ok();

@@ -6,8 +6,8 @@ use crate::run::{eventually, run};
 use std::time::Duration;
 
 pub const TESTS: &[Test] = &[
-    ("a lost member's keys become worthless", lost_member),
-    ("a stolen member is revoked, in the midst of a rotation too", stolen_member),
+    ("a lost member's keys are revoked by rotation", lost_member),
+    ("a stolen member is revoked, also during a rotation", stolen_member),
 ];
 
 /// What a member says to the administrator of `owner`.
@@ -54,7 +54,7 @@ fn lost_member() {
     rotate(3, &["ca", "--finish"]).ok();
     assert_eq!(rotate(0, &["status"]).ok(), "ca         one key\ntoken-key  one key\n");
     assert_eq!([0, 1, 3].map(|member| answers(2, member)), [401; 3]);
-    eventually("the old CA makes no member", PATIENCE, || {
+    eventually("peer certificates of the old CA are rejected", PATIENCE, || {
         (!is_peer(2) && is_peer(1)).then_some(())
     });
     for name in ["pki/ca.key", "pki/sa.key"] {
@@ -98,7 +98,7 @@ fn stolen_member() {
     cluster.rkube(1, &["rotate", "token-key"]).ok();
     let stolen = keys(0);
     let said = cluster.rkube(1, &["member", "revoke", "m1"]).ok();
-    assert!(said.contains("m1 (") && said.contains("no longer hold"), "{said}");
+    assert!(said.contains("m1 (") && said.contains("keys are revoked"), "{said}");
     assert_eq!(keys(1), keys(2));
     assert!(keys(1).iter().all(|key| !stolen.contains(key)));
     assert_ne!(front_proxy(), first_proxy);

@@ -5,7 +5,7 @@ use crate::cluster::{Cluster, PATIENCE};
 use crate::run::eventually;
 use std::time::{Duration, Instant};
 
-pub const TESTS: &[Test] = &[("one member's election timeout is kept by all", kept_by_all)];
+pub const TESTS: &[Test] = &[("one member's election timeout applies to all", kept_by_all)];
 
 fn kept_by_all() {
     let cluster = Cluster::machines(3);

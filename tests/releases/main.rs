@@ -18,7 +18,7 @@ const RELEASES: &[(&str, &[Test])] = &[
     // The last one without `revision-times.json`.
     ("a5b6d45", &[GOES_ON, IS_RESTORED]),
 ];
-const GOES_ON: Test = ("its_cluster_goes_on", goes_on);
+const GOES_ON: Test = ("its_cluster_resumes", goes_on);
 const IS_RESTORED: Test = ("its_snapshot_is_restored", is_restored);
 
 fn main() -> ExitCode {
@@ -50,7 +50,7 @@ struct Stored(tempfile::TempDir);
 impl Stored {
     fn of(release: &str) -> Self {
         run("ip", &["link", "set", "lo", "up"]).ok();
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let archive = format!("{}/tests/releases/{release}.tar.gz", env!("CARGO_MANIFEST_DIR"));
         run("tar", &["-xzf", &archive, "-C", &dir.path().display().to_string()]).ok();
         Stored(dir)

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::time::Duration;
 
-pub const TESTS: &[(&str, fn())] = &[("in_a_folder", in_a_folder)];
+pub const TESTS: &[(&str, fn())] = &[("in_a_directory", in_a_folder)];
 
 const CREDENTIALS: [(&str, &str); 2] =
     [("AWS_ACCESS_KEY_ID", "key-id"), ("AWS_SECRET_ACCESS_KEY", "secret-key")];
@@ -84,8 +84,8 @@ fn lose_and_restore(dir: &Path, place: &str) {
         run(format!("create {place} --passphrase-file=pass --data-dir={}", lost.data().display()));
     let made = || lost.log().matches("backed up to").count();
     let so_far = made();
-    until("four more are made", || made() >= so_far + 4);
-    until("two of them stay", || run(format!("list {place}")).lines().count() == 3);
+    until("four more are created", || made() >= so_far + 4);
+    until("two of them are retained", || run(format!("list {place}")).lines().count() == 3);
     let metrics = printed(lost.rkubectl(&["get", "--raw", "/metrics"]));
     let newest =
         metrics.lines().find_map(|line| line.strip_prefix("rkube_backup_timestamp_seconds "));

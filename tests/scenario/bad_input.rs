@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 pub const TESTS: &[(&str, fn())] = &[
     ("bodies", bodies),
     ("yaml_bombs", yaml_bombs),
-    ("numbers_and_masses", numbers_and_masses),
-    ("strangers", strangers),
+    ("extreme_numbers_and_sizes", numbers_and_masses),
+    ("invalid_credentials", strangers),
     ("a_port_in_use", a_port_in_use),
     ("a_data_directory_in_use", a_data_directory_in_use),
     ("a_full_disk", a_full_disk),
@@ -242,11 +242,11 @@ fn strangers() {
     assert_eq!(code(&output), "200", "valid for an hour: {}", text(&output.stderr));
     let (cert, key) = certificate(&server, dir.path(), -3600);
     let output = curl(&server, &["--cert", &cert, "--key", &key], CONFIG_MAPS);
-    assert_eq!(code(&output), "401", "ended an hour ago: {}", text(&output.stdout));
+    assert_eq!(code(&output), "401", "expired an hour ago: {}", text(&output.stdout));
     assert!(text(&output.stdout).contains(r#""reason":"Unauthorized""#));
     let log = server.log();
     let refusals: Vec<_> =
-        log.lines().filter(|l| l.contains("client certificate refused")).collect();
+        log.lines().filter(|l| l.contains("rejected client certificate")).collect();
     assert!(matches!(*refusals, [l] if l.contains("expired") && l.contains("late")), "{log}");
     let output =
         server.rkubectl(&["get", "pods", "--client-certificate", &cert, "--client-key", &key]);
@@ -335,10 +335,10 @@ fn a_full_disk() {
     assert!(answer.contains("disk") || answer.contains("space"), "{answer}");
     let count = |server: &Server| {
         let names = server.rkubectl(&["get", "configmaps", "-o", "name"]);
-        assert!(names.status.success(), "reads go on: {}", text(&names.stderr));
+        assert!(names.status.success(), "reads still work: {}", text(&names.stderr));
         text(&names.stdout).matches("configmap/m").count()
     };
-    assert_eq!(count(&server), acknowledged, "what was refused is not there, what was not is");
+    assert_eq!(count(&server), acknowledged, "exactly the acknowledged writes are stored");
     server.assert_alive();
     kill_first_run(&server);
     server.wait_until_ready();
@@ -346,11 +346,7 @@ fn a_full_disk() {
     std::fs::remove_file(&filler).unwrap();
     let started = Instant::now();
     while post(&server, acknowledged).0 != 201 {
-        assert!(
-            started.elapsed() < PATIENCE,
-            "no write after there is room again: {}",
-            server.log()
-        );
+        assert!(started.elapsed() < PATIENCE, "no write after space was freed: {}", server.log());
         std::thread::sleep(Duration::from_millis(50));
     }
     assert_eq!(count(&server), acknowledged + 1);

@@ -5,12 +5,12 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-pub const TESTS: &[(&str, fn())] = &[("python_is_away", python_is_away)];
+pub const TESTS: &[(&str, fn())] = &[("python_watch_outlives_the_history", python_is_away)];
 
 fn python_is_away() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let python = root.join("target/clients/python/bin/python");
-    assert!(python.exists(), "{} is missing: `make clients` makes it", python.display());
+    assert!(python.exists(), "{} is missing: `make clients` installs it", python.display());
     let server = Server::start_with(|data, port| {
         let mut command = command(data, port);
         command.args(["--watch-history", "1"]);

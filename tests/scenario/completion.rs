@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 /// Name and test.
-pub const TESTS: &[(&str, fn())] = &[("in_bash", in_bash), ("server_away", server_away)];
+pub const TESTS: &[(&str, fn())] = &[("in_bash", in_bash), ("server_unreachable", server_away)];
 
 /// Ctrl-T prints the line that is being typed, and clears it.
 const BASHRC: &str = r#"

@@ -37,7 +37,7 @@ fn credential(server: &Server, key: &str) -> Vec<u8> {
 /// happened once in some thousand requests, and why is not known yet.
 pub fn ask(server: &Server, method: &str, path: &str, headers: &[&str], body: &[u8]) -> Answer {
     let answered = |(answer, errors): (Answer, String)| match answer.code {
-        0 => Err(format!("{method} {path}: no answer: {errors}")),
+        0 => Err(format!("{method} {path}: no response: {errors}")),
         _ => Ok(answer),
     };
     let send = || answered(send(server, method, path, headers, body));

@@ -54,7 +54,7 @@ fn main() -> ExitCode {
 }
 
 fn scripts(folder: &Path) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(folder).expect("the folder of the scripts");
+    let entries = std::fs::read_dir(folder).expect("the directory of the scripts");
     let paths = entries.map(|entry| entry.expect("an entry").path());
     let mut scripts: Vec<PathBuf> =
         paths.filter(|p| p.extension().is_some_and(|e| e == "txt")).collect();

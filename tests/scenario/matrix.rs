@@ -49,14 +49,14 @@ fn line(text: &str) -> Line {
         "same" => (true, true),
         "fails" => (false, false),
         "refused" => (false, true),
-        other => panic!("{other:?} says nothing about how {command:?} ends"),
+        other => panic!("{other:?} is not a valid mark for {command:?}"),
     };
     Line::Command(command.to_owned(), Wanted { success, same })
 }
 
 /// Runs all lines in a namespace and a folder of their own.
 fn run(server: &Server, kubectl: &Path, name: &str) -> Vec<Ended> {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a directory");
     let namespace = format!("m-{name}");
     let shell = |command: &str| {
         let mut bash = Command::new("bash");

@@ -103,8 +103,7 @@ impl Step {
         server.equip(&mut command);
         let output = within(PATIENCE, &mut command);
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
-        let text =
-            text.replace(&server.address(), "<server>").replace(&server.folder(), "<folder>");
+        let text = text.replace(&server.address(), "<server>").replace(&server.folder(), "<dir>");
         let mut lines: Vec<String> = text.lines().map(String::from).collect();
         trim_end(&mut lines);
         if !text.is_empty() && !text.ends_with('\n') {

@@ -124,7 +124,7 @@ fn forms(secret: &str) -> Vec<String> {
 
 /// All files below a folder whose bytes hold one of these texts.
 fn files_with(folder: &Path, texts: &[String], found: &mut Vec<String>) {
-    for entry in std::fs::read_dir(folder).expect("a folder").flatten() {
+    for entry in std::fs::read_dir(folder).expect("a directory").flatten() {
         let path = entry.path();
         if path.is_dir() {
             files_with(&path, texts, found);
@@ -152,12 +152,12 @@ fn stay_secret() {
     let key = lines[1..lines.len() - 1].iter().map(|line| line.to_string());
     let secrets = PLAIN.iter().map(|word| word.to_string()).chain(tokens).chain(key);
     let log = server.log();
-    assert!(log.contains("TRACE"), "the log is at its most talkative");
+    assert!(log.contains("TRACE"), "the log is at trace level");
     for secret in secrets {
         for form in forms(&secret) {
             let line = log.lines().find(|line| line.contains(&form));
             assert!(line.is_none(), "in the log: {line:?}");
-            assert!(!told.contains(&form), "told by rkubectl: {told}");
+            assert!(!told.contains(&form), "printed by rkubectl: {told}");
         }
     }
     let mut found = Vec::new();

@@ -62,9 +62,10 @@ impl Server {
 
     /// The same with another way to start it; `make` is given the data directory and the port.
     pub fn start_with(make: impl FnOnce(&Path, u16) -> Command) -> Self {
-        let dir = tempfile::Builder::new().prefix("rkube-scenario-").tempdir().expect("a folder");
+        let dir =
+            tempfile::Builder::new().prefix("rkube-scenario-").tempdir().expect("a directory");
         for name in ["work", "bin", "data"] {
-            std::fs::create_dir(dir.path().join(name)).expect("a folder");
+            std::fs::create_dir(dir.path().join(name)).expect("a directory");
         }
         let kubectl = std::env::var_os("SCENARIO_KUBECTL").unwrap_or_else(|| RKUBECTL.into());
         symlink(kubectl, dir.path().join("bin/rkubectl")).expect("a link");

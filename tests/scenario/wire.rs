@@ -8,12 +8,12 @@ use serde_json::{Value, json};
 
 /// Name and test.
 pub const TESTS: &[(&str, fn())] = &[
-    ("refusals", refusals),
-    ("forms", forms),
-    ("documents", documents),
+    ("invalid_requests", refusals),
+    ("content_negotiation", forms),
+    ("discovery", documents),
     ("validation", validation),
-    ("managers", managers),
-    ("pages", pages),
+    ("field_managers", managers),
+    ("pagination", pages),
     ("watches", watches),
     ("creation_and_deletion", creation_and_deletion),
 ];
@@ -459,7 +459,7 @@ fn pages() {
         |more: &str| get(&server, &format!("{MAPS}?labelSelector=in%3Dlist&limit=2{more}"), "*/*");
     let first = page("").json();
     assert_eq!(names(&first), ["a", "b"]);
-    assert!(first["metadata"]["remainingItemCount"].is_null(), "nobody counts behind a selector");
+    assert!(first["metadata"]["remainingItemCount"].is_null(), "there is no count with a selector");
     let token = first["metadata"]["continue"].as_str().expect("a token").to_owned();
     ask(&server, "DELETE", &format!("{MAPS}/c"), &[], b"");
     create(&server, "cc", labels);
@@ -472,7 +472,7 @@ fn pages() {
     let expired = page(&format!("&continue={}", URL_SAFE_NO_PAD.encode(old.to_string())));
     let status = expired.json();
     assert_eq!((expired.code, &status["reason"]), (410, &json!("Expired")), "{status}");
-    let fresh = status["metadata"]["continue"].as_str().expect("a token to go on with");
+    let fresh = status["metadata"]["continue"].as_str().expect("a new continue token");
     assert_eq!(names(&page(&format!("&continue={fresh}")).json()), ["cc", "d"]);
 }
 
@@ -524,7 +524,7 @@ fn watches() {
 fn creation_and_deletion() {
     let server = Server::start();
     let lease = |body: &str| ask(&server, "PUT", &format!("{LEASES}/l"), &[JSON], body.as_bytes());
-    assert_eq!(lease(r#"{"metadata":{"name":"l"}}"#).code, 201, "a PUT makes a lease");
+    assert_eq!(lease(r#"{"metadata":{"name":"l"}}"#).code, 201, "a PUT creates a lease");
     let blind = lease(r#"{"metadata":{"name":"l"},"spec":{"holderIdentity":"me"}}"#);
     assert_eq!(blind.code, 422);
     assert_eq!(

@@ -125,7 +125,7 @@ async fn simulate(seed: u64) -> Vec<String> {
     provisioner.abort();
     sim.control.stop().await;
     if !faults.is_empty() {
-        faults.push(format!("all that happened stands in {}", sim.write_down(seed).display()));
+        faults.push(format!("the full history is in {}", sim.write_down(seed).display()));
     }
     // Each client holds the wire.
     let wire = Arc::downgrade(&sim.wire);
@@ -143,7 +143,7 @@ impl Sim {
         let chaos_actions = self.user.journal.len();
         self.end_faults().await;
         if let Err(why) = self.rest_refurnished().await {
-            let why = why.into_iter().map(|w| format!("no rest: {w}"));
+            let why = why.into_iter().map(|w| format!("did not converge: {w}"));
             return why.chain(check::check(&self.record(None).await)).collect();
         }
         let calm = self.history.revision();
@@ -170,7 +170,7 @@ impl Sim {
         });
         let lines: String = did.chain(events).map(|line| format!("{line}\n")).collect();
         let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("sim-{seed}.jsonl"));
-        std::fs::write(&path, lines).expect("room for the history");
+        std::fs::write(&path, lines).expect("disk space for the history");
         path
     }
 
@@ -240,7 +240,10 @@ impl Sim {
         for _ in 0..2 {
             changes += self.user.roll_all().await;
             if let Err(why) = rest::wait(&self.history, &self.wire, REST_WITHIN).await {
-                return (changes, why.iter().map(|w| format!("no rest in calm: {w}")).collect());
+                return (
+                    changes,
+                    why.iter().map(|w| format!("did not converge without faults: {w}")).collect(),
+                );
             }
         }
         (changes, Vec::new())
@@ -260,6 +263,6 @@ impl Sim {
     async fn rest(&self) -> Vec<String> {
         let unrest =
             rest::wait(&self.history, &self.wire, REST_WITHIN).await.err().unwrap_or_default();
-        unrest.into_iter().map(|why| format!("no rest: {why}")).collect()
+        unrest.into_iter().map(|why| format!("did not converge: {why}")).collect()
     }
 }

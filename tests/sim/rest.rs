@@ -107,7 +107,7 @@ const TESTS: [(&str, Test); 14] = [
     ("Pod", |_, pod| {
         let serves = is_terminal(pod) || is_ready(pod);
         going(pod)
-            .or_else(|| controller(pod).is_none().then(|| "nobody's".into()))
+            .or_else(|| controller(pod).is_none().then(|| "has no controller".into()))
             .or_else(|| (!serves).then(|| format!("{} {}", pod["spec"]["nodeName"], pod["status"])))
     }),
     ("ReplicaSet", |state, set| {
@@ -139,7 +139,7 @@ const TESTS: [(&str, Test); 14] = [
 
 fn going(object: &Value) -> Option<String> {
     let finalizers = &object["metadata"]["finalizers"];
-    is_going(object).then(|| format!("still going away, finalizers {finalizers}"))
+    is_going(object).then(|| format!("still terminating, finalizers {finalizers}"))
 }
 
 fn observed(object: &Value) -> bool {
@@ -155,7 +155,7 @@ pub async fn wait(history: &History, wire: &Wire, within: Duration) -> Result<()
         let written = wire.acknowledged();
         let is_told = wait_until(within, || history.has_reached(&written)).await;
         let mut unrest = State::of(history).unrest();
-        unrest.extend((!is_told).then(|| "a write was never told".to_owned()));
+        unrest.extend((!is_told).then(|| "a write was never observed".to_owned()));
         let revision = resting_revision(history);
         // At rest twice in a row with nothing written between.
         if unrest.is_empty() && quiet_at == Some(revision) {

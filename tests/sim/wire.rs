@@ -163,7 +163,7 @@ impl Link {
             false => answer,
         };
         match fate {
-            Fate::LosesItsAnswer => Err("the answer was lost".into()),
+            Fate::LosesItsAnswer => Err("the response was lost".into()),
             _ => Ok(answer),
         }
     }

@@ -306,7 +306,7 @@ fn end_of_item(tokens: &[TokenTree], from: usize) -> usize {
 
 /// Where a module's file lies: beside its parent's or in a folder of the parent's name.
 fn file_of(parent: &Path, place: &Place, name: &str, own_path: Option<String>) -> PathBuf {
-    let beside = parent.parent().expect("a folder");
+    let beside = parent.parent().expect("a directory");
     if let Some(path) = own_path {
         return beside.join(path);
     }

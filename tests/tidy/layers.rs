@@ -23,7 +23,7 @@ fn no_circle_of_files_is_large() {
         for circle in imports::circles(&imports::read(&library)) {
             assert!(
                 circle.len() <= MOST_IN_A_CIRCLE,
-                "{} files in a circle: {circle:#?}",
+                "{} files in a cycle: {circle:#?}",
                 circle.len()
             );
         }
@@ -48,11 +48,11 @@ fn the_api_servers_directories_form_no_cycle() {
 /// Modules that name one another through a re-export, a parent, a macro and a function's own `use`.
 #[test]
 fn a_circle_is_found() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a directory");
     let root = folder.path().join("lib.rs");
     let write = |name: &str, text: &str| {
         let path = folder.path().join(name);
-        std::fs::create_dir_all(path.parent().expect("a folder")).expect("a folder");
+        std::fs::create_dir_all(path.parent().expect("a parent")).expect("a directory");
         std::fs::write(path, text).expect("a file");
     };
     write("lib.rs", "mod a;\nmod b;\nmod c;\nmod d;\npub use b::made;\n");

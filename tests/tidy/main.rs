@@ -129,7 +129,7 @@ fn metadata() -> Value {
         .current_dir(root())
         .output()
         .expect("cargo metadata");
-    serde_json::from_slice(&output.stdout).expect("cargo metadata answers JSON")
+    serde_json::from_slice(&output.stdout).expect("cargo metadata prints JSON")
 }
 
 /// The normal dependencies of each crate.
@@ -154,12 +154,12 @@ fn crates_know_only_whom_they_may() {
     for (name, may) in MAY_KNOW {
         let has = dependencies.get(*name).unwrap_or_else(|| panic!("{name} is gone"));
         for other in has.iter().filter(|d| d.starts_with("rkube-")) {
-            assert!(may.contains(&other.as_str()), "{name} may not know {other}");
+            assert!(may.contains(&other.as_str()), "{name} may not depend on {other}");
         }
     }
     let known = |name: &String| MAY_KNOW.iter().any(|(n, _)| n == name);
     for name in dependencies.keys().filter(|n| n.starts_with("rkube-")) {
-        assert!(known(name), "say in MAY_KNOW whom {name} may know");
+        assert!(known(name), "add {name} to ALLOWED_DEPENDENCIES");
     }
 }
 
@@ -206,7 +206,7 @@ fn the_objects_are_pure() {
 }
 
 fn sources(dir: &Path, found: &mut Vec<PathBuf>) {
-    for entry in std::fs::read_dir(dir).expect("a folder of the repository").flatten() {
+    for entry in std::fs::read_dir(dir).expect("a directory of the repository").flatten() {
         let path = entry.path();
         let name = entry.file_name();
         if path.is_dir() && name != "target" && !name.to_string_lossy().starts_with('.') {
@@ -228,7 +228,7 @@ fn all_sources() -> Vec<PathBuf> {
 fn no_file_is_longer_than_a_room() {
     for path in all_sources() {
         let lines = std::fs::read_to_string(&path).unwrap().lines().count();
-        assert!(lines <= 800, "{} has {lines} lines: it wants a second room", path.display());
+        assert!(lines <= 800, "{} has {lines} lines: split it; the limit is 800", path.display());
     }
 }
 
@@ -244,7 +244,7 @@ fn every_file_says_what_it_is_for() {
 #[test]
 fn installing_removes_nothing() {
     use std::os::unix::fs::PermissionsExt;
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a directory");
     let (apt, log) = (folder.path().join("apt-get"), folder.path().join("log"));
     let script = "#!/bin/sh\necho \"$@\" >> \"$LOG\"\ncase \"$*\" in\n\
         *--simulate*containerd) echo 'Remv containerd.io [1.7]' ;;\n\
@@ -264,7 +264,7 @@ fn installing_removes_nothing() {
     assert!(!refused.status.success());
     let told = String::from_utf8_lossy(&refused.stderr);
     assert!(told.contains("containerd would replace containerd.io"), "{told}");
-    let log = std::fs::read_to_string(log).expect("what was asked of apt-get");
+    let log = std::fs::read_to_string(log).expect("the log of apt-get calls");
     let installs: Vec<&str> = log.lines().filter(|line| line.starts_with("install")).collect();
     assert_eq!(installs.len(), 3, "{log}");
     for line in installs {

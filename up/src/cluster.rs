@@ -128,7 +128,10 @@ impl Cluster {
         let deadline = Instant::now() + START_TIMEOUT;
         loop {
             if let Some(status) = server.ended() {
-                bail!("the control plane ended at its start ({status}):\n{}", server.last_words());
+                bail!(
+                    "the control plane exited during startup ({status}):\n{}",
+                    server.last_words()
+                );
             }
             match client::ready(&kubeconfig).await {
                 Ok(client) => {
@@ -136,7 +139,9 @@ impl Cluster {
                     return Ok(());
                 }
                 Err(error) if Instant::now() > deadline => {
-                    return Err(error.context("the control plane does not become ready"));
+                    return Err(
+                        error.context("timed out waiting for the control plane to become ready")
+                    );
                 }
                 Err(_) => tokio::time::sleep(Duration::from_millis(5)).await,
             }
@@ -144,7 +149,7 @@ impl Cluster {
     }
 
     async fn start_nodes(&mut self, mirrors: Vec<String>) -> Result<()> {
-        let client = self.client.clone().context("no control plane")?;
+        let client = self.client.clone().context("the control plane is not started")?;
         let settings = AgentSettings {
             server: format!(
                 "https://{}",
@@ -153,7 +158,7 @@ impl Cluster {
             token: token::create(&client, &json!({"role": "node"})).await?,
             mirrors,
         };
-        let host = self.host.as_ref().context("no network")?;
+        let host = self.host.as_ref().context("the node network is not set up")?;
         let starts = self.nodes.iter_mut().map(|node| node.start(host, &settings));
         futures::future::try_join_all(starts).await?;
         self.settings = Some(settings);
@@ -161,7 +166,7 @@ impl Cluster {
     }
 
     async fn wait_for_nodes(&mut self) -> Result<()> {
-        let client = self.client.clone().context("no control plane")?;
+        let client = self.client.clone().context("the control plane is not started")?;
         let mut ready: BTreeMap<String, bool> =
             self.nodes.iter().map(|n| (n.name.clone(), false)).collect();
         let mut nodes = ListWatch::<NodeObject>::new(Api::all(client));
@@ -170,7 +175,7 @@ impl Cluster {
         let (mut pressed, mut causes) = (BTreeMap::new(), BTreeMap::new());
         while ready.values().any(|is| !is) {
             tokio::select! {
-                event = nodes.next() => for node in event.applied().context("watching nodes")? {
+                event = nodes.next() => for node in event.applied().context("failed to watch nodes")? {
                     self.route_to(&node).await?;
                     if let Some(is) = node.metadata.name.as_ref().and_then(|n| ready.get_mut(n)) {
                         *is = is_ready(&node) && is_fresh(&node, began);
@@ -186,14 +191,15 @@ impl Cluster {
                         let late: Vec<&String> =
                             ready.iter().filter(|(_, is)| !**is).map(|(n, _)| n).collect();
                         let causes: String = causes.into_values().flatten().collect();
-                        bail!("not Ready in time: {late:?}; see their logs in {}{causes}",
+                        bail!("timed out waiting for nodes to become Ready: {late:?}; see their logs in \
+                             {}{causes}",
                             self.names.log("").parent().unwrap_or(&self.names.log("")).display());
                     }
                 }
             }
         }
         for (name, why) in pressed.iter().flat_map(|(n, all)| all.iter().map(move |w| (n, w))) {
-            println!("  warning: {name} takes no pods: {why}");
+            println!("  warning: {name} accepts no pods: {why}");
         }
         Ok(())
     }
@@ -223,7 +229,7 @@ impl Cluster {
         };
         println!(
             "{}
-A node that is silent for {} s is not ready; its pods are replaced {} s later
+A node that sends no heartbeat for {} s becomes NotReady; its pods are replaced {} s later
 (Kubernetes waits 300 s). Logs: {}
 
 ready: {count} node{}. Type these in another terminal; Ctrl-C here stops the cluster.",
@@ -253,7 +259,7 @@ ready: {count} node{}. Type these in another terminal; Ctrl-C here stops the clu
                 call = control.next() => self.answer(call?).await,
                 event = nodes.next() => for node in event.applied().unwrap_or_default() {
                     if let Err(error) = self.route_to(&node).await {
-                        tracing::warn!(%error, "no route to a node's pods");
+                        tracing::warn!(%error, "failed to add a route to a node's pod CIDR");
                     }
                 },
                 _ = look.tick() => {
@@ -275,7 +281,7 @@ ready: {count} node{}. Type these in another terminal; Ctrl-C here stops the clu
         }
         let known: Vec<String> = self.nodes.iter().map(|n| n.name.clone()).collect();
         let Some(node) = self.nodes.iter_mut().find(|n| n.name == *name) else {
-            bail!("no node {name:?}; there are {} and {CONTROL_PLANE}", known.join(", "));
+            bail!("no node {name:?}; valid names are {} and {CONTROL_PLANE}", known.join(", "));
         };
         match verb {
             Verb::Stop => {
@@ -287,8 +293,8 @@ ready: {count} node{}. Type these in another terminal; Ctrl-C here stops the clu
                 Ok(format!("{name} killed"))
             }
             Verb::Start => {
-                let host = self.host.as_ref().context("no network")?;
-                let settings = self.settings.as_ref().context("not started yet")?;
+                let host = self.host.as_ref().context("the node network is not set up")?;
+                let settings = self.settings.as_ref().context("the cluster is not started yet")?;
                 Ok(format!("{name} {}", node.start(host, settings).await?))
             }
         }
@@ -298,7 +304,7 @@ ready: {count} node{}. Type these in another terminal; Ctrl-C here stops the clu
         match verb {
             Verb::Start if self.server.as_mut().is_some_and(|s| s.ended().is_none()) => {
                 self.server_asked.note();
-                return Ok(format!("{CONTROL_PLANE} runs already"));
+                return Ok(format!("{CONTROL_PLANE} is already running"));
             }
             Verb::Start => self.start_server().await?,
             Verb::Stop => self.stop_server().await,
@@ -330,8 +336,7 @@ ready: {count} node{}. Type these in another terminal; Ctrl-C here stops the clu
             && let Some(status) = server.ended()
         {
             println!(
-                "the control plane ended ({status}); the nodes go on; \
-                 `{}` starts it again\n{}",
+                "the control plane exited ({status}); the nodes keep running; `{}` starts it again\n{}",
                 self.names.command(&format!("node start {CONTROL_PLANE}")),
                 server.last_words()
             );
@@ -342,7 +347,7 @@ ready: {count} node{}. Type these in another terminal; Ctrl-C here stops the clu
         }
         for name in missed {
             match self.carry_out(&Request { verb: Verb::Start, name }).await {
-                Ok(done) => println!("{done}, as asked a moment ago"),
+                Ok(done) => println!("{done}, as requested a moment ago"),
                 Err(error) => println!("{error:#}"),
             }
         }

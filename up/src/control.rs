@@ -45,7 +45,7 @@ pub async fn command(command: UpNodeCommand) -> Result<()> {
     let socket = control_socket(&target.data.data_dir);
     let stream = UnixStream::connect(&socket).await.with_context(|| {
         format!(
-            "no `rkube up` runs with {} (tried {})",
+            "no `rkube up` is running with {} (tried {})",
             target.data.data_dir.display(),
             socket.display()
         )
@@ -56,7 +56,8 @@ pub async fn command(command: UpNodeCommand) -> Result<()> {
     stream.write_all(line.as_bytes()).await?;
     let mut reply = String::new();
     stream.read_line(&mut reply).await?;
-    let answer: Answer = serde_json::from_str(&reply).context("`rkube up` ended meanwhile")?;
+    let answer: Answer =
+        serde_json::from_str(&reply).context("`rkube up` exited before it responded")?;
     if !answer.ok {
         bail!("{}", answer.message);
     }
@@ -92,7 +93,7 @@ impl Control {
     pub fn listen(socket: &Path) -> Result<Self> {
         let _ = std::fs::remove_file(socket);
         let listener = UnixListener::bind(socket)
-            .with_context(|| format!("listening on {}", socket.display()))?;
+            .with_context(|| format!("failed to listen on {}", socket.display()))?;
         let (sender, calls) = mpsc::channel(WAITING);
         let listening = AbortOnDropHandle::new(tokio::spawn(take_calls(listener, sender)));
         Ok(Control { calls, _listening: listening })
@@ -101,7 +102,7 @@ impl Control {
     /// The next request that makes sense. Whoever stops waiting for it loses none: a node's end may come
     /// at the same moment as what is to be done about it.
     pub async fn next(&mut self) -> Result<Call> {
-        self.calls.recv().await.context("nobody listens for `rkube node` any more")
+        self.calls.recv().await.context("the control socket for `rkube node` is closed")
     }
 }
 
@@ -115,7 +116,7 @@ async fn take_calls(listener: UnixListener, calls: mpsc::Sender<Call>) {
             }
             Err(error) => {
                 // Out of file descriptors, mostly: others have to end first.
-                tracing::warn!(%error, "accepting a call of `rkube node`");
+                tracing::warn!(%error, "failed to accept a connection on the control socket");
                 tokio::time::sleep(PAUSE).await;
             }
         }
@@ -140,7 +141,7 @@ async fn take_call(stream: UnixStream, calls: mpsc::Sender<Call>) {
             // Nobody takes calls any more when `rkube up` ends.
             let _ = calls.send(Call { request, stream }).await;
         }
-        Err(error) => tracing::warn!(%error, "a request that makes no sense"),
+        Err(error) => tracing::warn!(%error, "failed to parse a request on the control socket"),
     }
 }
 

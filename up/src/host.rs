@@ -28,7 +28,7 @@ impl Host {
         let bridge = names.bridge();
         let (mark, families) = (names.table(), names.subnet.families());
         let pass = Vec::from_iter(families.iter().map(|family| Pass::By(bridge.clone(), family)));
-        firewall::let_pass(&mark, &pass).await.context("this machine's firewall")?;
+        firewall::let_pass(&mark, &pass).await.context("failed to configure the host firewall")?;
         let rules: String =
             names.subnet.iter().map(|subnet| rules(names, subnet, cluster_cidr)).collect();
         let guard = Guard::of_families(families, &mark);
@@ -43,8 +43,8 @@ impl Host {
         let forwarding = forwarding::enable(families)?;
         let connect = connect(&bridge, names.gateway(), names.subnet);
         let add = format!("link add {bridge} type bridge\n{connect}");
-        ip_batch(&add).await.context("making the nodes' bridge")?;
-        nft(&rules).await.context("making the rules of the nodes' network")?;
+        ip_batch(&add).await.context("failed to create the node bridge")?;
+        nft(&rules).await.context("failed to apply nftables rules for the node network")?;
         Ok(Host { names: names.clone(), forwarding, keeper })
     }
 
@@ -66,7 +66,7 @@ impl Host {
             self.names.bridge()
         ))
         .await
-        .context("making a node's cable")?;
+        .context("failed to create the node's veth pair")?;
         let connect = connect("eth0", self.names.node_ip(index), self.names.subnet);
         let mut inside = format!("link set lo up\n{connect}");
         inside.extend(
@@ -75,7 +75,7 @@ impl Host {
         let pid = pid.to_string();
         run("nsenter", &["--net", "--target", &pid, "ip", "-batch", "-"], &inside)
             .await
-            .context("setting up a node's network")?;
+            .context("failed to configure the node's network")?;
         Ok(())
     }
 
@@ -84,7 +84,7 @@ impl Host {
         drop(self.keeper);
         self.forwarding.undo();
         if let Err(error) = crate::leftovers::remove(&self.names).await {
-            tracing::warn!(%error, "taking the nodes' network down");
+            tracing::warn!(%error, "failed to tear down the node network");
         }
     }
 }
@@ -111,7 +111,7 @@ async fn keep(rules: &str, mut guard: Guard) -> Infallible {
     loop {
         guard.lost().await;
         if let Err(error) = nft(rules).await {
-            tracing::warn!(%error, "putting the rules of the nodes' network back");
+            tracing::warn!(%error, "failed to restore nftables rules for the node network");
         }
     }
 }
@@ -147,7 +147,8 @@ async fn refuse_taken_subnet(names: &Names) -> Result<()> {
             && (taken.contains(&subnet) || subnet.contains(&taken))
         {
             bail!(
-                "the nodes' network {subnet} is in use on this machine ({taken} on {}): give another with --node-subnet",
+                "the nodes' network {subnet} is in use on this machine ({taken} on {}): choose another with \
+                 --node-subnet",
                 route["dev"].as_str().unwrap_or("?")
             );
         }

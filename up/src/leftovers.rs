@@ -55,7 +55,7 @@ async fn remove_links(names: &Names) -> Result<Vec<String>> {
 /// Removes a link; one that has gone by itself meanwhile is no fault.
 pub async fn remove_link(link: &str) {
     if let Err(error) = run("ip", &["link", "delete", link], "").await {
-        tracing::debug!(%error, link, "removing a link");
+        tracing::debug!(%error, link, "failed to remove link");
     }
 }
 

@@ -42,7 +42,7 @@ pub async fn run(mut args: UpArgs) -> Result<()> {
     let subnet = node_subnet(&args)?;
     preflight(&args)?;
     std::fs::create_dir_all(&args.data.data_dir)
-        .with_context(|| format!("creating {}", args.data.data_dir.display()))?;
+        .with_context(|| format!("failed to create {}", args.data.data_dir.display()))?;
     args.data.data_dir = args.data.data_dir.canonicalize()?;
     let _lock = lock(&args.data.data_dir)?;
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -76,7 +76,7 @@ pub async fn run(mut args: UpArgs) -> Result<()> {
         }
         Err(error) => Err(error),
     };
-    println!("\nstopping: the data directory stays, the next `{again}` continues with it");
+    println!("\nstopping: the data directory is kept, and the next `{again}` reuses it");
     cluster.stop().await;
     outcome
 }
@@ -92,7 +92,7 @@ fn node_subnet(args: &UpArgs) -> Result<Dual<IpNet>> {
     let given = args.node_subnet;
     let needed = given.select(args.network.families());
     let needed =
-        needed.map_err(|family| anyhow!("--node-subnet {given} has no network of {family}"))?;
+        needed.map_err(|family| anyhow!("--node-subnet {given} has no {family} subnet"))?;
     Ok(Dual::first_of(needed.iter().chain(given.get(Family::V4))).unwrap_or(needed))
 }
 
@@ -100,7 +100,7 @@ fn node_subnet(args: &UpArgs) -> Result<Dual<IpNet>> {
 fn preflight(args: &UpArgs) -> Result<()> {
     ensure!(
         nix::unistd::geteuid().is_root(),
-        "rkube up makes namespaces and containers: run it as root"
+        "rkube up creates namespaces and containers: run it as root"
     );
     let mut needed = vec![
         ("containerd", "containerd"),
@@ -124,7 +124,7 @@ fn preflight(args: &UpArgs) -> Result<()> {
     missing.dedup();
     ensure!(
         missing.is_empty(),
-        "missing on this machine: {}; `apt-get install --no-remove {}` brings them",
+        "missing on this machine: {}; install them with `apt-get install --no-remove {}`",
         missing.join(", "),
         missing.join(" ")
     );
@@ -139,10 +139,13 @@ fn in_path(tool: &str) -> bool {
 /// One `rkube up` for a data directory.
 fn lock(data_dir: &Path) -> Result<Flock<File>> {
     let path = data_dir.join("up.lock");
-    let file = File::create(&path).with_context(|| format!("creating {}", path.display()))?;
+    let file =
+        File::create(&path).with_context(|| format!("failed to create {}", path.display()))?;
     match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
         Ok(lock) => Ok(lock),
-        Err(_) => bail!("another `rkube up` runs with the data directory {}", data_dir.display()),
+        Err(_) => {
+            bail!("another `rkube up` is running with the data directory {}", data_dir.display())
+        }
     }
 }
 
@@ -155,7 +158,7 @@ fn forget(data_dir: &Path) -> Result<()> {
             Ok(_) => std::fs::remove_file(&path),
             Err(_) => Ok(()),
         };
-        removed.with_context(|| format!("removing {}", path.display()))?;
+        removed.with_context(|| format!("failed to remove {}", path.display()))?;
     }
     Ok(())
 }

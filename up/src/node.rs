@@ -51,10 +51,10 @@ impl Node {
             |process: &mut Option<Process>| process.as_mut().is_some_and(|p| p.ended().is_none());
         if running(&mut self.init) && running(&mut self.agent) {
             self.asked.note();
-            return Ok("runs already");
+            return Ok("is already running");
         }
         if !running(&mut self.init) {
-            self.boot(host).await.with_context(|| format!("starting {}", self.name))?;
+            self.boot(host).await.with_context(|| format!("failed to start {}", self.name))?;
         }
         self.start_agent(settings)?;
         Ok("started")
@@ -66,7 +66,7 @@ impl Node {
         let runtime_state = self.names.node_dir(&self.name).join("agent/containerd/run");
         if runtime_state.exists() {
             std::fs::remove_dir_all(&runtime_state)
-                .with_context(|| format!("removing {}", runtime_state.display()))?;
+                .with_context(|| format!("failed to remove {}", runtime_state.display()))?;
         }
         let own = own_program().display().to_string();
         let drivers = self.names.node_dir(&self.name).join("agent/kubelet");
@@ -78,13 +78,16 @@ impl Node {
         command.extend(["--kubelet-dir".into(), drivers]);
         let log = self.names.log(&self.name);
         let mut init = Process::start(&self.name, OnOurDeath::Kill, &command, &[], &log, true)?;
-        let stdout = init.stdout().context("the first process has no output")?;
+        let stdout = init.stdout().context("the node's init process has no stdout")?;
         let mut line = String::new();
         BufReader::new(stdout).read_line(&mut line).await?;
         if line.trim() != "ready" {
-            bail!("its first process does not start:\n{}", init.last_words());
+            bail!("the node's init process failed to start:\n{}", init.last_words());
         }
-        self.init_pid = init.id().and_then(|pid| only_child(pid.as_raw())).context("it died")?;
+        self.init_pid = init
+            .id()
+            .and_then(|pid| only_child(pid.as_raw()))
+            .context("the node's init process exited")?;
         self.init = Some(init);
         host.plug(self.index, self.init_pid).await
     }
@@ -165,8 +168,8 @@ impl Node {
         let words = if status.success() { String::new() } else { agent.last_words() };
         self.agent = None;
         let start = self.names.command(&format!("node start {name}"));
-        let advice = format!("its containers go on; `{start}` starts it again");
-        Some(format!("the agent of {name} ended ({status}); {advice}\n{words}"))
+        let advice = format!("its containers keep running; `{start}` starts it again");
+        Some(format!("the agent of {name} exited ({status}); {advice}\n{words}"))
     }
 }
 

@@ -24,8 +24,8 @@ pub fn run(args: &NodeInitArgs) -> Result<()> {
     for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGCHLD] {
         signals.add(signal);
     }
-    signals.thread_block().context("blocking signals")?;
-    sethostname(&args.hostname).context("setting the host name")?;
+    signals.thread_block().context("failed to block signals")?;
+    sethostname(&args.hostname).context("failed to set the hostname")?;
     for dir in ["/run/containerd", "/run/wireguard", "/var/lib/cni"] {
         mount_empty(dir, "mode=0711")?;
     }
@@ -35,11 +35,11 @@ pub fn run(args: &NodeInitArgs) -> Result<()> {
     // mounts, so nothing propagates to the host. This comes last, so that no two mounts become peers.
     let none = None::<&str>;
     mount(none, "/", none, MsFlags::MS_SHARED | MsFlags::MS_REC, none)
-        .context("making the node's mounts shared")?;
+        .context("failed to make the node's mounts shared")?;
     println!("ready");
     std::io::stdout().flush()?;
     loop {
-        match signals.wait().context("waiting for signals")? {
+        match signals.wait().context("failed to wait for signals")? {
             Signal::SIGCHLD => {
                 reap();
             }
@@ -50,19 +50,20 @@ pub fn run(args: &NodeInitArgs) -> Result<()> {
 
 /// Gives the node a folder of its own that a boot empties.
 fn mount_empty(dir: &str, options: &str) -> Result<()> {
-    std::fs::create_dir_all(dir).with_context(|| format!("creating {dir}"))?;
+    std::fs::create_dir_all(dir).with_context(|| format!("failed to create {dir}"))?;
     mount(Some("tmpfs"), dir, Some("tmpfs"), MsFlags::empty(), Some(options))
-        .with_context(|| format!("mounting {dir}"))
+        .with_context(|| format!("failed to mount {dir}"))
 }
 
 /// Puts the node's directory for storage drivers where they look for it.
 fn mount_kubelet_dir(source: Option<&Path>) -> Result<()> {
     let Some(source) = source else { return mount_empty(KUBELET_ROOT, "mode=0711") };
     for dir in [source, Path::new(KUBELET_ROOT)] {
-        std::fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
+        std::fs::create_dir_all(dir)
+            .with_context(|| format!("failed to create {}", dir.display()))?;
     }
     mount(Some(source), KUBELET_ROOT, None::<&str>, MsFlags::MS_BIND, None::<&str>)
-        .with_context(|| format!("mounting {} at {KUBELET_ROOT}", source.display()))
+        .with_context(|| format!("failed to mount {} at {KUBELET_ROOT}", source.display()))
 }
 
 /// Reaps all that has died; says whether any child is left.

@@ -73,19 +73,19 @@ impl Process {
             .create(true)
             .append(true)
             .open(log)
-            .with_context(|| format!("opening the log {}", log.display()))?;
+            .with_context(|| format!("failed to open the log {}", log.display()))?;
         let tie: &[&str] = match on_our_death {
             OnOurDeath::Terminate => &["setpriv", "--pdeathsig", "TERM"],
             OnOurDeath::Kill => &["setpriv", "--pdeathsig", "KILL"],
             OnOurDeath::Nothing => &[],
         };
         let mut words = tie.iter().map(ToString::to_string).chain(command.iter().cloned());
-        let program = words.next().context("an empty command")?;
+        let program = words.next().context("the command is empty")?;
         let mut start = Command::new(&program);
         start.args(words).envs(variables.iter().copied()).stdin(Stdio::null()).process_group(0);
         start.stdout(if piped_stdout { Stdio::piped() } else { file.try_clone()?.into() });
         start.stderr(file);
-        let child = start.spawn().with_context(|| format!("starting {what} ({program})"))?;
+        let child = start.spawn().with_context(|| format!("failed to start {what} ({program})"))?;
         Ok(Process { what: what.into(), log: log.into(), child })
     }
 
@@ -101,7 +101,7 @@ impl Process {
 
     /// Waits for its end.
     pub async fn wait(&mut self) -> Result<ExitStatus> {
-        self.child.wait().await.with_context(|| format!("waiting for {}", self.what))
+        self.child.wait().await.with_context(|| format!("failed to wait for {}", self.what))
     }
 
     /// Whether it has ended, and how.

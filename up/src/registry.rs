@@ -36,7 +36,8 @@ impl Registry {
     async fn serve(names: &Names, data_dir: &Path, ip: IpAddr) -> Result<Self> {
         let address = free_address(ip)?;
         let dir = data_dir.join("registry");
-        std::fs::create_dir_all(&dir).with_context(|| format!("creating {}", dir.display()))?;
+        std::fs::create_dir_all(&dir)
+            .with_context(|| format!("failed to create {}", dir.display()))?;
         let config = dir.join("config.yml");
         std::fs::write(&config, configuration(&dir, &address))?;
         let command = ["docker-registry", "serve", &config.display().to_string()].map(String::from);
@@ -55,7 +56,10 @@ impl Registry {
     async fn wait(&mut self) -> Result<()> {
         while TcpStream::connect(&self.address).await.is_err() {
             if let Some(status) = self.process.ended() {
-                bail!("the registry ended at its start ({status}):\n{}", self.process.last_words());
+                bail!(
+                    "the registry exited during startup ({status}):\n{}",
+                    self.process.last_words()
+                );
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -64,7 +68,7 @@ impl Registry {
 
     async fn fill(&self, images: &Path) -> Result<()> {
         let entries = std::fs::read_dir(images)
-            .with_context(|| format!("reading the folder of images {}", images.display()))?;
+            .with_context(|| format!("failed to read the image directory {}", images.display()))?;
         for entry in entries {
             let path = entry?.path();
             let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -77,10 +81,10 @@ impl Registry {
                 .env("NO_PROXY", "*")
                 .output()
                 .await
-                .context("running skopeo")?;
+                .context("failed to run skopeo")?;
             if !output.status.success() {
                 let why = rkube_process::child::failure(&output);
-                bail!("copying {} to the registry: {why}", path.display());
+                bail!("failed to copy {} to the registry: {why}", path.display());
             }
         }
         Ok(())

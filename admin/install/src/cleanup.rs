@@ -21,21 +21,25 @@ const POLL: Duration = Duration::from_millis(50);
 
 /// Carries it out and says what was done.
 pub async fn run(args: CleanupArgs) -> Result<()> {
-    ensure!(nix::unistd::geteuid().is_root(), "rkube cleanup ends containers: run it as root");
+    ensure!(
+        nix::unistd::geteuid().is_root(),
+        "rkube cleanup must be run as root, because it stops containers"
+    );
     let dir = absolute(&args.data.data_dir)?;
     let mut done = end_rkube(&dir).await?;
     done.extend(rkube_up::remove_leftovers(&dir).await?);
     done.extend(clear_node(&dir.join("agent"), &args.cgroup_root, args.delete_data).await?);
     if args.delete_data && dir.exists() {
-        std::fs::remove_dir_all(&dir).with_context(|| format!("removing {}", dir.display()))?;
+        std::fs::remove_dir_all(&dir)
+            .with_context(|| format!("failed to remove {}", dir.display()))?;
         done.push(format!("removed {}", dir.display()));
     }
     if done.is_empty() {
-        done.push("nothing of rkube runs here, and nothing of it is left".into());
+        done.push("nothing to clean up: rkube is not running and left nothing behind".into());
     }
     done.iter().for_each(|line| println!("{line}"));
     if dir.exists() {
-        println!("the data stays in {} (--delete-data removes it)", dir.display());
+        println!("the data is kept in {} (--delete-data removes it)", dir.display());
     }
     Ok(())
 }
@@ -56,11 +60,11 @@ async fn end_rkube(dir: &Path) -> Result<Vec<String>> {
     }
     let left = processes::end(&pids);
     if !left.is_empty() {
-        bail!("rkube does not end: processes {left:?}");
+        bail!("failed to stop rkube: processes {left:?} are still running");
     }
     let name = |process: &Process| {
         let verb = subcommand(&process.arguments).unwrap_or_default();
-        format!("ended `rkube {verb}` (process {})", process.pid)
+        format!("stopped `rkube {verb}` (process {})", process.pid)
     };
     Ok(running.iter().map(name).collect())
 }
@@ -112,7 +116,7 @@ fn data_dir(arguments: &[String], folder: &Path, environment: &str) -> PathBuf {
 /// The path without links, as running processes have it; of one that is gone, as it was named.
 fn absolute(path: &Path) -> Result<PathBuf> {
     let canonical = path.canonicalize().or_else(|_| std::path::absolute(path));
-    canonical.with_context(|| format!("the data directory {}", path.display()))
+    canonical.with_context(|| format!("failed to resolve the data directory {}", path.display()))
 }
 
 #[cfg(test)]

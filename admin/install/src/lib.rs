@@ -61,7 +61,7 @@ pub type ParseService = fn(Role, &str, &[String]) -> Result<Service>;
 pub async fn install(args: &InstallArgs, parse: ParseService) -> Result<()> {
     let installed = systemd::role();
     if let Some(other) = installed.filter(|role| *role != args.role) {
-        bail!("`rkube {}` is installed here; `rkube uninstall` removes it", other.name());
+        bail!("`rkube {}` is already installed; remove it with `rkube uninstall`", other.name());
     }
     let service = Service::new(args.role, &args.flags, parse)?;
     if service.has_node() {
@@ -97,8 +97,13 @@ pub async fn stop(all: bool, parse: ParseService) -> Result<()> {
     if all {
         return Service::installed(parse)?.clean(false).await;
     }
-    ensure!(systemd::is_there(), "this machine has no systemd: stop rkube where it was started");
-    println!("stopped; containers go on (--all ends them). To go on: systemctl start rkube");
+    ensure!(
+        systemd::is_there(),
+        "this machine has no systemd: stop rkube with the init system or shell that started it"
+    );
+    println!(
+        "stopped; containers keep running (--all stops them). To start again: systemctl start rkube"
+    );
     Ok(())
 }
 
@@ -111,7 +116,8 @@ pub async fn uninstall(delete_data: bool, parse: ParseService) -> Result<()> {
     for file in
         [UNIT_FILE.into()].into_iter().chain(programs::copies()).filter(|file| file.exists())
     {
-        std::fs::remove_file(&file).with_context(|| format!("removing {}", file.display()))?;
+        std::fs::remove_file(&file)
+            .with_context(|| format!("failed to remove {}", file.display()))?;
         println!("removed {}", file.display());
     }
     systemctl(&["daemon-reload"])?;
@@ -145,7 +151,7 @@ fn remove_empty_folders(kubelet_root: &Path) {
 
 fn installed_role() -> Result<Role> {
     systemd::role()
-        .context("rkube is not installed here; `rkube cleanup` ends one that was started by hand")
+        .context("rkube is not installed here; use `rkube cleanup` to stop an instance that was started manually")
 }
 
 impl Service {
@@ -154,12 +160,15 @@ impl Service {
     }
 
     fn new(role: Role, typed: &[String], parse: ParseService) -> Result<Self> {
-        ensure!(nix::unistd::geteuid().is_root(), "the service is root's: run this as root");
+        ensure!(
+            nix::unistd::geteuid().is_root(),
+            "managing the service requires privileges: run this as root"
+        );
         let service = match std::fs::read(CONFIG_FILE) {
             Err(error) if error.kind() == ErrorKind::NotFound => parse(role, FIRST_CONFIG, typed),
             file => {
                 let read = || parse(role, &rkube_api::text::decode(file?)?, typed);
-                read().with_context(|| format!("with the settings of {CONFIG_FILE}"))
+                read().with_context(|| format!("failed to load the settings in {CONFIG_FILE}"))
             }
         };
         service.inspect_err(|error| {
@@ -189,8 +198,8 @@ impl Service {
         write_file(unit, systemd::unit(&command).as_bytes(), false)?;
         if !systemd::is_there() {
             println!(
-                "This machine has no systemd. Have its init system keep this running, and stop it by a SIGTERM to \
-                 that process alone:\n\n  {command}"
+                "This machine has no systemd. Configure its init system to keep this command running, and \
+                 to stop it by sending SIGTERM to the main process only:\n\n  {command}"
             );
             return Ok(());
         }
@@ -211,7 +220,7 @@ impl Service {
             );
         }
         println!(
-            "rkube {role} {} runs. Settings: {CONFIG_FILE}. Log: journalctl -u rkube",
+            "rkube {role} {} is running. Settings: {CONFIG_FILE}. Log: journalctl -u rkube",
             env!("CARGO_PKG_VERSION")
         );
         Ok(())
@@ -226,7 +235,7 @@ impl Service {
             let kubelet = &self.node.kubelet;
             TcpStream::connect((kubelet.kubelet_address, kubelet.kubelet_port))
                 .await
-                .context("the node")?;
+                .context("failed to connect to the kubelet")?;
         }
         Ok(())
     }
@@ -245,15 +254,17 @@ impl Service {
 async fn invite(kubeconfig: &Path, port: u16) -> Result<()> {
     let client = client::from_kubeconfig(kubeconfig).await?;
     let (_, peer) =
-        member::peer_addresses(&client).await?.pop_first().context("there is no member")?;
+        member::peer_addresses(&client).await?.pop_first().context("the cluster has no members")?;
     let url = format!("https://{}", SocketAddr::new(peer.parse::<SocketAddr>()?.ip(), port));
     for (what, command, role) in [
         ("a node", "agent --server", "node"),
-        ("a member of the control plane (three survive the loss of one)", "server --join", "any"),
+        ("a control plane member (three members tolerate one failure)", "server --join", "any"),
     ] {
         let token =
             token::create(&client, &json!({"role": role, "description": "rkube install"})).await?;
-        println!("\nTo add {what}, within a day:\n  rkube install {command} {url} --token {token}");
+        println!(
+            "\nTo add {what}, run this within 24 hours:\n  rkube install {command} {url} --token {token}"
+        );
     }
     Ok(())
 }

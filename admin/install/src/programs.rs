@@ -26,7 +26,7 @@ pub fn put_in_place() -> Result<PathBuf> {
     }
     for (from, to) in [(own.with_file_name("rkubectl"), &rkubectl), (own, &rkube)] {
         if from.exists() {
-            replace(&from, to).with_context(|| format!("writing {}", to.display()))?;
+            replace(&from, to).with_context(|| format!("failed to write {}", to.display()))?;
         }
     }
     Ok(rkube)
@@ -55,7 +55,7 @@ pub fn check_others(node: &NodeArgs) -> Result<()> {
         Vec::from_iter(needed.iter().filter(|(has, _)| !has).map(|(_, package)| *package));
     ensure!(
         missing.is_empty(),
-        "a node needs what these packages of Debian's bring: {}",
+        "a node requires binaries from these Debian packages: {}",
         missing.join(" ")
     );
     Ok(())

@@ -16,7 +16,7 @@ pub fn is_there() -> bool {
 /// The unit that runs a command line.
 pub fn unit(command: &str) -> String {
     format!(
-        "# Written by rkube install, and anew by rkube upgrade. For changes: systemctl edit rkube
+        "# Written by rkube install, and rewritten by rkube upgrade. For changes: systemctl edit rkube
 [Unit]
 Description=rkube
 Documentation=man:rkube(1)
@@ -63,7 +63,7 @@ pub fn check_alive() -> Result<()> {
     let state = systemctl(&["show", "--property=SubState,NRestarts", "rkube"])?;
     ensure!(
         state.lines().all(|line| ["SubState=running", "NRestarts=0"].contains(&line)),
-        "the service has ended; systemd tries again until `rkube stop`:\n{}",
+        "the service has exited; systemd keeps restarting it until you run `rkube stop`:\n{}",
         last_words()?
     );
     Ok(())
@@ -76,11 +76,13 @@ pub fn last_words() -> Result<String> {
 }
 
 fn output(program: &str, args: &[&str]) -> Result<String> {
-    let ran =
-        Command::new(program).args(args).output().with_context(|| format!("running {program}"))?;
+    let ran = Command::new(program)
+        .args(args)
+        .output()
+        .with_context(|| format!("failed to run {program}"))?;
     ensure!(
         ran.status.success(),
-        "{program} {}: {}",
+        "{program} {} failed: {}",
         args.join(" "),
         rkube_process::child::failure(&ran)
     );

@@ -39,14 +39,14 @@ impl Passphrase {
     /// The first line of a file, however it was saved.
     pub fn read(file: &Path) -> Result<Self> {
         let read = || Self::new(&rkube_api::text::decode(std::fs::read(file)?)?);
-        read().with_context(|| format!("the passphrase in {}", file.display()))
+        read().with_context(|| format!("failed to load the passphrase from {}", file.display()))
     }
 
     fn new(text: &str) -> Result<Self> {
         let text = text.lines().next().unwrap_or_default().trim().to_owned();
         ensure!(
             text.chars().count() >= SHORTEST_PASSPHRASE,
-            "it needs {SHORTEST_PASSPHRASE} characters at least"
+            "the passphrase must have at least {SHORTEST_PASSPHRASE} characters"
         );
         Ok(Passphrase { text, salt: rand::random(), derived: Mutex::default() })
     }
@@ -67,7 +67,7 @@ impl Passphrase {
         });
         UnboundKey::new(&CHACHA20_POLY1305, key)
             .map(LessSafeKey::new)
-            .map_err(|_| anyhow!("unusable key"))
+            .map_err(|_| anyhow!("failed to derive the encryption key"))
     }
 }
 
@@ -78,7 +78,7 @@ pub fn seal(keys: &SharedKeys, snapshot: impl Read, passphrase: &Passphrase) -> 
         [MAGIC, FORMAT, &passphrase.salt, &nonce, &serde_json::to_vec(keys)?, b"\n"].concat();
     GzEncoder::new(snapshot, Compression::default())
         .read_to_end(&mut file)
-        .context("receiving the snapshot")?;
+        .context("failed to receive the snapshot")?;
     let (head, content) = file.split_at_mut(HEAD);
     let tag = passphrase
         .key(passphrase.salt)?
@@ -98,11 +98,13 @@ impl Opened {
     pub fn new(mut file: Vec<u8>, passphrase: &Passphrase) -> Result<Self> {
         ensure!(
             !file.starts_with(b"rkube-snapshot"),
-            "it is a snapshot, for `rkube snapshot restore`"
+            "the file is a snapshot, not a backup; use `rkube snapshot restore`"
         );
-        ensure!(file.starts_with(MAGIC), "it is no backup");
-        let (head, content) = file.split_at_mut_checked(HEAD).context("it is cut off")?;
-        let rest = head[MAGIC.len()..].strip_prefix(FORMAT).context("a newer rkube wrote it")?;
+        ensure!(file.starts_with(MAGIC), "the file is not a backup");
+        let (head, content) = file.split_at_mut_checked(HEAD).context("the file is truncated")?;
+        let rest = head[MAGIC.len()..]
+            .strip_prefix(FORMAT)
+            .context("the backup was written by a newer version of rkube")?;
         let (salt, nonce) = rest.split_at(size_of::<Salt>());
         let content = passphrase
             .key(salt.try_into()?)?
@@ -112,7 +114,10 @@ impl Opened {
                 content,
             )
             .map_err(|_| anyhow!("the passphrase is wrong, or the file is damaged"))?;
-        let line = content.iter().position(|byte| *byte == b'\n').context("it holds no keys")?;
+        let line = content
+            .iter()
+            .position(|byte| *byte == b'\n')
+            .context("the backup contains no keys")?;
         let (keys, length) = (serde_json::from_slice(&content[..line])?, content.len());
         file.truncate(HEAD + length);
         file.drain(..=HEAD + line);

@@ -45,11 +45,11 @@ pub async fn backup(
         spawn_blocking(move || Opened::new(sealed, &passphrase)?.extract(&mut std::io::sink()))
             .await?
     };
-    let checked = check.await.with_context(|| format!("checking {place}/{name}"));
+    let checked = check.await.with_context(|| format!("failed to verify {place}/{name}"));
     if checked.is_err()
         && let Err(error) = place.delete(name).await
     {
-        tracing::warn!("{error:#}");
+        tracing::warn!("failed to delete unverified backup: {error:#}");
     }
     checked.map(drop)
 }

@@ -24,13 +24,15 @@ pub async fn run(command: BackupCommand) -> Result<()> {
         BackupCommand::Create { admin, passphrase_file, place } => {
             let (place, passphrase) = (Place::parse(&place)?, Passphrase::read(&passphrase_file)?);
             let keys = SharedKeys::load(&ApiServerConfig::new(&admin.data.data_dir).pki_dir())
-                .context("a backup is made on a member's machine, which has the keys")?;
+                .context(
+                    "failed to load the cluster keys; run this command on a control plane member",
+                )?;
             let client = client::admin(&admin).await?;
             let ca =
                 client.request_text(http::Request::get("/rkube/v1/ca").body(Vec::new())?).await?;
             ensure!(
                 ca == keys.ca_certificate,
-                "the kubeconfig is of another cluster than the data directory"
+                "the kubeconfig and the data directory belong to different clusters"
             );
             let name = make::name(Timestamp::now(), "manual");
             make::backup(&client, keys, Arc::new(passphrase), &place, &name).await?;

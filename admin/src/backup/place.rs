@@ -16,7 +16,7 @@ pub enum Place {
 
 impl Place {
     pub fn parse(text: &str) -> Result<Self> {
-        ensure!(!text.is_empty(), "the place of backups is empty");
+        ensure!(!text.is_empty(), "the backup location is empty");
         if !text.contains("://") {
             return Ok(Place::Folder(PathBuf::from(text).components().collect()));
         }
@@ -37,7 +37,7 @@ impl Place {
             }
             Place::Bucket(bucket) => bucket.object(Method::PUT, name, content).await.map(drop),
         };
-        done.with_context(|| format!("writing {self}/{name}"))
+        done.with_context(|| format!("failed to write {self}/{name}"))
     }
 
     pub async fn get(&self, name: &str) -> Result<Vec<u8>> {
@@ -45,7 +45,7 @@ impl Place {
             Place::Folder(dir) => tokio::fs::read(dir.join(name)).await.map_err(Into::into),
             Place::Bucket(bucket) => bucket.object(Method::GET, name, Vec::new()).await,
         };
-        content.with_context(|| format!("reading {self}/{name}"))
+        content.with_context(|| format!("failed to read {self}/{name}"))
     }
 
     pub async fn delete(&self, name: &str) -> Result<()> {
@@ -55,7 +55,7 @@ impl Place {
                 bucket.object(Method::DELETE, name, Vec::new()).await.map(drop)
             }
         };
-        done.with_context(|| format!("removing {self}/{name}"))
+        done.with_context(|| format!("failed to remove {self}/{name}"))
     }
 
     /// The names of its files, sorted.
@@ -73,7 +73,7 @@ impl Place {
             }
             Place::Bucket(bucket) => bucket.list().await,
         };
-        let mut names = names.with_context(|| format!("listing {self}"))?;
+        let mut names = names.with_context(|| format!("failed to list {self}"))?;
         names.sort();
         Ok(names)
     }

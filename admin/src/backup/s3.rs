@@ -34,7 +34,7 @@ pub struct Bucket {
 impl Bucket {
     /// That of `https://HOST/BUCKET/FOLDER`, with the credentials of an environment.
     pub fn new(url: &str, variable: impl Fn(&str) -> Option<String>) -> Result<Self> {
-        let form = "a bucket is named as https://HOST/BUCKET/FOLDER, in letters, digits and -._";
+        let form = "invalid bucket URL: expected https://HOST/BUCKET/PREFIX, using only letters, digits and -._";
         let url = url.trim_end_matches('/');
         let (scheme, rest) = url.split_once("://").context(form)?;
         let (host, path) = rest.split_once('/').context(form)?;
@@ -94,7 +94,7 @@ impl Bucket {
         let (status, body) = tokio::time::timeout(DEADLINE, exchange).await??;
         ensure!(
             status.is_success(),
-            "the store answered {status}: {}",
+            "the object store responded with {status}: {}",
             elements(&String::from_utf8_lossy(&body), "Message").next().unwrap_or_default()
         );
         Ok(body.into())

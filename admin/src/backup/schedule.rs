@@ -35,9 +35,9 @@ impl Scheduled {
         };
         let schedule = Schedule::parse(&args.backup_schedule, TimeZone::UTC)
             .map_err(|why| anyhow!("--backup-schedule: {why}"))?;
-        schedule.next(Timestamp::now()).context("--backup-schedule: that time never comes")?;
+        schedule.next(Timestamp::now()).context("--backup-schedule: the schedule never fires")?;
         Ok(Some(Scheduled {
-            place: Place::parse(place).context("--backup-to")?,
+            place: Place::parse(place).context("invalid --backup-to")?,
             passphrase: Arc::new(Passphrase::read(file)?),
             schedule,
             keep: args.backup_keep.get(),
@@ -48,14 +48,14 @@ impl Scheduled {
     /// Makes them for as long as this is polled.
     pub async fn keep(self, server: Arc<ApiServer>, client: kube::Client) {
         let mut registry = Registry::default();
-        let help = "When this member's newest backup was made";
+        let help = "Time of this member's latest backup, in seconds since the Unix epoch";
         registry.register("rkube_backup_timestamp_seconds", help, self.newest.clone());
         server.diagnostics().add_metrics(registry);
         let work = || async {
             loop {
                 if let Err(error) = self.next(&server, &client).await {
                     tracing::error!(
-                        "backing up failed and is tried again: {}",
+                        "scheduled backup failed, will retry: {}",
                         rkube_client::chain(&*error)
                     );
                     tokio::time::sleep(MINUTE).await;
@@ -71,7 +71,7 @@ impl Scheduled {
         let maker = HexId(server.store().identity().member_id).to_string();
         if let Some(&last) = made_by(&self.place.list().await?, &maker, Timestamp::now()).last() {
             self.newest.set(last.as_second());
-            let due = self.schedule.next(last).context("the schedule has no further time")?;
+            let due = self.schedule.next(last).context("the backup schedule has no next run")?;
             while let now = Timestamp::now()
                 && (last..due).contains(&now)
             {
@@ -85,7 +85,7 @@ impl Scheduled {
         let all = made_by(&self.place.list().await?, &maker, now);
         ensure!(
             all.last().is_some_and(|last| last.as_second() == now.as_second()),
-            "{} does not list {name}",
+            "the listing of {} does not include the new backup {name}",
             self.place
         );
         for made in all.iter().rev().skip(self.keep) {

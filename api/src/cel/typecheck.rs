@@ -204,7 +204,7 @@ mod tests {
         }
         assert!(
             warnings(&spec("object.spec.sise > 1"), &[]).is_empty(),
-            "a kind that nobody knows"
+            "an unknown kind is not checked"
         );
     }
 

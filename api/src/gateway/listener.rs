@@ -105,7 +105,8 @@ pub fn gateways(objects: &Objects) -> Vec<Gateway> {
         let name = object.spec["gatewayClassName"].as_str();
         let class = classes(objects).find(|(class, _)| class.metadata.name.as_deref() == name);
         let Some((_, of_class)) = class else { continue };
-        let of_class = of_class.map(|f| Fault::new(f.reason, format!("its class: {}", f.message)));
+        let of_class =
+            of_class.map(|f| Fault::new(f.reason, format!("invalid GatewayClass: {}", f.message)));
         let refusal = of_class.or(check(&object.spec).err());
         let specs = list(&object.spec["listeners"]).iter();
         let mut listeners: Vec<_> = specs.map(|spec| listener(objects, object, spec)).collect();
@@ -132,7 +133,10 @@ fn check(spec: &Value) -> Result<(), Fault> {
     };
     match list(&spec["addresses"]).iter().all(is_any) {
         true => Ok(()),
-        false => Err(Fault::new("UnsupportedAddress", "a Gateway can't choose its addresses")),
+        false => Err(Fault::new(
+            "UnsupportedAddress",
+            "requesting specific addresses in spec.addresses is not supported",
+        )),
     }
 }
 
@@ -192,7 +196,10 @@ fn kinds(allowed: &[Value], possible: &[Kind]) -> (Vec<Kind>, Option<Fault>) {
     let is_allowed = |kind: &Kind| allowed.is_empty() || allowed.iter().any(|e| is(e, kind));
     let invalid = allowed.iter().find(|entry| !possible.iter().any(|kind| is(entry, kind)));
     let invalid = invalid.map(|entry| {
-        Fault::new("InvalidRouteKinds", format!("it can't serve the kind {}", entry["kind"]))
+        Fault::new(
+            "InvalidRouteKinds",
+            format!("the listener does not support the route kind {}", entry["kind"]),
+        )
     });
     (possible.iter().copied().filter(is_allowed).collect(), invalid)
 }
@@ -204,7 +211,7 @@ fn certificates(objects: &Objects, gateway: &Object, tls: &Value) -> Result<Vec<
         other => other,
     };
     match list(&tls["certificateRefs"]) {
-        [] => Err(Fault::new(INVALID, "it names no certificate")),
+        [] => Err(Fault::new(INVALID, "tls.certificateRefs is empty")),
         references => references.iter().map(secret).collect(),
     }
 }
@@ -227,5 +234,5 @@ fn clash(listener: &Listener, other: &Listener, who: &str) -> Option<Fault> {
         true if listener.hostname == other.hostname => ("HostnameConflict", "the same hostname"),
         _ => return None,
     };
-    Some(Fault::new(reason, format!("{who} has port {} for {what}", listener.port)))
+    Some(Fault::new(reason, format!("{who} already uses port {} with {what}", listener.port)))
 }

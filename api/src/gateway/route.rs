@@ -94,7 +94,11 @@ fn attach(
         let hostnames = hostnames(&listener.hostname, route);
         (!hostnames.is_empty()).then_some(Attachment { listener: at, hostnames })
     });
-    some(attachments, "NoMatchingListenerHostname", "no listener is for one of its hostnames")
+    some(
+        attachments,
+        "NoMatchingListenerHostname",
+        "no listener matches any of the route's hostnames",
+    )
 }
 
 /// The items, or a fault if there is none.

@@ -260,7 +260,7 @@ mod tests {
         };
         let wanted = BTreeMap::from([(("shop".into(), "a".into()), vec![one.clone(), one])]);
         assert_eq!(lost([&new, &old]), wanted);
-        assert_eq!(lost([&new]), BTreeMap::new(), "nobody loses to itself");
+        assert_eq!(lost([&new]), BTreeMap::new(), "an Ingress does not conflict with itself");
     }
 
     #[test]

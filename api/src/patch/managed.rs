@@ -143,7 +143,7 @@ impl<'de> Visitor<'de> for Level {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
         if !matches!(self, Level::Entries) {
-            return Err(A::Error::custom("a list where an object belongs"));
+            return Err(A::Error::custom("expected an object, found a list"));
         }
         let mut list = Vec::new();
         while let Some(entry) = access.next_element_seed(Level::Entry)? {

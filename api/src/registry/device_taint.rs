@@ -18,7 +18,7 @@ const MAX_DRIVER: usize = 63;
 pub(super) fn entries() -> Vec<Kind> {
     vec![
         define::<DeviceTaintRule>()
-            .idle("evict pods that have the devices already")
+            .idle("evict pods that already use the devices")
             .columns(&[("Name", "string", 0), ("Age", "string", 0)])
             .generation()
             .status_ignoring(&["metadata", "spec"])

@@ -22,7 +22,7 @@ pub(super) fn entries() -> Vec<Kind> {
 fn schema() -> Kind {
     define::<FlowSchema>()
         .needs_revision()
-        .idle("order requests by it")
+        .idle("prioritize requests by it")
         .columns(&[
             ("Name", "string", 0),
             ("PriorityLevel", "string", 0),
@@ -169,7 +169,7 @@ fn rule(faults: &mut Faults, path: &Path<'_>, rule: &Value) {
 fn level() -> Kind {
     define::<PriorityLevelConfiguration>()
         .needs_revision()
-        .idle("order requests by it")
+        .idle("prioritize requests by it")
         .columns(&[
             ("Name", "string", 0),
             ("Type", "string", 0),

@@ -102,7 +102,7 @@ impl Kind {
     pub fn idle_warning(&self) -> Option<String> {
         let (kind, what) = (&self.kind, self.idle?);
         Some(format!(
-            "this server has no controller for a {kind} yet: it is kept, but nothing will {what}"
+            "this server has no controller for a {kind} yet: it is stored, but nothing will {what}"
         ))
     }
 

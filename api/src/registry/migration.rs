@@ -17,7 +17,7 @@ pub(super) fn entries() -> Vec<Kind> {
     vec![
         define::<StorageVersionMigration>()
             .needs_revision()
-            .idle("write the objects anew")
+            .idle("rewrite the objects")
             .columns(&[("Name", "string", 0), ("Resource", "string", 0)])
             .status_ignoring(&["metadata", "spec"])
             .rules(Rules {

@@ -487,7 +487,7 @@ fn every_column_is_described() {
         for column in &kind.columns {
             assert!(
                 !column.description.is_empty(),
-                "{}: say in `describe` of builder.rs what {:?} shows",
+                "{}: describe the column {:?} in `describe` in builder.rs",
                 kind.plural,
                 column.name
             );

@@ -318,7 +318,7 @@ fn open(body: &[u8]) -> Result<Unknown<'_>, WireError> {
     }
     match unknown.content_encoding.as_str() {
         "" => Ok(unknown),
-        other => Err(WireError::Content(format!("content encoding {other:?} is not known"))),
+        other => Err(WireError::Content(format!("unknown content encoding {other:?}"))),
     }
 }
 

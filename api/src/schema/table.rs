@@ -227,7 +227,7 @@ mod tests {
     fn reads_the_built_in_types() {
         let schema = builtin();
         let volume = schema.type_def("core.v1.Volume").unwrap();
-        assert_eq!(volume.layouts.len(), 2, "the sources stand in a message of their own");
+        assert_eq!(volume.layouts.len(), 2, "the sources are in a nested message");
         let ports = schema.type_def("core.v1.Container").unwrap().fields.get("ports").unwrap();
         assert_eq!(ports.patch_merge_key.as_deref(), Some("containerPort"));
         let keys = vec!["containerPort".to_string(), "protocol".to_string()];

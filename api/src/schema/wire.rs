@@ -111,7 +111,7 @@ pub(super) enum WireError {
     WireType(u8),
     #[error("field {0} has the wrong wire type")]
     Mismatch(u32),
-    #[error("field {0} is no UTF-8 text")]
+    #[error("field {0} is not valid UTF-8")]
     NotText(u32),
     #[error("exceeded max depth")]
     Depth,

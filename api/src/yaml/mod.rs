@@ -217,7 +217,7 @@ fn name_odd_space(text: &str, mut error: YamlError) -> YamlError {
     let lines = text.lines().enumerate().skip(error.line.saturating_sub(2)).take(2);
     let holds = |(_, line): &(usize, &str)| line.contains('\u{a0}');
     if let Some((index, _)) = lines.filter(holds).last() {
-        let hint = "has a no-break space (U+00A0), which YAML takes for a letter";
+        let hint = "has a no-break space (U+00A0), which YAML does not treat as whitespace";
         error.message += &format!("; line {} {hint}", index + 1);
     }
     error

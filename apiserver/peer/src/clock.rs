@@ -23,7 +23,7 @@ pub fn ahead(clock: i64) -> Option<i64> {
 pub(crate) fn compare(peer: u64, clock: i64) {
     if let Some(seconds) = ahead(clock) {
         let peer = format_args!("{peer:016x}");
-        warn!(%peer, ahead_seconds = seconds, "the clock of a member differs from this one's: set both, best by NTP");
+        warn!(%peer, ahead_seconds = seconds, "clock skew between this member and a peer; synchronize both clocks, preferably with NTP");
     }
 }
 

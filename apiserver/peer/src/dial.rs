@@ -51,7 +51,7 @@ pub enum PeerError {
         why: String,
     },
     /// It took too long.
-    #[error("no answer within {0:?}")]
+    #[error("no response within {0:?}")]
     Timeout(Duration),
 }
 
@@ -133,7 +133,12 @@ pub(crate) async fn connect(
     // The name alone is not enough: a certificate may have others beside it.
     match shown.first().map(|certificate| identity_of(certificate)) {
         Some(Ok(identity)) if identity == to => {}
-        _ => return Err(failed("TLS handshake", &"its certificate is not a member's")),
+        _ => {
+            return Err(failed(
+                "TLS handshake",
+                &"the server's certificate is not that of the expected member",
+            ));
+        }
     }
     let tasks = Tasks { running: Arc::default(), cut: tls.distrusted };
     let (sender, connection) = http2::Builder::new(tasks.clone())
@@ -146,7 +151,7 @@ pub(crate) async fn connect(
         .map_err(|e| failed("HTTP/2 handshake", &e))?;
     // What breaks is told to whoever has a call under way.
     tasks.execute(connection);
-    let origin = format!("https://{name}").parse().expect("a DNS name makes an origin");
+    let origin = format!("https://{name}").parse().expect("a DNS name is a valid origin");
     let client = PeerClient::with_origin(Caller(sender), origin);
     Ok(Connection { client, tasks })
 }

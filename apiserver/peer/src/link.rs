@@ -62,7 +62,7 @@ pub(crate) async fn run<I: Inbox>(
                 continue;
             }
             End::Broke(error) => {
-                warn!(peer = name, address = target, %error, "the link to a member broke");
+                warn!(peer = name, address = target, %error, "link to peer failed, will reconnect");
                 backoff = Backoff::new(REDIAL);
                 error
             }
@@ -71,7 +71,7 @@ pub(crate) async fn run<I: Inbox>(
                 // Each reason once, and not with each attempt.
                 let why = error.to_string();
                 if why != told {
-                    info!(peer = name, address = target, %error, "no link to a member");
+                    info!(peer = name, address = target, %error, "cannot connect to peer, will retry");
                     told = why;
                 }
                 error
@@ -115,7 +115,7 @@ async fn attempt<I: Inbox>(
     };
     info!(
         peer = %format_args!("{:016x}", peer.id), address = target, version = link.version,
-        "linked to a member"
+        "connected to peer"
     );
     peer.sending();
     peer.queue.open(number);
@@ -127,7 +127,9 @@ async fn attempt<I: Inbox>(
     match broke {
         Some(status) => {
             shared.broke(peer);
-            End::Broke(status.unwrap_or_else(|| Status::unavailable("it ended the link")).into())
+            End::Broke(
+                status.unwrap_or_else(|| Status::unavailable("the peer closed the link")).into(),
+            )
         }
         None => {
             // An end that the peer sees as one, so that it takes nobody for dead.
@@ -172,6 +174,7 @@ async fn dial<I: Inbox>(
     let outbound = Outbound::new(Arc::clone(&peer.queue), number, hello, sent);
     let mut replies = connection.client.link(outbound).await?.into_inner();
     let accepted = replies.message().await?;
-    let accepted = accepted.ok_or_else(|| Status::unavailable("it ended the link at once"))?;
+    let accepted = accepted
+        .ok_or_else(|| Status::unavailable("the peer closed the link before accepting it"))?;
     Ok(Link { replies, version: accepted.version, _connection: connection })
 }

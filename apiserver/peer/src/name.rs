@@ -30,17 +30,17 @@ pub fn parse_peer_name(name: &str) -> Option<Identity> {
 /// (`system:...`) or with more than one name in it is nobody's.
 pub(crate) fn identity_of(certificate: &[u8]) -> Result<Identity, &'static str> {
     let (_, certificate) =
-        X509Certificate::from_der(certificate).map_err(|_| "the certificate can't be read")?;
+        X509Certificate::from_der(certificate).map_err(|_| "cannot parse the certificate")?;
     let mut names = certificate.subject().iter_common_name().filter_map(|n| n.as_str().ok());
     if names.any(|name| name.starts_with("system:")) {
-        return Err("the certificate is that of a user of the API and not a member's");
+        return Err("the certificate belongs to an API user, not to a member");
     }
     let alternatives = certificate.subject_alternative_name().ok().flatten();
     match alternatives.as_ref().map(|a| a.value.general_names.as_slice()) {
         Some([GeneralName::DNSName(name)]) => parse_peer_name(name),
         _ => None,
     }
-    .ok_or("the certificate is not a member's")
+    .ok_or("the certificate does not belong to a member")
 }
 
 #[cfg(test)]

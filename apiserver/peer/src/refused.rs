@@ -20,7 +20,7 @@ impl Refusal {
             Refusal::Removed => {
                 (Code::FailedPrecondition, REMOVED, "was removed from the cluster and must stop")
             }
-            Refusal::Unknown => (Code::Unavailable, UNKNOWN, "is not known here (yet)"),
+            Refusal::Unknown => (Code::Unavailable, UNKNOWN, "is not known to this member yet"),
         };
         let mut metadata = MetadataMap::new();
         metadata.insert(KEY, MetadataValue::from_static(word));
@@ -51,7 +51,7 @@ pub(crate) struct Versions<'a> {
 impl Display for Versions<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Versions { program, oldest, newest } = self;
-        write!(f, "rkube {program} speaks frame versions {oldest} to {newest}")
+        write!(f, "rkube {program} supports frame versions {oldest} to {newest}")
     }
 }
 
@@ -79,14 +79,14 @@ pub(crate) fn judge(
     let sender = Identity { cluster_id: hello.cluster_id, member_id: hello.sender_id };
     if sender != caller {
         return Err(Status::permission_denied(format!(
-            "the hello is that of {}, the certificate that of {}",
+            "the hello identifies {}, but the certificate identifies {}",
             peer_name(sender),
             peer_name(caller)
         )));
     }
     if hello.receiver_id != own.member_id || caller.member_id == own.member_id {
         return Err(Status::permission_denied(format!(
-            "this is member {:016x}; {:016x} took it for member {:016x}",
+            "this is member {:016x}; {:016x} expected member {:016x}",
             own.member_id, caller.member_id, hello.receiver_id
         )));
     }
@@ -98,7 +98,7 @@ pub(crate) fn judge(
     let (newest, oldest) = (speaks.newest.min(theirs.newest), speaks.oldest.max(theirs.oldest));
     if newest < oldest {
         return Err(Status::failed_precondition(format!(
-            "{theirs} and {speaks}: they are too far apart"
+            "{theirs} and {speaks}: no common version"
         )));
     }
     Ok(newest)
@@ -139,8 +139,8 @@ mod tests {
     fn versions_too_far_apart_are_named() {
         for (oldest, newest) in [(1, 2), (5, 6)] {
             let message = format!(
-                "rkube 0.3.0 speaks frame versions 3 to 4 and rkube 0.2.0 speaks frame versions \
-                 {oldest} to {newest}: they are too far apart"
+                "rkube 0.3.0 supports frame versions 3 to 4 and rkube 0.2.0 supports frame versions \
+                 {oldest} to {newest}: no common version"
             );
             assert_eq!(judged(oldest, newest, &hello()), Err(message));
         }

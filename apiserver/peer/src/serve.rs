@@ -51,14 +51,17 @@ pub(crate) async fn serve<I: Inbox>(
         connections.spawn(async move {
             tokio::select! {
                 () = connection(shared, stream, address, &visit, stop) => {}
-                () = visit.is_over() => debug!(%address, "the connection of a stranger is closed"),
+                () = visit.is_over() => debug!(%address, "closed unauthenticated peer connection"),
             }
         });
     }
     drop(door);
     let ended = async { while connections.join_next().await.is_some() {} };
     if tokio::time::timeout(GRACE, ended).await.is_err() {
-        warn!(connections = connections.len(), "connections of members cut at shutdown");
+        warn!(
+            connections = connections.len(),
+            "shutdown grace period expired, closing the remaining peer connections"
+        );
     }
 }
 
@@ -75,17 +78,18 @@ async fn connection<I: Inbox>(
     let stream = match tokio::time::timeout(HANDSHAKE_DEADLINE, acceptor.accept(stream)).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => return info!(%address, %error, "TLS handshake failed"),
-        Err(_) => return info!(%address, "TLS handshake took too long"),
+        Err(_) => return info!(%address, "TLS handshake timed out"),
     };
     let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
-    let caller = shown.first().map_or(Err("no certificate was shown"), |c| identity_of(c));
+    let caller =
+        shown.first().map_or(Err("no client certificate was presented"), |c| identity_of(c));
     let most = match caller {
         Ok(_) => {
             visit.is_known();
             Duration::MAX
         }
         Err(why) => {
-            info!(%address, why, "a connection is refused");
+            info!(%address, why, "rejected peer connection");
             LINGER
         }
     };

@@ -50,7 +50,7 @@ impl<I: Inbox> Peer for PeerService<I> {
     ) -> Result<Response<Self::LinkStream>, Status> {
         let caller = self.caller()?;
         let mut requests = request.into_inner();
-        let late = |_| Status::deadline_exceeded("no hello came");
+        let late = |_| Status::deadline_exceeded("timed out waiting for the hello message");
         let hello = tokio::time::timeout(HELLO_DEADLINE, hello(&mut requests)).await;
         let hello = hello.map_err(late)??;
         let shared = &self.shared;
@@ -85,7 +85,7 @@ async fn hello(requests: &mut Streaming<LinkRequest>) -> Result<Hello, Status> {
     let first = requests.message().await?;
     first
         .and_then(|r| r.hello)
-        .ok_or_else(|| Status::invalid_argument("a link begins with a hello"))
+        .ok_or_else(|| Status::invalid_argument("the first message of a link must be a hello"))
 }
 
 /// The receiving end of a link. While it lives no other link of its peer takes frames.
@@ -111,7 +111,7 @@ impl<I: Inbox> IncomingLink<I> {
         let id: LinkId = (hello.epoch, hello.link);
         let (newcomer, end) = peer.replace_incoming(id);
         match newcomer {
-            Newcomer::Stale => return Err(Status::aborted("there is a newer link already")),
+            Newcomer::Stale => return Err(Status::aborted("a newer link already exists")),
             Newcomer::Restarted if peer.metrics().receiving => shared.broke(&peer),
             Newcomer::Restarted | Newcomer::Next => {}
         }
@@ -122,7 +122,7 @@ impl<I: Inbox> IncomingLink<I> {
         clock::compare(peer.id, hello.clock);
         info!(
             peer = %format_args!("{:016x}", peer.id), version = hello.version,
-            "a member has connected"
+            "peer connected"
         );
         let (shared, stop) = (Arc::clone(shared), stop.clone());
         Ok(IncomingLink { shared, peer, end, stop, broken: true, _turn: turn })
@@ -141,7 +141,7 @@ impl<I: Inbox> IncomingLink<I> {
         let meant = end.is_cancelled() || stop.is_cancelled();
         if let (Err(status), false) = (&result, meant) {
             let peer = format_args!("{:016x}", self.peer.id);
-            info!(%peer, why = status.message(), "the link from a member broke");
+            info!(%peer, why = status.message(), "link from peer failed");
         }
         self.broken = result.is_err() && !meant;
         result
@@ -150,14 +150,14 @@ impl<I: Inbox> IncomingLink<I> {
     fn why_ended(&self) -> Status {
         match self.shared.inbox.admit(self.peer.id) {
             Err(refusal) => refusal.status(self.peer.id),
-            Ok(()) => Status::aborted("a newer link took over"),
+            Ok(()) => Status::aborted("replaced by a newer link"),
         }
     }
 
     async fn receive(&self, mut requests: Streaming<LinkRequest>) -> Result<(), Status> {
         while let Some(request) = requests.message().await? {
             if request.hello.is_some() {
-                return Err(Status::invalid_argument("a second hello"));
+                return Err(Status::invalid_argument("unexpected second hello message"));
             }
             for frame in request.frames {
                 // A link with much to do would not see in time that it is to end.

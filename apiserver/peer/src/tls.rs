@@ -49,7 +49,7 @@ impl PeerTls {
         key: PrivateKeyDer<'static>,
     ) -> Result<Self, TlsError> {
         let own = CertifiedKey::from_der(chain, key, &rustls::crypto::ring::default_provider())
-            .map_err(bad("taking the member's certificate"))?;
+            .map_err(bad("failed to load the member certificate"))?;
         Self::showing(std::slice::from_ref(ca), Arc::new(SingleCertAndKey::from(own)))
     }
 
@@ -64,21 +64,21 @@ impl PeerTls {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let mut roots = RootCertStore::empty();
         for ca in cas {
-            roots.add(ca.clone()).map_err(bad("trusting the cluster's CA"))?;
+            roots.add(ca.clone()).map_err(bad("failed to load the cluster CA bundle"))?;
         }
         let roots = Arc::new(roots);
         let clients =
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
                 .build()
-                .map_err(bad("building the verifier of peers"))?;
+                .map_err(bad("failed to build the peer certificate verifier"))?;
         let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
-            .map_err(bad("choosing TLS versions"))?
+            .map_err(bad("failed to select TLS versions"))?
             .with_client_cert_verifier(clients)
             .with_cert_resolver(own.clone());
         let mut client = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
-            .map_err(bad("choosing TLS versions"))?
+            .map_err(bad("failed to select TLS versions"))?
             .with_root_certificates(Arc::clone(&roots))
             .with_client_cert_resolver(own);
         // Connections are few and live long, and each one is to be judged by its certificate.

@@ -135,5 +135,5 @@ impl Chain {
 }
 
 fn told(plugin: &str, error: &ApiError) {
-    tracing::debug!(plugin, %error, "admission refused a request");
+    tracing::debug!(plugin, %error, "admission plugin rejected the request");
 }

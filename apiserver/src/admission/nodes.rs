@@ -102,7 +102,7 @@ pub fn node_restriction(
         ("", "nodes") | ("coordination.k8s.io", "leases") | ("storage.k8s.io", "csinodes")
     );
     if is_named_so && name != node {
-        return forbidden(format!("node {node:?} is not allowed to write about {name:?}"));
+        return forbidden(format!("node {node:?} is not allowed to modify {name:?}"));
     }
     match kind_key {
         ("", "nodes") => match node_fault(new, old) {
@@ -134,7 +134,8 @@ pub fn node_restriction(
         ("", "persistentvolumeclaims") => match old.is_some_and(|old| is_growth(new, old)) {
             true => Ok(()),
             false => forbidden(format!(
-                "node {node:?} is not allowed to change a claim beyond how far its growth is"
+                "node {node:?} is not allowed to update fields of a PersistentVolumeClaim other than its \
+                 resize status"
             )),
         },
         _ => Ok(()),

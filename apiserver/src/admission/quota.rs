@@ -67,7 +67,7 @@ pub async fn propose(
             settled => return Ok(settled),
         }
     }
-    let why = "Operation cannot be fulfilled on resourcequotas: they keep changing";
+    let why = "Operation cannot be fulfilled on resourcequotas: too many concurrent updates; please try again";
     Err(ApiError::new(rkube_api::Reason::Conflict, why))
 }
 

@@ -37,7 +37,11 @@ pub async fn hand_on(
     match try_hand_on(api, identity, remote, request).await {
         Ok(response) => response,
         Err(why) => {
-            tracing::warn!(service = remote.name, why, "handing a request on failed");
+            tracing::warn!(
+                service = remote.name,
+                why,
+                "failed to proxy request to aggregated API server"
+            );
             unavailable(format!("error trying to reach service: {why}\n"))
         }
     }
@@ -160,7 +164,7 @@ async fn connect(api: &Core, remote: &Remote) -> Result<http1::SendRequest<Reque
 
 fn client_config(api: &Core, remote: &Remote) -> Result<Arc<ClientConfig>, String> {
     let own = api.aggregation.front_proxy.client(&api.storage);
-    let own = own.ok_or("the front proxy has no certificate yet")?;
+    let own = own.ok_or("the front proxy client certificate is not available yet")?;
     let mut config = (*tls_config(&remote.ca_bundle, Some(&own))?).clone();
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     if remote.insecure {

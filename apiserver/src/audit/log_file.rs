@@ -47,7 +47,7 @@ impl LogFile {
         if is_full || now.duration_since(self.pruned).as_hours() != 0 {
             self.pruned = now;
             if let Err(error) = prune(path, self.rotation, now) {
-                tracing::warn!(%error, "removing old audit logs failed");
+                tracing::warn!(%error, "failed to remove old audit logs");
             }
         }
         // Half a line, as a full disk leaves it, would spoil the next one too.

@@ -41,8 +41,12 @@ impl Outlets {
     /// What is counted, under upstream's names.
     pub fn metrics(&self) -> Registry {
         let mut registry = Registry::default();
-        registry.register("apiserver_audit_event", "Audit events made", self.events.clone());
-        registry.register("apiserver_audit_error", "Audit events lost", self.lost.clone());
+        registry.register("apiserver_audit_event", "Audit events generated", self.events.clone());
+        registry.register(
+            "apiserver_audit_error",
+            "Audit events that could not be delivered to a backend",
+            self.lost.clone(),
+        );
         registry
     }
 
@@ -59,7 +63,9 @@ impl Outlets {
             backlog.push(Arc::clone(&line));
         }
         match &self.webhook {
-            Some((_, backlog)) if backlog.is_full() => self.lose("webhook", 1, "too many wait"),
+            Some((_, backlog)) if backlog.is_full() => {
+                self.lose("webhook", 1, "the buffer is full")
+            }
             Some((_, backlog)) => backlog.push(line),
             None => {}
         }
@@ -111,7 +117,7 @@ impl Outlets {
 
     fn lose(&self, outlet: &'static str, events: usize, why: &str) {
         self.lost.get_or_create(&[("plugin", outlet)]).inc_by(events as u64);
-        tracing::error!(outlet, why, "audit events are lost");
+        tracing::error!(outlet, why, "failed to deliver audit events, dropping them");
     }
 }
 

@@ -115,7 +115,7 @@ impl Rule {
         require(self.level.is_some(), "level: required")?;
         require(
             self.urls.is_empty() || !self.is_of_resources(),
-            "nonResourceURLs: not in one rule with resources or namespaces",
+            "nonResourceURLs: cannot be combined with resources or namespaces in one rule",
         )?;
         let is_pattern = |url: &String| {
             url == "*"
@@ -123,7 +123,7 @@ impl Rule {
         };
         require(
             self.urls.iter().all(is_pattern),
-            "nonResourceURLs: each begins with / and has a * only at its end",
+            "nonResourceURLs: each URL must begin with / and may contain * only as its last character",
         )?;
         each("resources", &self.resources, Resources::check).map(drop)
     }
@@ -145,10 +145,10 @@ impl Rule {
 
 impl Resources {
     fn check(&self) -> Result<(), String> {
-        require(!self.group.contains('/'), "group: a name without a version is expected")?;
+        require(!self.group.contains('/'), "group: must be a group name without a version")?;
         require(
             self.resource_names.is_empty() || !self.resources.is_empty(),
-            "resourceNames: only together with resources",
+            "resourceNames: requires at least one resource",
         )
     }
 
@@ -220,13 +220,15 @@ mod tests {
             ("{level: None, nonResourceURLs: ['/*/a']}", "rules[0].nonResourceURLs: each"),
             (
                 "{level: None, nonResourceURLs: [/], namespaces: [a]}",
-                "rules[0].nonResourceURLs: not",
+                "rules[0].nonResourceURLs: cannot",
             ),
             ("{level: None, resources: [{group: apps/v1}]}", "rules[0].resources[0].group"),
         ] {
             let error = policy(rules).unwrap_err();
             assert!(error.starts_with(why), "{error}");
         }
-        assert!(Policy::parse("kind: Pod\nspec: {}").unwrap_err().starts_with("kind Policy of"));
+        assert!(
+            Policy::parse("kind: Pod\nspec: {}").unwrap_err().starts_with("expected kind Policy")
+        );
     }
 }

@@ -150,7 +150,7 @@ impl Drop for Record {
         if self.event.get("responseStatus").is_none() {
             self.event["responseStatus"] = json!({
                 "metadata": {}, "status": "Failure", "reason": "Timeout", "code": 504,
-                "message": "the client left before the answer; the request may have been carried out",
+                "message": "the client disconnected before the response was sent; the request may have been executed",
             });
         }
         self.tell(self.last_stage);

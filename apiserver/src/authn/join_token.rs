@@ -109,7 +109,10 @@ pub async fn check_grant(storage: &Storage, headers: &HeaderMap) -> Result<Grant
     let token = shown.and_then(|v| v.strip_prefix("Bearer ")).unwrap_or("");
     let view = storage.fresh_view().await?;
     grant_of(&view, token, Timestamp::now()).ok_or_else(|| {
-        tracing::warn!(token_id = token_id(token), "a join with a token that is not valid");
+        tracing::warn!(
+            token_id = token_id(token),
+            "rejected join request: the token is invalid or has expired"
+        );
         unauthorized()
     })
 }

@@ -45,10 +45,10 @@ impl Request {
         if csr.verify_signature().is_err()
             && !is_signed_by(info.subject_pki.raw, info.raw, &csr.signature_value.data)
         {
-            return Err("the request's signature is wrong".into());
+            return Err("invalid certificate request signature".into());
         }
         let mut names = info.subject.iter_common_name();
-        let unreadable = |_| "the subject can't be read".to_owned();
+        let unreadable = |_| "cannot parse the subject".to_owned();
         let common_name = match (names.next(), names.next()) {
             (Some(name), None) => name.as_str().map_err(unreadable)?.to_owned(),
             (None, _) => String::new(),
@@ -81,7 +81,7 @@ impl Request {
             GeneralName::IPAddress(bytes) if matches!(bytes.len(), 4 | 16) => {
                 self.addresses.push(bytes.to_vec());
             }
-            _ => return Err("a subject alternative name of an unknown sort".into()),
+            _ => return Err("unsupported type of subject alternative name".into()),
         }
         Ok(())
     }

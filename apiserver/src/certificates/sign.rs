@@ -35,7 +35,7 @@ fn algorithm(key: &KeyPair) -> Result<Vec<u8>, PkiError> {
         (&PKCS_RSA_SHA256, &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01, 0x0b], &[0x05, 0x00]),
     ];
     let found = known.into_iter().find(|(algorithm, ..)| key.algorithm() == *algorithm);
-    let (_, id, parameters) = found.ok_or_else(|| failed(&"the CA's key is of an unknown kind"))?;
+    let (_, id, parameters) = found.ok_or_else(|| failed(&"unsupported CA key algorithm"))?;
     Ok(sequence(&[&tlv(OID, id), parameters]))
 }
 
@@ -107,7 +107,7 @@ fn time(at: i64) -> Result<Vec<u8>, PkiError> {
 }
 
 fn failed(why: &dyn std::fmt::Display) -> PkiError {
-    PkiError::Crypto { what: "signing a certificate request".into(), why: why.to_string() }
+    PkiError::Crypto { what: "failed to sign the certificate request".into(), why: why.to_string() }
 }
 
 /// Signs a request for these usages, for at most `seconds`; PEM.

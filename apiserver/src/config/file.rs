@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 /// A file that the server was told of can't be used.
 #[derive(Debug, thiserror::Error)]
-#[error("{what} {path}: {why}")]
+#[error("failed to load {what} {path}: {why}")]
 pub struct SettingsError {
     /// What the file is for.
     pub what: &'static str,
@@ -48,7 +48,7 @@ pub fn of_kind<T: DeserializeOwned>(
     if head.kind != kind || !versions.contains(&head.api_version.as_str()) {
         let versions = versions.join(" or ");
         return Err(format!(
-            "kind {kind} of {versions} is expected, not {:?} of {:?}",
+            "expected kind {kind} in apiVersion {versions}, got {:?} in {:?}",
             head.kind, head.api_version
         ));
     }

@@ -29,8 +29,9 @@ pub async fn shown(
     for (place, object) in objects.iter().enumerate() {
         let json = object.json();
         if !custom.is_current(&wanted, &json, object.revision) {
-            let value: Value = serde_json::from_slice(&json)
-                .map_err(|e| ApiError::internal(format!("decoding {:?}: {e}", object.key)))?;
+            let value: Value = serde_json::from_slice(&json).map_err(|e| {
+                ApiError::internal(format!("failed to decode {:?}: {e}", object.key))
+            })?;
             old.push((place, value));
         }
     }
@@ -70,7 +71,7 @@ pub async fn shown_one(
         return Ok(object);
     }
     let mut list = shown(webhooks, kind, vec![object]).await?;
-    list.pop().ok_or_else(|| ApiError::internal("the object got lost"))
+    list.pop().ok_or_else(|| ApiError::internal("conversion returned no object"))
 }
 
 /// Events with their objects as [`shown`].
@@ -118,7 +119,8 @@ pub async fn in_form(
 ) -> Result<Value, ApiError> {
     let Some(custom) = &kind.custom else { return Ok(value) };
     let mut values = converted(webhooks, kind, vec![value], &kind.api_version()).await?;
-    let mut value = values.pop().ok_or_else(|| ApiError::internal("the object got lost"))?;
+    let mut value =
+        values.pop().ok_or_else(|| ApiError::internal("conversion returned no object"))?;
     structural::prune(&custom.node, &mut value);
     kind.strategy.default(&mut value);
     Ok(value)

@@ -51,7 +51,7 @@ impl Fairness {
     pub fn metrics(&self) -> Registry {
         let mut registry = Registry::default();
         let name = "apiserver_flowcontrol_rejected_requests";
-        registry.register(name, "Requests that got no seat", self.rejected.clone());
+        registry.register(name, "Requests rejected by flow control", self.rejected.clone());
         registry
     }
 

@@ -102,10 +102,10 @@ mod tests {
             turns.gate(user, present, start + Duration::from_millis(millis)).0.is_some()
         };
         assert!((0..10_000).all(|_| !is_gated("flood", 64, 0)), "alone");
-        assert!((0..10).all(|_| !is_gated("jane", 1, 0)), "asks little");
-        assert!(is_gated("flood", 1, 0), "asks often");
-        assert!(!is_gated("flood", 1, 500), "has calmed down");
-        assert!(is_gated("flood", 2, 1900), "asks much at once");
+        assert!((0..10).all(|_| !is_gated("jane", 1, 0)), "light user");
+        assert!(is_gated("flood", 1, 0), "high request rate");
+        assert!(!is_gated("flood", 1, 500), "rate has dropped");
+        assert!(is_gated("flood", 2, 1900), "high concurrency");
         assert!(!is_gated("flood", 64, 3000), "alone again");
     }
 

@@ -121,8 +121,8 @@ pub async fn read_up_to(mut body: RequestBody, most: usize) -> Result<Bytes, Api
 /// The next piece of a body.
 async fn next(body: &mut RequestBody) -> Result<Option<Bytes>, ApiError> {
     while let Some(frame) = body.frame().await {
-        let frame =
-            frame.map_err(|e| ApiError::bad_request(format!("reading the request's body: {e}")))?;
+        let frame = frame
+            .map_err(|e| ApiError::bad_request(format!("failed to read the request body: {e}")))?;
         if let Ok(data) = frame.into_data() {
             return Ok(Some(data));
         }

@@ -106,14 +106,14 @@ where
     F: Future<Output = ()> + Send,
 {
     let on_upgrade =
-        on_upgrade.ok_or_else(|| ApiError::bad_request("the connection can't be upgraded"))?;
+        on_upgrade.ok_or_else(|| ApiError::bad_request("the connection cannot be upgraded"))?;
     let kubelet_side = hyper::upgrade::on(answer);
     let stopping = stopping.clone();
     tokio::spawn(async move {
         let (client, kubelet) = match tokio::try_join!(on_upgrade, kubelet_side) {
             Ok(pair) => pair,
             Err(error) => {
-                tracing::debug!(%error, "an upgrade was given up");
+                tracing::debug!(%error, "failed to upgrade connection");
                 return;
             }
         };

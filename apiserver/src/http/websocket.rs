@@ -89,7 +89,7 @@ impl Socket {
         tokio::spawn(async move {
             let client: Stream = match on_upgrade.await {
                 Ok(client) => TokioIo::new(client),
-                Err(error) => return tracing::debug!(%error, "an upgrade was given up"),
+                Err(error) => return tracing::debug!(%error, "failed to upgrade connection"),
             };
             tokio::select! {
                 () = websocket::serve_pieces(client, pieces) => {}

@@ -69,7 +69,9 @@ impl TokenRequest {
         if !self.node.is_empty() {
             check_name(&self.node)?;
             if self.role == TokenRole::Any {
-                return Err(ApiError::bad_request("a token for one node has the role \"node\""));
+                return Err(ApiError::bad_request(
+                    "a token restricted to one node must have the role \"node\"",
+                ));
             }
         }
         let life = (!life.is_zero()).then_some(life);
@@ -98,7 +100,9 @@ impl NewToken {
         let Some(life) = self.life else { return Ok(None) };
         let until = SignedDuration::try_from(life).ok().and_then(|life| now.checked_add(life).ok());
         let until = until.ok_or_else(|| {
-            ApiError::bad_request("the token would live too long; 0 makes one without an end")
+            ApiError::bad_request(
+                "the token's TTL is too long; use 0 for a token that never expires",
+            )
         })?;
         Ok(Some(until.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()))
     }
@@ -150,8 +154,9 @@ pub async fn create_join_token(api: &Arc<Core>, request: Request<RequestBody>) -
         let asked: TokenRequest = if body.is_empty() {
             TokenRequest::default()
         } else {
-            serde_json::from_slice(&body)
-                .map_err(|e| ApiError::bad_request(format!("decoding the token request: {e}")))?
+            serde_json::from_slice(&body).map_err(|e| {
+                ApiError::bad_request(format!("failed to decode the token request: {e}"))
+            })?
         };
         create_token(api, &asked.check()?).await
     };
@@ -176,14 +181,14 @@ async fn join(api: &Arc<Core>, request: Request<RequestBody>) -> Result<Value, A
     let grant = check_grant(&api.storage, request.headers()).await?;
     let body = body::read(request.into_body()).await?;
     let asked: JoinRequest = serde_json::from_slice(&body)
-        .map_err(|e| ApiError::bad_request(format!("decoding the join request: {e}")))?;
+        .map_err(|e| ApiError::bad_request(format!("failed to decode the join request: {e}")))?;
     check_name(&asked.node_name)?;
     check_claim(api, &grant, Claim { name: &asked.node_name, addresses: &asked.addresses })?;
     let pki = api.pki();
     let certificate = pki
         .sign_node(&asked.csr, &asked.node_name, &asked.addresses, SystemTime::now())
         .map_err(|e| ApiError::bad_request(e.to_string()))?;
-    tracing::info!(node = asked.node_name, "a node joined");
+    tracing::info!(node = asked.node_name, "node joined");
     let config = &api.config;
     Ok(json!({
         "certificate": certificate, "ca": pki.bundle(),

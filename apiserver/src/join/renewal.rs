@@ -54,7 +54,7 @@ pub async fn answer(api: &Core, request: Request<RequestBody>) -> Response<Body>
 async fn renew(api: &Core, request: Request<RequestBody>) -> Result<Value, ApiError> {
     let body = body::read(request.into_body()).await?;
     let mut asked: Renewal = serde_json::from_slice(&body)
-        .map_err(|e| ApiError::bad_request(format!("decoding the renewal: {e}")))?;
+        .map_err(|e| ApiError::bad_request(format!("failed to decode the renewal request: {e}")))?;
     let Holder { name, names, key } =
         holder(&asked, &api.pki().bundle()).ok_or_else(unauthorized)?;
     let view = api.storage.fresh_view().await?;
@@ -63,7 +63,8 @@ async fn renew(api: &Core, request: Request<RequestBody>) -> Result<Value, ApiEr
     let node: Value = node.and_then(|o| serde_json::from_slice(&o.json()).ok()).unwrap_or_default();
     if node["metadata"]["annotations"][NODE_KEY] != key {
         let why = format!(
-            "no node {name:?} is known by this key; it can join again with the token of `rkube token create --node {name}`"
+            "node {name:?} is not registered with this key; rejoin it with a token from `rkube token create \
+             --node {name}`"
         );
         return Err(ApiError::new(Reason::Forbidden, why));
     }
@@ -79,7 +80,7 @@ async fn renew(api: &Core, request: Request<RequestBody>) -> Result<Value, ApiEr
                 .and_then(|()| node_claims::check_addresses(claim, &view))
                 .is_ok()
     });
-    tracing::info!(node = name, "a node's certificate is renewed");
+    tracing::info!(node = name, "renewed node certificate");
     let pki = api.pki();
     let certificate = pki.sign_node(&asked.csr, &name, &asked.addresses, SystemTime::now());
     Ok(json!({"certificate": certificate.map_err(ApiError::internal)?, "ca": pki.bundle()}))

@@ -18,7 +18,7 @@ pub async fn run(api: &Arc<Core>, term: u64) {
     loop {
         let (rotated, revision) = (api.keys.changed(), api.storage.view().revision());
         if let Err(error) = publish(api, term).await {
-            tracing::warn!(%error, "telling of the cluster's CAs failed");
+            tracing::warn!(%error, "failed to publish the cluster CA bundle");
             tokio::time::sleep(RETRY).await;
             continue;
         }

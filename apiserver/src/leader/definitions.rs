@@ -64,7 +64,7 @@ impl Round<'_> {
                 Ok(false) => draining.push(name.to_owned()),
                 Err(error) if matches!(error.reason, Reason::NotFound | Reason::Conflict) => {}
                 Err(error) => {
-                    tracing::warn!(definition = name, %error, "looking after a definition failed");
+                    tracing::warn!(definition = name, %error, "failed to reconcile CustomResourceDefinition");
                     failed = true;
                 }
             }

@@ -34,7 +34,7 @@ pub async fn run(api: &Arc<Core>, term: u64) {
         match publish(api, term, &members).await {
             Ok(()) => api.storage.members_changed(&members).await,
             Err(error) => {
-                tracing::warn!(%error, "writing the endpoints of the API servers failed");
+                tracing::warn!(%error, "failed to update the endpoints of the kubernetes Service");
                 tokio::time::sleep(RETRY).await;
             }
         }
@@ -49,7 +49,7 @@ pub async fn publish(api: &Arc<Core>, term: u64, members: &[Member]) -> Result<(
     let addresses = addresses(api, members);
     if addresses.is_empty() {
         tracing::info!(
-            "no member advertises an address that others could reach: the Service kubernetes has no endpoint"
+            "the kubernetes Service has no endpoints: no member advertises a routable address"
         );
         return Ok(());
     }

@@ -30,12 +30,12 @@ async fn sweep(api: &Core, term: u64, now: i64) {
             batch.iter().map(|o| Precondition::RevisionIs(o.key.clone(), o.revision)).collect();
         let writes = batch.iter().map(|o| Write::Delete(o.key.clone())).collect();
         if let Err(error) = api.storage.propose(Some(term), preconditions, writes).await {
-            tracing::warn!(%error, "deleting expired objects failed");
+            tracing::warn!(%error, "failed to delete expired objects");
             return;
         }
     }
     if !expired.is_empty() {
-        tracing::debug!(objects = expired.len(), "expired objects deleted");
+        tracing::debug!(objects = expired.len(), "deleted expired objects");
     }
 }
 

@@ -32,7 +32,8 @@ pub async fn publish(api: &Arc<Core>, term: u64) -> Result<(), ApiError> {
     }
     let secret = api.storage.view().get(&key);
     let ca = secret.and_then(|o| read(&serde_json::from_slice(&o.json()).ok()?));
-    let ca = ca.ok_or_else(|| ApiError::internal("the front proxy's CA can't be read"))?;
+    let ca =
+        ca.ok_or_else(|| ApiError::internal("cannot read the front proxy CA from its Secret"))?;
     let config = json!({
         "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": CONFIG_MAP},
         "data": {

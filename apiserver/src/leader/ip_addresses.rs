@@ -86,7 +86,7 @@ fn concerned(event: &Event) -> Vec<String> {
 async fn settle(api: &Arc<Core>, term: u64, dirty: &mut BTreeSet<String>) -> bool {
     for address in std::mem::take(dirty) {
         if let Err(error) = settle_one(api, term, &address).await {
-            tracing::warn!(address, %error, "keeping a Service's IPAddress failed");
+            tracing::warn!(address, %error, "failed to sync the IPAddress of a Service");
             dirty.insert(address);
         }
     }

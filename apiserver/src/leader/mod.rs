@@ -64,7 +64,7 @@ pub async fn run(api: Arc<Core>, mut terms: watch::Receiver<Option<u64>>) {
 
 async fn work(api: &Arc<Core>, term: u64) {
     while let Err(error) = bootstrap::make_first_objects(api, term).await {
-        tracing::warn!(term, %error, "making the cluster's first objects failed");
+        tracing::warn!(term, %error, "failed to create the bootstrap objects, will retry");
         tokio::time::sleep(RETRY).await;
     }
     keep_all(api, term, &LOOPS).await;
@@ -131,7 +131,7 @@ mod tests {
         let get = |path| ask(&api, Method::GET, path, String::new());
         loop {
             let ready = get("/readyz?verbose").await;
-            if ready.contains("[-]components failed: panicky fell") {
+            if ready.contains("[-]components failed: panicky failed") {
                 break;
             }
             tokio::time::sleep(Duration::from_millis(2)).await;

@@ -43,7 +43,7 @@ pub fn check_name(name: &str) -> Result<(), ApiError> {
         &[FieldError::Invalid {
             path: "nodeName".into(),
             value: name.into(),
-            detail: "a lowercase RFC 1123 subdomain is needed".into(),
+            detail: "must be a lowercase RFC 1123 subdomain".into(),
         }],
     ))
 }
@@ -65,13 +65,17 @@ pub fn check_services(claim: Claim<'_>, config: &ApiServerConfig) -> Result<(), 
     let name = claim.name;
     let own = ["localhost", "kubernetes", "kubernetes.default"].contains(&name);
     if own || name.ends_with(".svc") || name.ends_with(&format!(".svc.{}", config.cluster_domain)) {
-        return Err(refusal(format!("{name:?} is a name of a Service, and no node's")));
+        return Err(refusal(format!(
+            "{name:?} is reserved for Services and cannot be a node name"
+        )));
     }
     let of_service = |ip: &&IpAddr| {
         config.service_cidr.iter().any(|range| Range(range).contains(ip.to_canonical()))
     };
     match claim.addresses.iter().find(of_service) {
-        Some(ip) => Err(refusal(format!("{ip} is an address of Services, and no node's"))),
+        Some(ip) => {
+            Err(refusal(format!("{ip} is in the Service CIDR and cannot be a node address")))
+        }
         None => Ok(()),
     }
 }
@@ -101,7 +105,7 @@ pub fn check_members(
         None if is_taken(claim.name) => format!("{:?}", claim.name),
         None => return Ok(()),
     };
-    Err(refusal(format!("{what} is a member's of the control plane; {}", way_out(claim.name))))
+    Err(refusal(format!("{what} belongs to a control plane member; {}", way_out(claim.name))))
 }
 
 /// The host of `host:port`.
@@ -129,8 +133,8 @@ pub fn check_addresses(claim: Claim<'_>, view: &View) -> Result<(), ApiError> {
         if let Some(ip) = claim.addresses.iter().find(|ip| listed.contains(ip)) {
             let other = &object.key.name;
             return Err(refusal(format!(
-                "{ip} is an address of the node {other:?}; if that one is gone for good, delete it \
-                 (rkubectl delete node {other}); else {}",
+                "{ip} is an address of the node {other:?}; if that node is permanently gone, delete it \
+                 (rkubectl delete node {other}); otherwise {}",
                 way_out(name)
             )));
         }
@@ -155,8 +159,8 @@ pub fn check_nodes(
     match renewed.and_then(|renewed| still_alive(renewed, grace, now)) {
         Some(left) => {
             let why = format!(
-                "a node {name:?} is alive, or was a moment ago: if this machine is to take its place, \
-                 stop that one and try again in {left} s, or {}",
+                "node {name:?} is alive or was until recently; to replace it with this machine, stop it and \
+                 retry in {left} s, or {}",
                 way_out(name)
             );
             Err(ApiError::new(Reason::Conflict, why))
@@ -174,7 +178,7 @@ fn still_alive(renewed: Timestamp, grace: Duration, now: Timestamp) -> Option<i6
 }
 
 fn way_out(name: &str) -> String {
-    format!("an administrator can allow it with the token of `rkube token create --node {name}`")
+    format!("an administrator can allow it with a token from `rkube token create --node {name}`")
 }
 
 fn refusal(why: String) -> ApiError {

@@ -147,29 +147,30 @@ async fn add(api: &Core, request: Request<RequestBody>) -> Result<MemberAnswer, 
     if check_token(&api.storage, request.headers()).await? != TokenRole::Any {
         return Err(ApiError::new(
             Reason::Forbidden,
-            "this token is for nodes only: `rkube token create` makes one for members",
+            "this token is for nodes only; create one for members with `rkube token create`",
         ));
     }
     let body = body::read(request.into_body()).await?;
-    let asked: MemberRequest = serde_json::from_slice(&body)
-        .map_err(|e| ApiError::bad_request(format!("decoding the request of a member: {e}")))?;
+    let asked: MemberRequest = serde_json::from_slice(&body).map_err(|e| {
+        ApiError::bad_request(format!("failed to decode the member join request: {e}"))
+    })?;
     check(&asked, &ClusterSettings::of(&api.config)).map_err(ApiError::bad_request)?;
     if api.peers.get().is_none() {
         return Err(ApiError::new(
             Reason::ServiceUnavailable,
-            "this member does not serve its peer port, so nobody can join: its log says why",
+            "cannot join through this member: it is not listening on its peer port; see its log for the cause",
         ));
     }
     let storage = &api.storage;
     let members = storage.members();
     let replaced = replaces(&members, &asked).map_err(conflict)?;
     if let Some(old) = replaced {
-        tracing::info!(name = asked.name, id = %HexId(old), "a member that never voted is replaced");
+        tracing::info!(name = asked.name, id = %HexId(old), "replacing a learner that was never promoted");
         storage.change_members(MemberChange::Remove(old)).await?;
     }
     let id = fresh_id(&members);
     let info = asked.info();
-    tracing::info!(name = info.name, id = %HexId(id), address = info.peer_address, "a member joins");
+    tracing::info!(name = info.name, id = %HexId(id), address = info.peer_address, "adding member");
     let listed = listed(&members, replaced, id, &info);
     storage.change_members(MemberChange::Add { id, info }).await?;
     Ok(MemberAnswer {
@@ -188,16 +189,16 @@ fn conflict(why: String) -> ApiError {
 fn check(asked: &MemberRequest, ours: &ClusterSettings) -> Result<(), String> {
     if check_name(&asked.name).is_err() {
         return Err(format!(
-            "{:?} can't be the name of a member: a lowercase RFC 1123 subdomain is needed",
+            "invalid member name {:?}: must be a lowercase RFC 1123 subdomain",
             asked.name
         ));
     }
     let authority: Option<http::uri::Authority> = asked.peer_address.parse().ok();
     if authority.is_none_or(|a| a.port_u16().is_none_or(|port| port == 0)) {
-        return Err(format!("peer address {:?}: the form is HOST:PORT", asked.peer_address));
+        return Err(format!("invalid peer address {:?}: expected HOST:PORT", asked.peer_address));
     }
     if !asked.api_url.starts_with("https://") {
-        return Err(format!("API URL {:?}: it begins with https://", asked.api_url));
+        return Err(format!("invalid API URL {:?}: must begin with https://", asked.api_url));
     }
     match ours.difference(&asked.settings) {
         Some(difference) => Err(format!("all members need the same settings: {difference}")),
@@ -211,19 +212,19 @@ fn replaces(members: &[Member], asked: &MemberRequest) -> Result<Option<u64>, St
     let address = &asked.peer_address;
     let Some(same) = members.iter().find(|m| m.info.name == asked.name) else {
         return match members.iter().find(|m| m.info.peer_address == *address) {
-            Some(m) => Err(format!("{address} is the address of member {} already", m.info.name)),
+            Some(m) => Err(format!("{address} is already the address of member {}", m.info.name)),
             None => Ok(None),
         };
     };
     let name = &same.info.name;
     match same.role {
         Role::Voter => Err(format!(
-            "member {name} exists; if its disk is lost remove it first: rkube member remove {name}"
+            "member {name} already exists; if its disk is lost, remove it first: rkube member remove {name}"
         )),
         Role::Learner if same.info.peer_address == *address => Ok(Some(same.id)),
         Role::Learner => Err(format!(
-            "member {name} is joining from {}; if that was given up remove it first: \
-             rkube member remove {name}",
+            "member {name} is joining from {}; if that join was abandoned, remove it first: rkube member \
+             remove {name}",
             same.info.peer_address
         )),
     }
@@ -289,7 +290,7 @@ pub async fn remove(
         Err(error) if !(is_own && is_removal(&error)) => return Err(store_error(&error)),
         _ => {}
     }
-    tracing::info!(name, %id, by = caller.user, force, "a member was removed");
+    tracing::info!(name, %id, by = caller.user, force, "removed member");
     Ok(member.clone())
 }
 
@@ -307,9 +308,13 @@ async fn drain(api: &Core, member: &Member) {
             None => Ok(()),
         }
     };
-    let late = |_| Err("it took too long".into());
+    let late = |_| Err("timed out".into());
     if let Err(why) = tokio::time::timeout(PATIENCE, done).await.unwrap_or_else(late) {
-        tracing::info!(name = member.info.name, why, "a member is removed with writes under way");
+        tracing::info!(
+            name = member.info.name,
+            why,
+            "failed to drain member, removing it with writes in flight"
+        );
     }
 }
 
@@ -344,8 +349,10 @@ fn removable<'a>(
     let member =
         by_name.or_else(|| members.iter().find(|m| Some(m.id) == id)).ok_or_else(|| {
             let names: Vec<&str> = members.iter().map(|m| &*m.info.name).collect();
-            let why =
-                format!("no member has the name or id {target:?}; there are {}", names.join(", "));
+            let why = format!(
+                "no member has the name or id {target:?}; the members are {}",
+                names.join(", ")
+            );
             ApiError::new(Reason::NotFound, why)
         })?;
     if member.role == Role::Learner {
@@ -355,15 +362,15 @@ fn removable<'a>(
         members.iter().filter(|m| m.role == Role::Voter && m.id != member.id).collect();
     let name = &member.info.name;
     if left.is_empty() {
-        return Err(conflict(format!("{name} is the last member that votes: it can't be removed")));
+        return Err(conflict(format!("cannot remove {name}: it is the last voting member")));
     }
     let silent: Vec<&str> =
         left.iter().filter(|m| !active.contains(&m.id)).map(|m| &*m.info.name).collect();
     let majority = left.len() / 2 + 1;
     if active.contains(&member.id) && left.len() - silent.len() < majority && !force {
         return Err(conflict(format!(
-            "without {name} there would be no quorum: of the {} members left {} answer no request \
-             ({}); bring them back or remove them first, or give --force",
+            "without {name} there would be no quorum: of the {} remaining members, {} are unreachable ({}); \
+             restart or remove them first, or use --force",
             left.len(),
             silent.len(),
             silent.join(", ")
@@ -423,7 +430,7 @@ mod tests {
         assert_eq!(decide("m2", "10.0.0.2:2380"), Ok(Some(2)));
         assert_eq!(
             decide("m1", "10.0.0.1:2380").unwrap_err(),
-            "member m1 exists; if its disk is lost remove it first: rkube member remove m1"
+            "member m1 already exists; if its disk is lost, remove it first: rkube member remove m1"
         );
         let moved = decide("m2", "10.0.0.9:2380").unwrap_err();
         assert!(moved.contains("joining from 10.0.0.2:2380"), "{moved}");
@@ -516,7 +523,7 @@ mod tests {
         // The silent one itself is no loss.
         assert_eq!(decide(&three, "m3", &[1, 2], false), Ok(3));
         let unknown = decide(&three, "m4", &[1, 2, 3], false).unwrap_err();
-        assert!(unknown.contains("there are m1, m2, m3"), "{unknown}");
+        assert!(unknown.contains("the members are m1, m2, m3"), "{unknown}");
     }
 
     #[test]
@@ -524,7 +531,7 @@ mod tests {
         let members = [member(1, Role::Voter), member(2, Role::Learner)];
         for force in [false, true] {
             let refused = decide(&members, "m1", &[1, 2], force).unwrap_err();
-            assert!(refused.contains("last member"), "{refused}");
+            assert!(refused.contains("last voting member"), "{refused}");
         }
         assert_eq!(decide(&members, "m2", &[1], false), Ok(2));
         let two = [1, 2].map(|id| member(id, Role::Voter));

@@ -41,7 +41,7 @@ pub async fn download(api: &Core) -> Response<Body> {
     match save(api).await {
         Ok(response) => response,
         Err(error) => {
-            tracing::warn!(%error, "saving a snapshot failed");
+            tracing::warn!(%error, "failed to save snapshot");
             response::error(&error, PLAIN)
         }
     }
@@ -78,7 +78,7 @@ async fn save(api: &Core) -> Result<Response<Body>, ApiError> {
 }
 
 fn failed(path: &Path, error: &std::io::Error) -> ApiError {
-    ApiError::internal(format!("writing a snapshot to {}: {error}", path.display()))
+    ApiError::internal(format!("failed to write snapshot to {}: {error}", path.display()))
 }
 
 /// Writes the chunks to a file of which only the open end is left: that at its beginning, its

@@ -35,7 +35,7 @@ pub enum SnapshotError {
         source: std::io::Error,
     },
     /// It is something else.
-    #[error("{path} is no snapshot: {why}")]
+    #[error("{path} is not a snapshot: {why}")]
     Other {
         /// The file.
         path: PathBuf,
@@ -51,7 +51,7 @@ pub enum SnapshotError {
         why: String,
     },
     /// A newer program wrote it.
-    #[error("{path} has format {found}; this program knows formats up to {FORMAT}")]
+    #[error("{path} has format {found}; this version of rkube supports formats up to {FORMAT}")]
     Newer {
         /// The file.
         path: PathBuf,
@@ -146,7 +146,7 @@ pub fn check(path: &Path) -> Result<Summary, SnapshotError> {
 /// # Errors
 /// The same, and what `out` says.
 pub fn extract(path: &Path, out: &mut dyn Write) -> Result<Summary, SnapshotError> {
-    let io = |source| SnapshotError::File { action: "reading", path: path.into(), source };
+    let io = |source| SnapshotError::File { action: "failed to read", path: path.into(), source };
     read(path, BufReader::new(std::fs::File::open(path).map_err(io)?), out)
 }
 
@@ -159,7 +159,7 @@ pub fn read(
     mut file: impl BufRead,
     out: &mut dyn Write,
 ) -> Result<Summary, SnapshotError> {
-    let io = |source| SnapshotError::File { action: "reading", path: path.into(), source };
+    let io = |source| SnapshotError::File { action: "failed to read", path: path.into(), source };
     let damaged = |why: String| SnapshotError::Damaged { path: path.into(), why };
     let summary = read_head(path, &mut file)?;
     let mut out = Hashed::new(out);
@@ -167,13 +167,13 @@ pub fn read(
     let (bytes, sha256) = out.finish();
     match bytes.cmp(&summary.bytes) {
         std::cmp::Ordering::Less => {
-            Err(damaged(format!("it is cut off: {bytes} of {} bytes are there", summary.bytes)))
+            Err(damaged(format!("truncated to {bytes} of {} bytes", summary.bytes)))
         }
         std::cmp::Ordering::Greater => {
-            Err(damaged(format!("{} bytes too many", bytes - summary.bytes)))
+            Err(damaged(format!("{} unexpected trailing bytes", bytes - summary.bytes)))
         }
         std::cmp::Ordering::Equal if sha256 != summary.sha256 => {
-            Err(damaged("its hash is not the one that it names".into()))
+            Err(damaged("the content does not match its checksum".into()))
         }
         std::cmp::Ordering::Equal => Ok(summary),
     }
@@ -184,10 +184,10 @@ fn read_head(path: &Path, file: &mut impl BufRead) -> Result<Summary, SnapshotEr
     let other = |why: &str| SnapshotError::Other { path: path.into(), why: why.into() };
     let mut words = first.split(' ');
     if words.next() != Some(MAGIC) {
-        return Err(other("it does not begin like one"));
+        return Err(other("the snapshot header is missing"));
     }
     let format = match words.next().and_then(|w| w.parse::<u32>().ok()) {
-        None => return Err(other("its first line is not understood")),
+        None => return Err(other("cannot parse the format version")),
         Some(found) if found > FORMAT => {
             return Err(SnapshotError::Newer { path: path.into(), found });
         }
@@ -195,23 +195,23 @@ fn read_head(path: &Path, file: &mut impl BufRead) -> Result<Summary, SnapshotEr
     };
     let second = read_line(path, file)?;
     if words.next() != Some(&*hash_of_head(format, &second)) {
-        let why = "its head is not what its hash says".into();
+        let why = "the header does not match its checksum".into();
         return Err(SnapshotError::Damaged { path: path.into(), why });
     }
-    serde_json::from_str(&second).map_err(|e| other(&format!("its head is not understood: {e}")))
+    serde_json::from_str(&second).map_err(|e| other(&format!("cannot parse the header: {e}")))
 }
 
 fn read_line(path: &Path, file: &mut impl BufRead) -> Result<String, SnapshotError> {
     let mut line = Vec::new();
     file.take(LONGEST_LINE).read_until(b'\n', &mut line).map_err(|source| SnapshotError::File {
-        action: "reading",
+        action: "failed to read",
         path: path.into(),
         source,
     })?;
     let text = line.strip_suffix(b"\n").and_then(|line| std::str::from_utf8(line).ok());
     text.map(str::to_owned).ok_or_else(|| SnapshotError::Other {
         path: path.into(),
-        why: "it does not begin like one, or is cut off there".into(),
+        why: "the snapshot header is missing or truncated".into(),
     })
 }
 
@@ -261,7 +261,7 @@ mod tests {
         }
         let longer = [&good[..], b"x"].concat();
         std::fs::write(&path, longer).unwrap();
-        assert!(check(&path).unwrap_err().to_string().contains("1 bytes too many"));
+        assert!(check(&path).unwrap_err().to_string().contains("1 unexpected trailing bytes"));
     }
 
     #[test]
@@ -271,11 +271,13 @@ mod tests {
             std::fs::write(&path, bytes).unwrap();
             check(&path).unwrap_err().to_string()
         };
-        assert!(said(b"").contains("no snapshot"));
-        assert!(said(&[0; 10_000]).contains("no snapshot"));
-        assert!(said(&good[..good.len() - 1]).contains("cut off: 22 of 23 bytes"));
+        assert!(said(b"").contains("not a snapshot"));
+        assert!(said(&[0; 10_000]).contains("not a snapshot"));
+        assert!(said(&good[..good.len() - 1]).contains("truncated to 22 of 23 bytes"));
         let newer = String::from_utf8(good).unwrap().replacen("snapshot 1", "snapshot 2", 1);
         assert!(said(newer.as_bytes()).contains("format 2"));
-        assert!(check(&dir.path().join("none")).unwrap_err().to_string().contains("reading"));
+        assert!(
+            check(&dir.path().join("none")).unwrap_err().to_string().contains("failed to read")
+        );
     }
 }

@@ -26,7 +26,7 @@ pub struct CaughtUp(Mutex<Option<String>>);
 
 impl Default for CaughtUp {
     fn default() -> Self {
-        CaughtUp(Mutex::new(Some("this member has not heard of a leader yet".into())))
+        CaughtUp(Mutex::new(Some("this member has had no contact with a leader yet".into())))
     }
 }
 
@@ -130,7 +130,7 @@ mod tests {
         let checks = [
             Check { name: "ping", fault: None },
             Check { name: "store", fault: Some("gone".into()) },
-            Check { name: NODE, fault: Some("dns fell".into()) },
+            Check { name: NODE, fault: Some("dns failed".into()) },
         ];
         report("readyz", only, &Query::parse(query), &checks).status().as_u16()
     }

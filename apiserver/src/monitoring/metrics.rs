@@ -109,7 +109,7 @@ impl Metrics {
         );
         registry.register(
             "apiserver_request_duration_seconds",
-            "How long requests took",
+            "Request latency in seconds",
             durations.clone(),
         );
         registry.register(
@@ -158,7 +158,7 @@ impl Metrics {
             Err(error) => {
                 return response::text(
                     StatusCode::INTERNAL_SERVER_ERROR,
-                    format!("metrics: {error}\n"),
+                    format!("failed to encode metrics: {error}\n"),
                 );
             }
         };

@@ -34,7 +34,9 @@ pub fn merge(document: &mut Value, parts: &[Swagger]) {
     for part in parts {
         match serde_json::from_slice(&part.body) {
             Ok(other) => add(document, other, &part.prefix),
-            Err(error) => tracing::warn!(%error, prefix = part.prefix, "no OpenAPI document"),
+            Err(error) => {
+                tracing::warn!(%error, prefix = part.prefix, "failed to parse OpenAPI document, skipping it")
+            }
         }
     }
 }

@@ -153,7 +153,7 @@ fn check_peer(kubelet: &Kubelet, stream: &TlsStream<TcpStream>) -> Result<(), St
     if shown.as_ref().and_then(Identity::node_name) == Some(&kubelet.node) {
         return Ok(());
     }
-    Err("what answers there is not this node".into())
+    Err("the server's certificate does not belong to this node".into())
 }
 
 /// 500 for a kubelet that does not answer.

@@ -99,7 +99,7 @@ impl Target {
         let fault = |why: &str| CallError::Config(why.to_owned());
         let ca_bundle = STANDARD
             .decode(config["caBundle"].as_str().unwrap_or(""))
-            .map_err(|_| fault("the caBundle is no base64"))?;
+            .map_err(|_| fault("the caBundle is not valid base64"))?;
         if let Some(url) = config["url"].as_str() {
             let uri: http::Uri = url.parse().map_err(|e| CallError::Config(format!("{e}")))?;
             let host = uri.host().ok_or_else(|| fault("the url has no host"))?.to_owned();
@@ -115,7 +115,7 @@ impl Target {
         let service = &config["service"];
         let text = |key: &str| service[key].as_str().unwrap_or("").to_owned();
         if text("name").is_empty() {
-            return Err(fault("neither url nor service is given"));
+            return Err(fault("neither url nor service is specified"));
         }
         let port = service["port"].as_u64().unwrap_or(443);
         let port = u16::try_from(port).map_err(|_| fault("the service's port is out of range"))?;
@@ -133,16 +133,16 @@ impl Target {
         let (tls, host, port) = match (uri.scheme_str(), uri.host()) {
             (Some("https"), Some(host)) => (true, host, 443),
             (Some("http"), Some(host)) => (false, host, 80),
-            _ => return Err(format!("{url:?} is no URL of https or http")),
+            _ => return Err(format!("{url:?} is not an https or http URL")),
         };
         require(
             uri.authority().is_none_or(|a| !a.as_str().contains('@')),
-            "a user in a URL is not supported",
+            "user information in the URL is not supported",
         )?;
-        require(tls || credentials == Credentials::default(), "credentials need https")?;
+        require(tls || credentials == Credentials::default(), "credentials require https")?;
         require(
             credentials.token.bytes().all(|b| b.is_ascii_graphic()),
-            "the token does not fit into a header",
+            "the token contains characters that are not allowed in an HTTP header",
         )?;
         let at = At::Host(host.into(), uri.port_u16().unwrap_or(port));
         let path = uri.query().map_or_else(|| uri.path().into(), |q| format!("{}?{q}", uri.path()));
@@ -216,7 +216,7 @@ impl WebhookClient {
         serde_json::from_slice(&answer).map_err(|_| CallError::Failed {
             method: "Post",
             url: target.url(Some(timeout)),
-            why: "the answer is no JSON".into(),
+            why: "the response is not valid JSON".into(),
         })
     }
 
@@ -243,7 +243,7 @@ impl WebhookClient {
             let bytes = Limited::new(incoming, MOST_BYTES)
                 .collect()
                 .await
-                .map_err(|e| failed(format!("reading the answer: {e}")))?
+                .map_err(|e| failed(format!("failed to read the response: {e}")))?
                 .to_bytes();
             if head.status.is_success() { Ok(bytes) } else { Err(refusal(head.status, &bytes)) }
         };

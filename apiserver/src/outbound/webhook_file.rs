@@ -31,7 +31,9 @@ pub fn parse(text: &str, path: &Path) -> Result<Target, String> {
     let user = entry(&file, "user", &context["user"])?;
     only(cluster, &OF_CLUSTER)?;
     only(user, &OF_USER)?;
-    let server = cluster["server"].as_str().ok_or("no current-context leads to a server")?;
+    let server = cluster["server"]
+        .as_str()
+        .ok_or("current-context does not select a cluster with a server")?;
     let folder = path.parent().unwrap_or(path);
     let credentials = Credentials {
         certificate: pem(user, "client-certificate", folder)?,
@@ -49,7 +51,7 @@ fn entry<'a>(file: &'a Value, what: &str, name: &Value) -> Result<&'a Value, Str
         ("", _) => Ok(&Value::Null),
         (name, _) => match all.iter().find(|entry| entry["name"] == name) {
             Some(entry) => Ok(&entry[what]),
-            None => Err(format!("there is no {what} {name:?}")),
+            None => Err(format!("{what} {name:?} not found")),
         },
     }
 }
@@ -59,7 +61,9 @@ fn only(entry: &Value, known: &[&str]) -> Result<(), String> {
     let fields = entry.as_object().into_iter().flatten();
     let mut set = fields.filter(|(_, value)| !matches!(value, Value::Null | Value::Bool(false)));
     match set.find(|(key, _)| !known.contains(&key.as_str())) {
-        Some((key, _)) => Err(format!("{key} is not supported, only {}", known.join(", "))),
+        Some((key, _)) => {
+            Err(format!("{key} is not supported; the supported fields are {}", known.join(", ")))
+        }
         None => Ok(()),
     }
 }
@@ -68,7 +72,7 @@ fn only(entry: &Value, known: &[&str]) -> Result<(), String> {
 fn pem(entry: &Value, key: &str, folder: &Path) -> Result<String, String> {
     if let Some(data) = entry[format!("{key}-data")].as_str() {
         let text = STANDARD.decode(data.trim()).ok().and_then(|pem| String::from_utf8(pem).ok());
-        return text.ok_or_else(|| format!("{key}-data is no base64 of PEM"));
+        return text.ok_or_else(|| format!("{key}-data is not base64-encoded PEM"));
     }
     let Some(name) = entry[key].as_str() else { return Ok(String::new()) };
     file::text(&folder.join(name)).map_err(|why| format!("{key} {name}: {why}"))
@@ -82,13 +86,13 @@ mod tests {
     fn what_can_not_be_used_is_named() {
         let folder = tempfile::tempdir().unwrap();
         for (cluster, user, why) in [
-            ("", "", "no current-context"),
-            ("server: 'ftp://localhost'", "", "is no URL"),
+            ("", "", "current-context does not select"),
+            ("server: 'ftp://localhost'", "", "is not an https or http URL"),
             ("server: 'https://localhost', insecure-skip-tls-verify: true", "", "insecure-skip"),
             ("server: 'https://localhost', certificate-authority: ca", "", "authority ca: No such"),
             ("server: 'https://localhost'", "exec: {command: x}", "exec is not supported"),
             ("server: 'https://localhost'", "client-key-data: eA==", "invalid certificate"),
-            ("server: 'http://localhost'", "token: t", "need https"),
+            ("server: 'http://localhost'", "token: t", "require https"),
         ] {
             let text = format!("clusters:\n- cluster: {{{cluster}}}\nusers:\n- user: {{{user}}}");
             let error = parse(&text, &folder.path().join("hook")).unwrap_err();

@@ -16,9 +16,9 @@ pub fn of_server(config: &ApiServerConfig) -> Result<Vec<String>, PkiError> {
     let pem = read_file(&path)?.unwrap_or_default();
     let der = CertificateDer::from_pem_slice(pem.as_bytes()).ok();
     let leaf = der.as_ref().and_then(|der| X509Certificate::from_der(der).ok());
-    let what = format!("reading {}", path.display());
+    let what = format!("failed to read {}", path.display());
     leaf.map(|(_, leaf)| names_of(&leaf))
-        .ok_or_else(|| PkiError::Crypto { what, why: "it holds no certificate".into() })
+        .ok_or_else(|| PkiError::Crypto { what, why: "the file contains no certificate".into() })
 }
 
 /// Those of a certificate, in its order.

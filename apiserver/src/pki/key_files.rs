@@ -52,7 +52,7 @@ impl Pair {
     /// If one of the PEM texts is broken.
     pub fn der(&self) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), PkiError> {
         let bad = |e: rustls::pki_types::pem::Error| PkiError::Crypto {
-            what: "decoding a certificate and its key".into(),
+            what: "failed to decode a certificate and its key".into(),
             why: e.to_string(),
         };
         let chain = CertificateDer::pem_slice_iter(self.certificate.as_bytes())
@@ -69,7 +69,7 @@ impl Pair {
 /// What the file system says.
 pub fn create_dir(dir: &Path) -> Result<(), PkiError> {
     std::fs::create_dir_all(dir).map_err(|source| PkiError::File {
-        action: "creating",
+        action: "failed to create",
         path: dir.into(),
         source,
     })
@@ -80,7 +80,7 @@ pub fn read_file(path: &Path) -> Result<Option<String>, PkiError> {
     match std::fs::read_to_string(path) {
         Ok(text) => Ok(Some(text)),
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(PkiError::File { action: "reading", path: path.into(), source }),
+        Err(source) => Err(PkiError::File { action: "failed to read", path: path.into(), source }),
     }
 }
 
@@ -98,20 +98,21 @@ pub fn write_file(path: &Path, bytes: &[u8], secret: bool) -> Result<(), PkiErro
         return Ok(());
     }
     file::write(path, bytes, if secret { file::PRIVATE } else { file::PUBLIC })
-        .map_err(|source| PkiError::File { action: "writing", path: path.into(), source })
+        .map_err(|source| PkiError::File { action: "failed to write", path: path.into(), source })
 }
 
 /// What a JSON file holds; None if there is none.
 pub fn read_json<T: DeserializeOwned>(path: PathBuf) -> Result<Option<T>, PkiError> {
     let Some(text) = read_file(&path)? else { return Ok(None) };
-    let file = |e: serde_json::Error| PkiError::File { action: "reading", path, source: e.into() };
+    let file =
+        |e: serde_json::Error| PkiError::File { action: "failed to read", path, source: e.into() };
     serde_json::from_str(&text).map(Some).map_err(file)
 }
 
 /// Writes a JSON file so that a crash leaves the old one or the new one.
 pub fn write_json(path: &Path, content: &impl Serialize) -> Result<(), PkiError> {
     let file = |e: serde_json::Error| PkiError::File {
-        action: "writing",
+        action: "failed to write",
         path: path.to_owned(),
         source: e.into(),
     };

@@ -133,7 +133,7 @@ impl MemberFile {
     pub fn save(&self, store_dir: &Path) -> Result<(), PkiError> {
         let path = path(store_dir);
         make_durable_dir(store_dir).map_err(|source| PkiError::File {
-            action: "writing",
+            action: "failed to write",
             path: path.clone(),
             source,
         })?;
@@ -148,7 +148,7 @@ impl MemberFile {
         let path = path(store_dir);
         match std::fs::remove_file(&path) {
             Err(source) if source.kind() != std::io::ErrorKind::NotFound => {
-                Err(PkiError::File { action: "removing", path, source })
+                Err(PkiError::File { action: "failed to remove", path, source })
             }
             _ => Ok(()),
         }

@@ -207,7 +207,7 @@ impl Pki {
         addresses: &[IpAddr],
         now: SystemTime,
     ) -> Result<String, PkiError> {
-        let what = format!("signing the certificate of node {node:?}");
+        let what = format!("failed to sign the certificate of node {node:?}");
         let mut request =
             CertificateSigningRequestParams::from_pem(csr_pem).map_err(crypto(what.clone()))?;
         let mut sans = vec![node.to_owned()];
@@ -274,7 +274,7 @@ pub fn peer_in(
 /// If the PEM is broken.
 pub fn certificate_hash(pem: &str) -> Result<String, PkiError> {
     let der = CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|e| PkiError::Crypto {
-        what: "decoding a certificate".into(),
+        what: "failed to decode a certificate".into(),
         why: e.to_string(),
     })?;
     Ok(ca_hash(&der))
@@ -290,12 +290,14 @@ pub fn ca_in(config: &ApiServerConfig) -> Result<Option<String>, PkiError> {
 
 /// Puts the keys that a joined member was given where they belong; after that they are there alone.
 fn take_shared_keys(dir: &Path, store_dir: &Path, member: MemberFile) -> Result<(), PkiError> {
-    let bad = |why: String| Err(PkiError::Crypto { what: "taking the cluster's CA".into(), why });
+    let bad = |why: String| {
+        Err(PkiError::Crypto { what: "failed to install the cluster CA".into(), why })
+    };
     let Some(keys) = &member.keys else {
         for name in ["ca.crt", "ca.key", "sa.key"] {
             if read_file(&dir.join(name))?.is_none() {
                 return bad(format!(
-                    "{} is missing; bring it back, or wipe the data directory and join again",
+                    "{} is missing; restore it, or wipe the data directory and join again",
                     dir.join(name).display()
                 ));
             }
@@ -304,7 +306,7 @@ fn take_shared_keys(dir: &Path, store_dir: &Path, member: MemberFile) -> Result<
     };
     let certificate = dir.join("ca.crt");
     if read_file(&certificate)?.is_some_and(|there| there != keys.ca_certificate) {
-        return bad(format!("{} is that of another cluster", certificate.display()));
+        return bad(format!("{} belongs to another cluster", certificate.display()));
     }
     keys.save(dir)?;
     MemberFile { keys: None, ..member }.save(store_dir)
@@ -358,7 +360,7 @@ fn hostname() -> Option<String> {
 
 /// A new CA of that name.
 pub(crate) fn make_ca(name: &str, now: SystemTime) -> Result<Pair, PkiError> {
-    let what = "making a CA";
+    let what = "failed to create a CA";
     let key = private_key::generate().map_err(crypto(what))?;
     let certificate = ca_params(name, now).self_signed(&key).map_err(crypto(what))?;
     Ok(Pair { certificate: certificate.pem(), key: key.serialize_pem() })
@@ -366,17 +368,19 @@ pub(crate) fn make_ca(name: &str, now: SystemTime) -> Result<Pair, PkiError> {
 
 /// A certificate for a CA of [`make_ca`] by another one, PEM.
 pub(crate) fn cross_sign(ca: &Pair, by: &Pair, now: SystemTime) -> Result<String, PkiError> {
-    let what = "certifying the new CA by the old one";
+    let what = "failed to cross-sign the new CA with the old one";
     let bad = |why: &str| PkiError::Crypto { what: what.into(), why: why.into() };
     let chains = [ca.der()?.0, by.der()?.0];
     let parsed = chains.each_ref().map(|chain| X509Certificate::from_der(chain.first()?).ok());
-    let [Some((_, new)), Some((_, old))] = parsed else { return Err(bad("one is unreadable")) };
+    let [Some((_, new)), Some((_, old))] = parsed else {
+        return Err(bad("cannot parse one of the CA certificates"));
+    };
     if matches!(old.basic_constraints(), Ok(Some(rule)) if rule.value.path_len_constraint == Some(0))
     {
-        return Err(bad("that may not certify CAs"));
+        return Err(bad("the old CA's path length constraint forbids intermediate CAs"));
     }
     let name = new.subject().iter_common_name().find_map(|name| name.as_str().ok());
-    let mut params = ca_params(name.ok_or_else(|| bad("it has no name"))?, now);
+    let mut params = ca_params(name.ok_or_else(|| bad("the new CA has no common name"))?, now);
     params.use_authority_key_identifier_extension = true;
     Ok(params.signed_by(issuer(ca)?.key(), &issuer(by)?).map_err(crypto(what))?.pem())
 }
@@ -405,7 +409,7 @@ pub(crate) fn client_by(ca: &Pair, user: &'static str) -> Result<Arc<Renewing>, 
 }
 
 fn issuer(ca: &Pair) -> Result<Issuer<'static, KeyPair>, PkiError> {
-    let what = "loading the cluster's CA";
+    let what = "failed to load the cluster CA";
     let key = KeyPair::from_pem(&ca.key).map_err(crypto(what))?;
     Issuer::from_ca_cert_pem(&ca.certificate, key).map_err(crypto(what))
 }
@@ -444,7 +448,7 @@ fn san(text: &str) -> Result<SanType, PkiError> {
     match text.parse::<IpAddr>() {
         Ok(address) => Ok(SanType::IpAddress(address)),
         Err(_) => Ok(SanType::DnsName(
-            text.try_into().map_err(crypto(format!("taking {text:?} as a DNS name")))?,
+            text.try_into().map_err(crypto(format!("invalid DNS name {text:?}")))?,
         )),
     }
 }
@@ -454,7 +458,7 @@ fn issue(
     subject: &Subject<'_>,
     now: SystemTime,
 ) -> Result<Pair, PkiError> {
-    let what = format!("issuing a certificate for {:?}", subject.common_name);
+    let what = format!("failed to issue a certificate for {:?}", subject.common_name);
     let key = private_key::generate().map_err(crypto(what.clone()))?;
     let certificate = leaf_params(subject, now)?.signed_by(&key, issuer).map_err(crypto(what))?;
     Ok(Pair { certificate: certificate.pem(), key: key.serialize_pem() })
@@ -526,7 +530,9 @@ fn ensure_key(path: &Path) -> Result<(), PkiError> {
 
 /// A new key for the tokens of service accounts, PEM.
 pub(crate) fn make_token_key() -> Result<String, PkiError> {
-    Ok(private_key::generate().map_err(crypto("making the service account key"))?.serialize_pem())
+    Ok(private_key::generate()
+        .map_err(crypto("failed to generate the service account signing key"))?
+        .serialize_pem())
 }
 
 #[cfg(test)]

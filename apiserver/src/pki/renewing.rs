@@ -42,9 +42,13 @@ pub(crate) fn fresh(certificate: &CertificateDer<'_>) -> Option<Range<SystemTime
 
 impl Issued {
     fn new(pair: Pair) -> Result<Arc<Self>, PkiError> {
-        let bad = |why: String| PkiError::Crypto { what: "taking a certificate".into(), why };
+        let bad =
+            |why: String| PkiError::Crypto { what: "failed to load a certificate".into(), why };
         let (chain, key) = pair.der()?;
-        let fresh = chain.first().and_then(fresh).ok_or_else(|| bad("it is unreadable".into()))?;
+        let fresh = chain
+            .first()
+            .and_then(fresh)
+            .ok_or_else(|| bad("cannot parse its validity period".into()))?;
         let key = CertifiedKey::from_der(chain, key, &rustls::crypto::ring::default_provider());
         Ok(Arc::new(Issued { pair, key: Arc::new(key.map_err(|e| bad(e.to_string()))?), fresh }))
     }
@@ -73,7 +77,7 @@ impl Renewing {
         if !current.fresh.contains(&now) {
             match (self.issue)(now).and_then(Issued::new) {
                 Ok(next) => *current = next,
-                Err(error) => tracing::error!(%error, "renewing a certificate failed"),
+                Err(error) => tracing::error!(%error, "failed to renew certificate"),
             }
         }
         Arc::clone(&current)

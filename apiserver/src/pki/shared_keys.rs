@@ -98,7 +98,7 @@ impl SharedKeys {
         let read = |name: &str| {
             let path = dir.join(name);
             std::fs::read_to_string(&path).map_err(|source| PkiError::File {
-                action: "reading",
+                action: "failed to read",
                 path,
                 source,
             })

@@ -27,7 +27,7 @@ fn tls_error(what: &str, why: impl std::fmt::Display) -> PkiError {
 
 fn verifier(pki: &Pki) -> Result<Arc<Verifier>, PkiError> {
     Verifier::from_pem(pki.bundle().as_bytes())
-        .map_err(|e| tls_error("trusting the cluster's CA", e))
+        .map_err(|e| tls_error("failed to load the cluster CA bundle", e))
 }
 
 /// The server's side: HTTP/2 and HTTP/1.1, client certificates optional.

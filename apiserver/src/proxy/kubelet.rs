@@ -49,7 +49,7 @@ pub async fn to_kubelet(
     let answer = sender
         .send_request(request)
         .await
-        .map_err(|e| kubelets::unreachable(&kubelet, format!("sending the request: {e}")))?;
+        .map_err(|e| kubelets::unreachable(&kubelet, format!("failed to send the request: {e}")))?;
     if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
         return match translation {
             Some(translation) => translation.switch(&api.stopping, cx, on_upgrade, answer),
@@ -206,7 +206,7 @@ fn outgoing(
         .method(method)
         .uri(path)
         .body(Full::new(body))
-        .map_err(|e| ApiError::bad_request(format!("the request can't be handed on: {e}")))?;
+        .map_err(|e| ApiError::bad_request(format!("cannot proxy the request: {e}")))?;
     *request.headers_mut() = headers;
     Ok(request)
 }

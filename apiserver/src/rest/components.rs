@@ -14,7 +14,7 @@ fn parts(members: &[Value]) -> Vec<Value> {
     let is_well = |m: &&Value| m["status"]["health"] == "Ok";
     let leader = members.iter().find(|m| m["status"]["role"] == "leader");
     let led = match leader {
-        None => Err("no member leads".to_owned()),
+        None => Err("the cluster has no leader".to_owned()),
         Some(leader) if is_well(&leader) => Ok("ok"),
         Some(leader) => Err(text(&leader["status"]["health"])),
     };

@@ -155,7 +155,9 @@ pub async fn create_value(
         match settled {
             Settled::Applied(objects) => {
                 let object = objects.into_iter().next().flatten();
-                let object = object.ok_or_else(|| ApiError::internal("nothing was written"))?;
+                let object = object.ok_or_else(|| {
+                    ApiError::internal("the store returned no object for the write")
+                })?;
                 return versions::shown_one(&api.webhooks, kind, object).await.map(Created::Kept);
             }
             Settled::Refused { precondition, current } => {
@@ -268,7 +270,7 @@ impl Failed {
             Failed::Namespace => namespace_fault(kind, &key.namespace, &key.name, there),
             Failed::Definition => terminating(),
             Failed::Allocated => {
-                let why = "an address or port was taken in the meantime";
+                let why = "an IP address or port was allocated concurrently";
                 ApiError::conflict(group, plural, &key.name, why)
             }
         }

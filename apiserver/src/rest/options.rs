@@ -324,7 +324,9 @@ fn allows_stale(cx: &Cx) -> Result<bool, ApiError> {
 /// Says what a stale read is worth.
 pub fn warn_stale(api: &Core, cx: &Cx) {
     let (name, silence) = (api.storage.own_name(), api.storage.leader_contact().as_secs());
-    cx.warn([format!("may be stale: member {name} has heard of no leader for {silence} s")]);
+    cx.warn([format!(
+        "may be stale: member {name} has had no contact with a leader for {silence} s"
+    )]);
 }
 
 async fn latest(api: &Core, revision: Option<u64>, stale: bool) -> Result<View, ApiError> {

@@ -225,7 +225,9 @@ pub fn patched(schema: &Schema, id: TypeId, patch: &Patch, old: Value) -> Result
             Ok(value)
         }
         Patch::Strategic { value: patch, .. } => twins::apply(schema, id, old, patch),
-        Patch::Apply { .. } => Err(ApiError::internal("an apply is no plain patch")),
+        Patch::Apply { .. } => {
+            Err(ApiError::internal("an apply patch cannot be handled as a regular patch"))
+        }
     }
 }
 

@@ -327,7 +327,8 @@ async fn try_modify(
     match settled {
         Settled::Applied(objects) => {
             let object = objects.into_iter().next().flatten();
-            let object = object.ok_or_else(|| ApiError::internal("nothing was written"))?;
+            let object = object
+                .ok_or_else(|| ApiError::internal("the store returned no object for the write"))?;
             Ok(Tried::Done(Changed::Kept(object)))
         }
         // A client that insists on its revision is refused by the look at it in the next round.
@@ -562,7 +563,10 @@ pub async fn finalize(
             return respond(cx, kind, StatusCode::OK, &object);
         }
     }
-    Err(ApiError::new(Reason::Conflict, "the namespace keeps changing"))
+    Err(ApiError::new(
+        Reason::Conflict,
+        "too many concurrent updates of the namespace; please try again",
+    ))
 }
 
 /// Writes a value at a revision; None if the object has changed.

@@ -202,7 +202,7 @@ async fn never_was(api: &Core, revision: u64) -> Option<ApiError> {
     let current = api.storage.fresh_view().await.ok()?.revision();
     (current < revision).then(|| {
         ApiError::expired(format!(
-            "resource version {revision} is not of this cluster, which is at {current}"
+            "resource version {revision} is not from this cluster, whose current resource version is {current}"
         ))
     })
 }
@@ -297,7 +297,7 @@ impl Stream {
                     tracing::info!(
                         resource = self.writer.kind.plural,
                         at = lagged.at,
-                        "a watcher was too slow"
+                        "closing a watch that fell too far behind"
                     );
                     return None;
                 }
@@ -535,7 +535,7 @@ impl Writer {
 fn frame(accepted: Accepted, word: &str, object: &Value) -> Result<Bytes, BoxError> {
     let mut piece = Vec::new();
     if accepted.encoding == Encoding::Protobuf {
-        let body = codec::to_protobuf(object).ok_or("no protobuf form")?;
+        let body = codec::to_protobuf(object).ok_or("the object has no protobuf encoding")?;
         codec::watch_frame(&mut piece, word, &body);
     } else {
         json_line(&mut piece, word, json_text::to_string(object).as_bytes());

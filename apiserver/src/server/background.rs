@@ -102,7 +102,7 @@ async fn tell_the_admin(api: &Core) {
         if news != told {
             match keys.pki.write_admin_kubeconfig(&api.config, &others) {
                 Ok(()) => told = news,
-                Err(error) => tracing::warn!(%error, "writing the admin's kubeconfig failed"),
+                Err(error) => tracing::warn!(%error, "failed to write the admin kubeconfig"),
             }
         }
         tokio::select! {

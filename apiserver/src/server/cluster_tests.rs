@@ -88,7 +88,7 @@ async fn a_write_of_an_old_term_changes_nothing() {
         let answer = call(late.clone(), refused).await;
         assert_eq!((answer.code, &answer.body["reason"]), (409, &json!("Conflict")));
         let message = answer.body["message"].as_str().unwrap();
-        assert!(message.contains("term") && message.contains("is over"), "{message}");
+        assert!(message.contains("term") && message.contains("has ended"), "{message}");
     }
     assert_eq!(host.get(&one).await.body, now.body);
     assert_eq!(host.get(&format!("{MAPS}/late")).await.code, 404);
@@ -167,7 +167,7 @@ async fn watches_end_without_a_leader_unless_they_may_be_stale() {
     let made = call(host.admin(), request(Method::POST, MAPS, &map("later"))).await;
     assert_eq!(made.code, 201);
     loop {
-        let frame = staying.frame().await.expect("the stale watch goes on").unwrap();
+        let frame = staying.frame().await.expect("the stale watch continues").unwrap();
         if String::from_utf8_lossy(&frame.into_data().unwrap()).contains("\"later\"") {
             break;
         }

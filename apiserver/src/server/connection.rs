@@ -49,7 +49,7 @@ pub async fn accept(
         tracker.spawn(async move {
             tokio::select! {
                 () = serve_one(api, stream, peer, &visit, shutdown) => {}
-                () = visit.is_over() => debug!(%peer, "the connection of a stranger is closed"),
+                () = visit.is_over() => debug!(%peer, "closed unauthenticated connection"),
             }
         });
     }
@@ -119,7 +119,7 @@ async fn handshake(
             info!(%peer, %error, "TLS handshake failed");
             let _ = tokio::time::timeout(LINGER, linger(stream)).await;
         }
-        Err(_) => info!(%peer, "TLS handshake took too long"),
+        Err(_) => info!(%peer, "TLS handshake timed out"),
     }
     None
 }
@@ -139,7 +139,7 @@ impl Visitor {
             Ok(identity) => identity.clone(),
             Err(why) => {
                 let peer = self.peer;
-                self.told.call_once(|| info!(%peer, %why, "client certificate refused"));
+                self.told.call_once(|| info!(%peer, %why, "rejected client certificate"));
                 Identity::refused()
             }
         }

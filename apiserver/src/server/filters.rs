@@ -86,11 +86,11 @@ pub async fn handle(
     };
     let outcome = AssertUnwindSafe(work.instrument(span)).catch_unwind().await;
     let outcome = outcome.unwrap_or_else(|_| {
-        tracing::error!(path = info.path, "a handler panicked");
+        tracing::error!(path = info.path, "request handler panicked");
         if let Some(record) = &mut record {
             record.panicked();
         }
-        Err(ApiError::internal("a handler panicked"))
+        Err(ApiError::internal("request handler panicked"))
     });
     let mut response = outcome.unwrap_or_else(|error| response::error(&error, PLAIN));
     if let Some(record) = record {
@@ -206,7 +206,7 @@ async fn recognize(
         *identity = match api.authenticator.identify(&token, &[]).await? {
             Ok((known, _)) => known,
             Err(why) => {
-                tracing::debug!(why, "bearer token refused");
+                tracing::debug!(why, "rejected bearer token");
                 return Err(unauthorized());
             }
         };
@@ -232,7 +232,7 @@ async fn act_as_wished(
         api.authorizer.authorize(identity, &asked).await?;
     }
     let other = wish.granted();
-    tracing::info!(user = identity.user, acts_as = other.user, "impersonation");
+    tracing::info!(user = identity.user, acts_as = other.user, "impersonating user");
     if let Some(record) = record {
         record.impersonates(&other);
     }

@@ -178,7 +178,7 @@ impl ApiServer {
     /// Tells how to ask other members how they are; once.
     pub fn ask_peers_by(&self, peers: Arc<dyn PeerStatuses>) {
         if self.core.peers.set(peers).is_err() {
-            tracing::warn!("the way to other members was given before");
+            tracing::warn!("the peer status client is already set, ignoring the new one");
         }
     }
 
@@ -252,7 +252,10 @@ impl ApiServer {
         connections.close();
         let ended = connections.wait();
         if tokio::time::timeout(self.core.config.shutdown_grace, ended).await.is_err() {
-            tracing::warn!(connections = connections.len(), "connections cut at shutdown");
+            tracing::warn!(
+                connections = connections.len(),
+                "shutdown grace period expired, closing the remaining connections"
+            );
         }
         watcher.abort();
     }
@@ -268,7 +271,10 @@ impl ApiServer {
         self.core.audit.iter().for_each(Audit::close);
         self.tasks.close();
         if tokio::time::timeout(self.core.config.shutdown_grace, self.tasks.wait()).await.is_err() {
-            tracing::warn!(tasks = self.tasks.len(), "background tasks did not end");
+            tracing::warn!(
+                tasks = self.tasks.len(),
+                "background tasks did not stop within the shutdown grace period"
+            );
         }
         self.core.storage.shutdown().await;
     }
@@ -295,7 +301,7 @@ impl ApiServer {
         }
         let identity = self.core.storage.identity();
         if let Err(error) = MemberFile::mark_removed(&self.core.config.store_dir(), identity) {
-            tracing::error!(%error, "noting that this member was removed failed");
+            tracing::error!(%error, "failed to persist the removal of this member");
         }
         let (id, dir) = (HexId(identity.member_id), self.core.config.data_dir.clone());
         StartError::Removed { id, dir }

@@ -146,9 +146,9 @@ fn checks(api: &Core, root: &str) -> Vec<Check> {
         let fault = |is: bool, why: &str| is.then(|| why.to_owned());
         checks.push(Check { name: CATCH_UP, fault: api.caught_up.fault() });
         let full = api.storage.status().disk_full;
-        let why = "no room for the log on this member's disk: writes wait until there is some";
+        let why = "no disk space for the write-ahead log on this member: writes are blocked until space is freed";
         checks.push(Check { name: DISK, fault: fault(full, why) });
-        let lost = "no leader is heard of: writes and most reads are refused here";
+        let lost = "no contact with a leader: this member rejects writes and most reads";
         let lost = fault(api.contact.is_lost() && !full, lost);
         checks.push(Check { name: "leader", fault: lost });
         checks.push(Check {

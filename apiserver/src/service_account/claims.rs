@@ -148,7 +148,7 @@ pub fn identify(
 ) -> Result<(Identity, Vec<String>), String> {
     let legacy = claims.issuer == LEGACY_ISSUER;
     if !legacy && claims.issuer != issuer {
-        return Err(format!("token of the issuer {:?}", claims.issuer));
+        return Err(format!("unexpected token issuer {:?}", claims.issuer));
     }
     if claims.expires.is_some_and(|end| end <= now) {
         return Err("service account token has expired".into());
@@ -195,7 +195,7 @@ fn still_there(claims: &Claims, view: &View, now: i64) -> Result<(), String> {
             same && !is_long_gone(&object, now)
         });
         if !good {
-            return Err(format!("the token's {resource} {:?} is gone", named.name));
+            return Err(format!("the token's {resource} {:?} no longer exists", named.name));
         }
     }
     Ok(())

@@ -79,7 +79,7 @@ impl TokenKey {
     /// # Errors
     /// If it is something else.
     pub fn new(pem: &str, cluster_domain: &str) -> Result<Self, PkiError> {
-        let bad = |why: String| PkiError::Crypto { what: "loading sa.key".into(), why };
+        let bad = |why: String| PkiError::Crypto { what: "failed to load sa.key".into(), why };
         let der = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|e| bad(e.to_string()))?;
         let on = |curve: &'static Curve| {
             let random = SystemRandom::new();
@@ -87,7 +87,7 @@ impl TokenKey {
             Some((curve, pair.ok()?))
         };
         let (curve, pair) = CURVES.iter().find_map(on).ok_or_else(|| {
-            bad("it holds no private key on P-256 or P-384 in PKCS#8; put the right one back"
+            bad("the file contains no P-256 or P-384 private key in PKCS#8 format; restore the correct key"
                 .into())
         })?;
         let point = pair.public_key().as_ref().to_vec();
@@ -121,7 +121,7 @@ impl TokenKey {
         let head = json!({"alg": self.curve.algorithm, "kid": self.id});
         let text = format!("{}.{}", b64(head.to_string()), b64(claims.to_string()));
         let signature = self.pair.sign(&SystemRandom::new(), text.as_bytes());
-        let signature = signature.map_err(|_| ApiError::internal("signing a token failed"))?;
+        let signature = signature.map_err(|_| ApiError::internal("failed to sign the token"))?;
         Ok(format!("{text}.{}", b64(signature)))
     }
 
@@ -231,6 +231,6 @@ mod tests {
     fn a_key_of_another_kind_is_refused_in_words() {
         let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
         let refused = TokenKey::new(&pair.serialize_pem(), "cluster.local").err().unwrap();
-        assert!(refused.to_string().contains("no private key on P-256 or P-384"), "{refused}");
+        assert!(refused.to_string().contains("no P-256 or P-384 private key"), "{refused}");
     }
 }

@@ -56,7 +56,7 @@ impl Contact {
             let lost = starved || silence >= self.most;
             let changed = self.lost.send_if_modified(|was| std::mem::replace(was, lost) != lost);
             if changed {
-                tracing::warn!(lost, ?silence, starved, "contact with a leader");
+                tracing::warn!(lost, ?silence, starved, "leader contact lost or regained");
             }
             // Whatever is heard until then moves the end further away, so this is no polling.
             let pause = if lost { least } else { self.most.saturating_sub(silence).max(least) };

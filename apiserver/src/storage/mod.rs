@@ -185,7 +185,7 @@ impl Storage {
     /// Closes the store.
     pub async fn shutdown(&self) {
         if let Err(error) = self.store.shutdown().await {
-            tracing::error!(%error, "closing the store failed");
+            tracing::error!(%error, "failed to close the store");
         }
     }
 
@@ -218,7 +218,7 @@ fn unavailable(why: &str) -> ApiError {
 fn term_is_over(term: u64, now: u64) -> ApiError {
     ApiError::new(
         Reason::Conflict,
-        format!("the leader's term {term} is over, the term is {now} now: nothing was written"),
+        format!("leader term {term} has ended and the current term is {now}: nothing was written"),
     )
 }
 

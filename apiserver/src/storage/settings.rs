@@ -35,7 +35,7 @@ impl Settings {
             return Ok(());
         }
         let why = format!(
-            "the node {name:?} is shut out (ConfigMap {NAMESPACE}/{REVOKED_NODES}); a new machine needs another name"
+            "node {name:?} is revoked (ConfigMap {NAMESPACE}/{REVOKED_NODES}); a new machine needs another name"
         );
         Err(ApiError::new(Reason::Forbidden, why))
     }
@@ -89,9 +89,7 @@ fn election_timeout(view: &View) -> Duration {
     let Some(text) = data(view, CONTROL_PLANE).remove(ELECTION_TIMEOUT) else { return usual };
     let timeout = text.parse().ok().map(Duration::from_millis);
     timeout.filter(|timeout| ELECTION_TIMEOUTS.contains(timeout)).unwrap_or_else(|| {
-        tracing::warn!(
-            "{ELECTION_TIMEOUT} {text:?} is not within {ELECTION_TIMEOUTS:?} and does not count"
-        );
+        tracing::warn!("ignoring {ELECTION_TIMEOUT} {text:?}: not within {ELECTION_TIMEOUTS:?}");
         usual
     })
 }

@@ -59,10 +59,10 @@ impl Usages {
             return usage.clone();
         }
         let asked = tokio::time::timeout(DEADLINE, self.ask(node, &mut known.history)).await;
-        let usage = match asked.unwrap_or_else(|_| Err("no answer in time".into())) {
+        let usage = match asked.unwrap_or_else(|_| Err("timed out waiting for a response".into())) {
             Ok(usage) => Some(Arc::new(usage)),
             Err(why) => {
-                tracing::debug!(node, why, "what the node uses is not known");
+                tracing::debug!(node, why, "failed to fetch the node's resource usage");
                 None
             }
         };
@@ -88,7 +88,7 @@ impl Usages {
             .map_err(|error| error.to_string())?;
         let answer = sender.send_request(request).await.map_err(|error| error.to_string())?;
         if answer.status() != StatusCode::OK {
-            return Err(format!("the agent answers {}", answer.status()));
+            return Err(format!("the agent responded with {}", answer.status()));
         }
         let body = Limited::new(answer.into_body(), MOST_BYTES).collect().await;
         let body = body.map_err(|error| error.to_string())?.to_bytes();

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 fn main() {
     let dir = std::env::args().nth(1).map_or_else(std::env::temp_dir, Into::into);
     let dir = dir.join(format!("rkube-store-bench-{}", std::process::id()));
-    std::fs::create_dir_all(&dir).expect("make directory");
+    std::fs::create_dir_all(&dir).expect("create directory");
     let threads = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     threads.expect("start runtime").block_on(measure(&dir));
     std::fs::remove_dir_all(&dir).expect("remove directory");
@@ -148,7 +148,7 @@ async fn fan_out(store: &Store) {
         store.propose(command(&Key::new("fan", "x", "a"), n, 1024)).await.expect("propose");
         let begun = Instant::now();
         for _ in 0..1000 {
-            hears.recv().await.expect("hear");
+            hears.recv().await.expect("receive");
         }
         times.push(begun.elapsed());
     }

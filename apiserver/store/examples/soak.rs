@@ -40,8 +40,8 @@ fn main() {
     let sum = sum.into_inner().expect("no thread died");
     let passed = begun.elapsed().as_secs_f64();
     println!(
-        "{} runs from seed {from}: {:.1} h simulated in {:.1} min, {:.0} times as fast as time; \
-         {} writes and {} reads checked, {} faults",
+        "{} runs from seed {from}: {:.1} h simulated in {:.1} min, {:.0} times as fast as real time; {} \
+         writes and {} reads checked, {} faults",
         sum.runs,
         sum.simulated.as_secs_f64() / 3600.0,
         passed / 60.0,

@@ -123,7 +123,7 @@ pub fn restore(
     let snapshot = read_snapshot(file)?;
     if let Some(member) = existing(dir)? {
         let dir = dir.display();
-        return Err(StoreError::Members(format!("{dir} holds {member} already")));
+        return Err(StoreError::Members(format!("{dir} already contains {member}")));
     }
     let identity = new_identity();
     let mut state = snapshot.state;

@@ -87,7 +87,7 @@ impl KeySource {
         cipher: &Cipher,
     ) -> Result<(), StoreError> {
         let Some(file) = &self.file else { return self.write(disk, dir, &[cipher]) };
-        tracing::warn!(file = %file.display(), "all is encrypted with the first key: remove the second");
+        tracing::warn!(file = %file.display(), "all data is now encrypted with the first key in the key file; remove the second key");
         Ok(())
     }
 

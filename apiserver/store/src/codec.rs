@@ -34,7 +34,7 @@ pub(crate) const ITEM_HEAD: usize = 25;
 /// Why bytes can't be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CodecError {
-    #[error("ends too early")]
+    #[error("is truncated")]
     Short,
     #[error("text is not UTF-8")]
     Text,

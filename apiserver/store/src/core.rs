@@ -500,7 +500,7 @@ impl Core {
                 }
                 Item::Change { request_id, change } => {
                     if conf_change(&change).is_some() {
-                        return Err(fail(format!("{change:?} is no normal entry")));
+                        return Err(fail(format!("{change:?} is not allowed in a normal entry")));
                     }
                     let changed = self.state.change_members(&change, &self.conf_state);
                     report.members_changed |= changed.is_ok();
@@ -520,7 +520,7 @@ impl Core {
         let fail = |reason: String| StoreError::Entry { index: entry.index, reason };
         let item = crate::codec::Reader::new(&entry.context).item(&mut self.names);
         let Item::Change { request_id, change } = item.map_err(|e| fail(e.to_string()))? else {
-            return Err(fail("a conf change without its change of members".into()));
+            return Err(fail("the conf change entry has no membership change".into()));
         };
         let changed = self.state.change_members(&change, &self.conf_state);
         if changed.is_ok() {

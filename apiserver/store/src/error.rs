@@ -26,7 +26,7 @@ pub enum StoreError {
         reason: String,
     },
     /// The files were written by a newer program.
-    #[error("{file} has format version {found}; this program knows versions up to {known}")]
+    #[error("{file} has format version {found}; this binary supports versions up to {known}")]
     NewerFormat {
         /// The file.
         file: PathBuf,
@@ -37,8 +37,8 @@ pub enum StoreError {
     },
     /// The directory belongs to another member, or its files to several: nothing was changed.
     #[error(
-        "{dir} belongs to {found}, not to {expected}; a member whose disk was wiped or exchanged \
-         needs a new id: remove the old member from the cluster and join anew"
+        "{dir} belongs to {found}, not to {expected}; a member whose disk was wiped or exchanged needs a \
+         new id: remove the old member from the cluster and join again"
     )]
     OtherMember {
         /// The store's directory.
@@ -49,7 +49,7 @@ pub enum StoreError {
         expected: Identity,
     },
     /// The key does not open the files: nothing was changed.
-    #[error("the store's key {file}: {reason}; nothing was changed")]
+    #[error("cannot use the store's encryption key {file}: {reason}; nothing was changed")]
     Key {
         /// The key file.
         file: PathBuf,
@@ -58,7 +58,7 @@ pub enum StoreError {
     },
     /// A file operation failed. From a sync or a write of the log this is final: the store has
     /// stopped and the process must end.
-    #[error("{operation} {path}: {source}")]
+    #[error("failed to {operation} {path}: {source}")]
     Io {
         /// `open`, `write`, `sync`, …
         operation: &'static str,
@@ -75,7 +75,7 @@ pub enum StoreError {
         dir: PathBuf,
     },
     /// The command is larger than a log entry may be.
-    #[error("the command has {bytes} bytes, more than the {limit} that a log entry may have")]
+    #[error("the command has {bytes} bytes, which exceeds the log entry limit of {limit}")]
     TooLarge {
         /// Its encoded size.
         bytes: usize,
@@ -150,7 +150,8 @@ pub(crate) fn caught<T>(
     work: impl FnOnce() -> Result<T, StoreError>,
 ) -> Result<T, StoreError> {
     std::panic::catch_unwind(std::panic::AssertUnwindSafe(work)).unwrap_or_else(|_| {
-        let reason = format!("the thread {thread} panicked; its last words are on standard error");
+        let reason =
+            format!("the thread {thread} panicked; see standard error for the panic message");
         Err(StoreError::Raft { operation: "run", reason })
     })
 }
@@ -200,7 +201,7 @@ pub enum WatchError {
 
 /// The watcher was slower than the history is long: it has missed events, so its stream must end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the watch fell behind: it stands at revision {at}, the history begins after {oldest}")]
+#[error("the watch fell behind: it is at revision {at}, but the history begins after {oldest}")]
 pub struct Lagged {
     /// Up to where everything was delivered.
     pub at: u64,

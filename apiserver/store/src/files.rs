@@ -193,7 +193,9 @@ fn log_start(log: &Recovered, snapshot: Option<&Snapshot>) -> Result<LogStart, S
     if log.identity.is_none() {
         return match at {
             None => Ok(LogStart::New),
-            Some(at) => Err(format!("the log is missing beside a snapshot at entry {}", at.index)),
+            Some(at) => {
+                Err(format!("the log is missing, but there is a snapshot at entry {}", at.index))
+            }
         };
     }
     // Without a snapshot the state is the initial one.
@@ -202,7 +204,7 @@ fn log_start(log: &Recovered, snapshot: Option<&Snapshot>) -> Result<LogStart, S
     let at_index = at.unwrap_or(initial).index;
     if begins > at_index {
         return Err(format!(
-            "the log begins behind entry {begins} and the snapshot ends at {at_index}"
+            "the log begins after entry {begins} and the snapshot ends at {at_index}"
         ));
     }
     let kept = match at {

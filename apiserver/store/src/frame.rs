@@ -55,7 +55,7 @@ pub(crate) enum Frame {
 pub(crate) enum FrameError {
     #[error("the frame {0}")]
     Codec(#[from] CodecError),
-    #[error("the Raft message can't be read: {0}")]
+    #[error("failed to decode the Raft message: {0}")]
     Message(String),
 }
 

@@ -115,7 +115,7 @@ pub enum EncodeError {
     #[error("metadata is missing or empty")]
     NoMetadata,
     /// The value can't be written.
-    #[error("encode object: {0}")]
+    #[error("failed to encode object: {0}")]
     Json(#[from] serde_json::Error),
 }
 

@@ -253,7 +253,9 @@ impl<T> Replica<T> {
                 self.acknowledged(from, transfer, number, failed);
             }
             Ok(_) => {}
-            Err(error) => tracing::warn!(from, %error, "a frame was dropped"),
+            Err(error) => {
+                tracing::warn!(from, %error, "failed to decode a frame from a peer, dropping it")
+            }
         }
     }
 
@@ -510,10 +512,10 @@ impl<T> Replica<T> {
             |member: &Member| member.id != own && member.role == Role::Voter && silent(member.id);
         let away: Vec<_> =
             self.core.members().into_iter().filter(away).map(|m| m.to_string()).collect();
-        let away = if away.is_empty() { "nobody".into() } else { away.join(", ") };
+        let away = if away.is_empty() { "none".into() } else { away.join(", ") };
         let reason = format!(
-            "no leader for {seconds} s; {} of {voters} voting members must reach each other, and \
-             nothing is heard of: {away}",
+            "no leader for {seconds} s; {} of {voters} voting members must reach each other, and these are \
+             unreachable: {away}",
             voters / 2 + 1
         );
         StoreError::NoQuorum { reason }
@@ -570,7 +572,9 @@ impl<T> Replica<T> {
     fn enqueue_forwarded(&mut self, item: Bytes) {
         match Reader::new(&item).item(&mut self.names) {
             Ok(_) => self.enqueue(item),
-            Err(error) => tracing::warn!(%error, "a forwarded request was dropped"),
+            Err(error) => {
+                tracing::warn!(%error, "failed to decode a forwarded request, dropping it")
+            }
         }
     }
 
@@ -662,8 +666,8 @@ impl<T> Replica<T> {
             return Ok(());
         }
         Err(format!(
-            "without member {removed:x} only {active} of {} voters could be reached, too few for a \
-             quorum: bring back or remove those that are away first",
+            "without member {removed:x} only {active} of {} voters could be reached, too few for a quorum: \
+             restore or remove the unreachable members first",
             left.len()
         ))
     }

@@ -56,19 +56,19 @@ impl Roster {
         let votes = |id| conf_state.voters.contains(id);
         let learns = |id| conf_state.learners.contains(id);
         match change {
-            MemberChange::Add { id, .. } if *id == 0 => Err("0 is nobody's id".into()),
+            MemberChange::Add { id, .. } if *id == 0 => Err("0 is not a valid member id".into()),
             MemberChange::Add { id, .. } if votes(id) || learns(id) => {
-                Err(format!("member {id:x} is there already"))
+                Err(format!("member {id:x} already exists"))
             }
             MemberChange::Add { id, .. } if self.is_removed(*id) => {
-                Err(format!("member {id:x} was removed; its id can't come back"))
+                Err(format!("member {id:x} was removed; its id cannot be reused"))
             }
             MemberChange::Add { id, info } | MemberChange::Update { id, info } => {
                 let same =
                     |(other, known): &(&u64, &MemberInfo)| *other != id && known.name == info.name;
                 match self.infos.iter().find(same) {
                     Some((other, _)) => {
-                        Err(format!("member {other:x} has the name {:?} already", info.name))
+                        Err(format!("member {other:x} already has the name {:?}", info.name))
                     }
                     None if matches!(change, MemberChange::Update { .. })
                         && !votes(id)
@@ -79,12 +79,14 @@ impl Roster {
                     None => Ok(()),
                 }
             }
-            MemberChange::Promote(id) if votes(id) => Err(format!("member {id:x} votes already")),
+            MemberChange::Promote(id) if votes(id) => {
+                Err(format!("member {id:x} is already a voter"))
+            }
             MemberChange::Promote(id) | MemberChange::Remove(id) if !votes(id) && !learns(id) => {
                 Err(format!("there is no member {id:x}"))
             }
             MemberChange::Remove(id) if conf_state.voters == [*id] => {
-                Err(format!("member {id:x} is the last that votes"))
+                Err(format!("member {id:x} is the last voter"))
             }
             MemberChange::Promote(_) | MemberChange::Remove(_) => Ok(()),
         }

@@ -141,7 +141,7 @@ pub(crate) fn load(
         || input.at != input.length
         || snapshot_path(dir, decoder.index) != path
     {
-        return Err(input.damaged("the file is another one, or goes on behind its end"));
+        return Err(input.damaged("the file does not match its name, or has trailing data"));
     }
     Ok(decoder.ended)
 }
@@ -157,7 +157,7 @@ pub(crate) fn identity(disk: &dyn Disk, dir: &Path) -> Result<Option<Identity>, 
     let bytes = input.next()?;
     let (record, _) = read_record(&bytes).map_err(|error| error.at(&path, input.at))?;
     let mut decoder = Decoder::default();
-    let payload = record.open(None).map_err(|_| input.damaged("bad head"))?;
+    let payload = record.open(None).map_err(|_| input.damaged("invalid header"))?;
     let read = decoder.record(record.header(), &payload, &mut Interner::default());
     read.map_err(|reason| input.damaged(&reason))?;
     Ok(decoder.snapshot.map(|snapshot| snapshot.identity))
@@ -302,16 +302,16 @@ impl Decoder {
     ) -> Result<(), String> {
         let number = if record.version == 1 { 0 } else { self.number };
         if record.durable != number {
-            return Err("the record is not the next one".into());
+            return Err("the record is out of sequence".into());
         }
         self.number += 1;
         match (&mut self.snapshot, record.kind) {
             (None, KIND_HEAD) => {
-                let snapshot = decode_head(record.version, payload).ok_or("bad head")?;
+                let snapshot = decode_head(record.version, payload).ok_or("invalid header")?;
                 self.index = snapshot.state.applied_index;
                 self.snapshot = Some(snapshot);
             }
-            (None, _) => return Err("the file does not begin with its head".into()),
+            (None, _) => return Err("the file does not begin with a header".into()),
             (Some(snapshot), KIND_REMEMBERED) => {
                 let mut reader = Reader::new(payload);
                 while !reader.is_empty() {
@@ -391,7 +391,7 @@ impl<'a> RecordReader<'a> {
         self.fill(&mut envelope)?;
         let length = record_length(&envelope);
         if length > self.length - self.at {
-            return Err(self.damaged("the file is cut off"));
+            return Err(self.damaged("the file is truncated"));
         }
         let mut record = vec![0; length as usize];
         self.fill(&mut record)?;
@@ -400,7 +400,7 @@ impl<'a> RecordReader<'a> {
 
     fn fill(&self, buffer: &mut [u8]) -> Result<(), StoreError> {
         self.file.read_exact(buffer, self.at).map_err(|source| match source.kind() {
-            std::io::ErrorKind::UnexpectedEof => self.damaged("the file is cut off"),
+            std::io::ErrorKind::UnexpectedEof => self.damaged("the file is truncated"),
             _ => StoreError::io("read", self.path, source),
         })
     }

@@ -25,7 +25,7 @@ async fn told(admin: &Client, address: &str, service: Option<&str>) {
         }
     };
     let told = tokio::time::timeout(Duration::from_secs(60), until_told).await;
-    told.unwrap_or_else(|_| panic!("{address} is not told to be {service:?}'s"));
+    told.unwrap_or_else(|_| panic!("{address} does not have the parent {service:?}"));
 }
 
 #[tokio::test]

@@ -127,7 +127,7 @@ async fn requests_go_to_the_server_behind_the_service() {
     until(&admin, name, "True", "Passed").await;
     // The user stands in headers, whatever the client says there.
     let headers = [
-        ("x-remote-user", "somebody"),
+        ("x-remote-user", "forged"),
         ("x-remote-extra-scopes", "all"),
         ("content-type", "application/json"),
     ];

@@ -122,7 +122,7 @@ impl World {
         let autoscaler = json!({"apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler",
             "metadata": {"name": name}, "spec": all});
         let made = self.admin.post(AUTOSCALERS, &autoscaler).await;
-        assert_eq!(made.headers.get("warning"), None, "somebody acts on it");
+        assert_eq!(made.headers.get("warning"), None, "the kind has a controller");
         made.expect(201);
     }
 

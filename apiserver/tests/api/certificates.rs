@@ -41,7 +41,7 @@ fn issue(ca: &Pair, until: SystemTime, purposes: Vec<ExtendedKeyUsagePurpose>) -
 /// Another authority, which goes by a name of its own.
 fn other_authority() -> Pair {
     let mut params = CertificateParams::default();
-    params.distinguished_name.push(DnType::CommonName, "somebody-else");
+    params.distinguished_name.push(DnType::CommonName, "other-ca");
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let key = rkube_apiserver::pki::private_key::generate().unwrap();
     let certificate = params.self_signed(&key).unwrap().pem();
@@ -208,7 +208,7 @@ async fn a_certificate_without_its_key_is_worth_nothing() {
         let stolen = Shows::new(&h.server.pki().admin.pair(), &thief);
         let attempt = insist(&h, config(&h, version, stolen), &log);
         let answer = tokio::time::timeout(Duration::from_secs(20), attempt).await.expect("an end");
-        let told = answer.expect_err("no answer to a thief").to_string();
+        let told = answer.expect_err("the handshake fails").to_string();
         // Whatever else it has written, it gets to read why.
         assert!(told.contains("DecryptError"), "{version:?}: {told}");
         let lines = log.lines("TLS handshake failed");
@@ -227,7 +227,7 @@ async fn the_log_says_why_once_a_connection() {
     for _ in 0..3 {
         assert_eq!(get(&mut sender, PODS).await.0, 401);
     }
-    let lines = log.lines("client certificate refused");
+    let lines = log.lines("rejected client certificate");
     let [line] = lines.as_slice() else { panic!("{lines:?}") };
     assert!(line.contains("INFO") && line.contains("127.0.0.1:"), "{line}");
     assert!(line.contains("\"jane\"") && line.contains("expired"), "{line}");
@@ -256,7 +256,7 @@ async fn a_certificate_that_expires_takes_its_connection_along() {
     };
     assert!(body.contains(r#""reason":"Unauthorized""#), "{body}");
     assert_eq!(get(&mut sender, "/version").await.0, 401);
-    let lines = log.lines("client certificate refused");
+    let lines = log.lines("rejected client certificate");
     assert!(lines.len() == 1 && lines[0].contains("expired at"), "{lines:?}");
     h.stop().await;
 }

@@ -61,7 +61,7 @@ async fn volumes_are_bound_released_and_lost() {
         until_phase(&admin, VOLUMES, name, "Available").await;
     }
     let made = admin.post(CLAIMS, &claim("data", json!({}))).await;
-    assert_eq!(made.headers.get("warning"), None, "somebody acts on it");
+    assert_eq!(made.headers.get("warning"), None, "the kind has a controller");
     made.expect(201);
     let bound = until_phase(&admin, CLAIMS, "data", "Bound").await;
     assert_eq!(bound["spec"]["volumeName"], "right");

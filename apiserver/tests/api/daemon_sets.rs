@@ -103,7 +103,7 @@ async fn every_node_has_its_pod() {
     let names = |pods: &[Value]| -> Vec<Value> {
         pods.iter().map(|pod| pod["metadata"]["name"].clone()).collect()
     };
-    assert!(!names(&now).contains(&pods[0]["metadata"]["name"]), "its name is another");
+    assert!(!names(&now).contains(&pods[0]["metadata"]["name"]), "the replacement has a new name");
     let events = "/api/v1/namespaces/default/events";
     let reason = |events: &[Value]| events.iter().any(|e| e["reason"] == "FailedDaemonPod");
     admin.until(events, reason).await;

@@ -541,7 +541,7 @@ async fn a_watch_ends_when_its_kind_is_defined_anew() {
     changed["size"] = json!({"type": "string", "default": "big"});
     let patch = json!({"spec": {"versions": [version("v1", true, changed)]}});
     admin.patch(&path, MERGE, &patch).await.expect(200);
-    assert!(events.next().await.is_none(), "it goes on");
+    assert!(events.next().await.is_none(), "the watch is still open");
     let mut events = admin.watch(&format!("{TABS}?watch=1"), "application/json").await;
     for name in ["a", "b"] {
         let object = events.next().await.expect("an event")["object"].take();

@@ -56,7 +56,7 @@ async fn the_name_of_a_node_is_free_once_it_is_silent() {
     let node = || json!({"role": "node"});
     renew(&h, "n1", 10).await;
     let said = join(&h, node(), "n1", "192.0.2.11").await.refused(409, "Conflict");
-    assert!(said.contains("try again in 4") && said.contains("--node n1"), "{said}");
+    assert!(said.contains("retry in 4") && said.contains("--node n1"), "{said}");
     let for_n1 = || json!({"role": "node", "node": "n1"});
     join(&h, for_n1(), "n1", "192.0.2.11").await.expect(201);
     let said = join(&h, for_n1(), "n2", "192.0.2.12").await.refused(403, "Forbidden");

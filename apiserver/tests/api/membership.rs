@@ -60,7 +60,7 @@ async fn joining_takes_a_token_for_members() {
 async fn removals_and_snapshots_are_for_administrators() {
     let h = Harness::start().await;
     let path = format!("{PATH}/m2");
-    for stranger in [h.node("n1"), h.user("somebody", None)] {
+    for stranger in [h.node("n1"), h.user("jane", None)] {
         stranger.delete(&path).await.refused(403, "Forbidden");
         stranger.get("/rkube/v1/snapshot").await.refused(403, "Forbidden");
     }
@@ -70,7 +70,7 @@ async fn removals_and_snapshots_are_for_administrators() {
     assert!(said.contains("\"m2\""), "{said}");
     let own = format!("{PATH}/{:x}?force=true", h.server.store().identity().member_id);
     let said = h.admin().delete(&own).await.refused(409, "Conflict");
-    assert!(said.contains("last member"), "{said}");
+    assert!(said.contains("last voting member"), "{said}");
     h.stop().await;
 }
 

@@ -26,7 +26,7 @@ async fn backend(tls: bool) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     let acceptor = tls.then(|| {
-        let made = rcgen::generate_simple_self_signed(["whoever".to_owned()]).unwrap();
+        let made = rcgen::generate_simple_self_signed(["backend".to_owned()]).unwrap();
         let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(made.signing_key.serialize_der()));
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = rustls::ServerConfig::builder_with_provider(provider)
@@ -128,7 +128,7 @@ async fn a_request_reaches_the_pod_without_what_is_secret() {
     let headers = [
         ("user-agent", "curl/8"),
         ("authorization", "Basic secret"),
-        ("x-remote-user", "somebody"),
+        ("x-remote-user", "forged"),
         ("connection", "x-mine"),
         ("x-mine", "1"),
         ("cookie", "a=b"),
@@ -136,7 +136,7 @@ async fn a_request_reaches_the_pod_without_what_is_secret() {
     ];
     let path = format!("{proxy}/a%2Fb//c/?x=1&y=%20");
     let answer = admin.send(Method::PUT, &path, &headers, "body").await;
-    assert!(!answer.text().contains('\n'), "another server's answer is no text to indent");
+    assert!(!answer.text().contains('\n'), "a backend's response is not pretty-printed");
     let told = answer.expect(200);
     assert_eq!((&told["method"], &told["uri"]), (&json!("PUT"), &json!("/a%2Fb/c/?x=1&y=%20")));
     assert_eq!(told["length"], 4);

@@ -154,7 +154,7 @@ async fn floods_of_frames_end_the_connection() {
         flood.extend(frame(HEADERS, END_STREAM, 1, &request));
         (0..500).for_each(|_| flood.extend(frame(CONTINUATION, 0, 1, &piece)));
         let heard = say(raw(&h, b"h2").await, flood).await;
-        assert!(!goodbyes(&heard).is_empty(), "{} bytes of answer", heard.len());
+        assert!(!goodbyes(&heard).is_empty(), "{} bytes received", heard.len());
     }
     h.admin().get("/version").await.expect(200);
     h.stop().await;
@@ -207,7 +207,7 @@ async fn silent_connections_give_up_their_place() {
     ];
     let admin = h.admin();
     let answer = tokio::time::timeout(PATIENCE, admin.get("/version")).await;
-    answer.expect("the silent ones are cut").expect(200);
+    answer.expect("the silent connections are closed").expect(200);
     h.stop().await;
 }
 
@@ -220,7 +220,7 @@ async fn connections_have_a_limit() {
     assert!(waits.is_err(), "a second connection waits");
     drop(first);
     let second = tokio::time::timeout(PATIENCE, admin.open()).await;
-    second.expect("until there is room").unwrap();
+    second.expect("the second connection is accepted").unwrap();
     h.stop().await;
 }
 

@@ -81,7 +81,7 @@ async fn pods_come_in_order_with_their_claims_and_never_twice() {
     let h = Harness::with_controllers(&["statefulset"]).await;
     let admin = h.admin();
     let made = admin.post(SETS, &set(2)).await;
-    assert_eq!(made.headers.get("warning"), None, "somebody acts on it");
+    assert_eq!(made.headers.get("warning"), None, "the kind has a controller");
     made.expect(201);
     until_status(&admin, |status| status["replicas"] == 1).await;
     let pods = admin.until(PODS, |pods| !pods.is_empty()).await;

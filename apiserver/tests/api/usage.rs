@@ -49,10 +49,10 @@ async fn agents_are_asked_once_for_all_who_want_to_know() {
     let admin = h.admin();
     let [nodes, pods] = ["nodes", "pods"].map(|all| format!("{GROUP}/{all}"));
     let one = format!("{POD_METRICS}/p");
-    assert_eq!(asked.load(Ordering::SeqCst), 0, "nobody wanted to know");
+    assert_eq!(asked.load(Ordering::SeqCst), 0, "no scrape without a request");
     let (nodes, pods, one) = tokio::join!(admin.get(&nodes), admin.get(&pods), admin.get(&one));
     let (nodes, pods, one) = (nodes.expect(200), pods.expect(200), one.expect(200));
-    assert_eq!(asked.load(Ordering::SeqCst), 2, "a rate needs two answers");
+    assert_eq!(asked.load(Ordering::SeqCst), 2, "a rate needs two samples");
     assert_eq!((names(&nodes), &nodes["kind"]), (vec!["n1"], &json!("NodeMetricsList")));
     let n1 = &nodes["items"][0];
     assert_eq!(n1["usage"], json!({"cpu": "500m", "memory": "3Mi"}));
@@ -147,7 +147,7 @@ async fn a_server_that_is_installed_takes_precedence() {
     admin.post(services, &service).await.expect(201);
     let answer = admin.get(&format!("{GROUP}/nodes")).await;
     assert_eq!((answer.status.as_u16(), answer.text().trim()), (503, "service unavailable"));
-    assert_eq!(versions(&admin).await, own, "told of once");
+    assert_eq!(versions(&admin).await, own, "the version is listed once");
     admin.delete(&format!("{services}/v1beta1.metrics.k8s.io")).await.expect(200);
     assert!(names(&admin.get(&format!("{GROUP}/nodes")).await.expect(200)).is_empty());
     h.stop().await;

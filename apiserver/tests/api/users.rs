@@ -106,8 +106,8 @@ async fn tokens_of_an_issuer_count_as_long_as_their_key() {
         ("ES256", json!({"nbf": 1e10}), "not valid yet"),
         ("ES256", json!({"org": null}), "the claim org"),
         ("ES256", json!({"email_verified": false}), "not verified"),
-        ("ES256", json!({"email": ""}), "no name"),
-        ("ES256", json!({"groups": [1]}), "groups: a string"),
+        ("ES256", json!({"email": ""}), "username is empty"),
+        ("ES256", json!({"groups": [1]}), "groups: expected a string"),
         ("ES256", json!({"_claim_names": {"groups": "a"}}), "distributed"),
     ] {
         let fault = fault(&harness, &issuer.token(algorithm, change), &[]).await;
@@ -125,7 +125,7 @@ async fn tokens_of_an_issuer_count_as_long_as_their_key() {
 #[tokio::test(flavor = "multi_thread")]
 async fn expressions_make_and_refuse_users() {
     let (issuer, harness) = Issuer::start(json!({
-        "claimValidationRules": [{"expression": "claims.org == 'ours'", "message": "a stranger"}],
+        "claimValidationRules": [{"expression": "claims.org == 'ours'", "message": "wrong org"}],
         "claimMappings": {"username": {"expression": "claims.sub + '@' + claims.org"},
             "groups": {"expression": "claims.roles.split(',')"},
             "extra": [{"key": "example.org/org", "valueExpression": "claims.org"},
@@ -139,7 +139,7 @@ async fn expressions_make_and_refuse_users() {
         "example.org/org": ["ours"], "authentication.kubernetes.io/credential-id": ["JTI=1"]}});
     assert_eq!(who(&harness, &good).await.expect(201)["status"]["userInfo"], user);
     for (change, why) in [
-        (json!({"org": "theirs"}), "a stranger"),
+        (json!({"org": "theirs"}), "wrong org"),
         (json!({"roles": "a,system:masters"}), "reserved"),
         (json!({}), "no such key: roles"),
     ] {

@@ -173,7 +173,7 @@ async fn write_all(
         // One that makes this panic is lost, and no other.
         match AssertUnwindSafe(write).catch_unwind().await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::debug!(%error, "event not recorded"),
+            Ok(Err(error)) => tracing::debug!(%error, "failed to record event"),
             Err(_panic) => metrics.event_dropped(),
         }
     }

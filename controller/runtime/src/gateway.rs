@@ -85,7 +85,7 @@ impl GatewayWatch {
             (news, at) = news.map(|(news, at, _)| (news, at)) => {
                 let watch = &mut self.kinds[at];
                 if let Err(error) = watch.take(news, &self.client, &mut self.objects) {
-                    tracing::warn!(%error, "watching {}", watch.kind.definition());
+                    tracing::warn!(%error, "failed to watch {}, will retry", watch.kind.definition());
                 }
             }
             event = self.namespaces.next(), if was_installed => self.take_namespace(event),
@@ -107,7 +107,9 @@ impl GatewayWatch {
             Event::Applied(namespace) => known.extend([entry(&namespace)]),
             Event::Deleted(namespace) => _ = known.remove(&namespace.name_any()),
             Event::Undecodable(_) => {}
-            Event::Failed(error) => tracing::warn!(%error, "watching namespaces for Gateways"),
+            Event::Failed(error) => {
+                tracing::warn!(%error, "failed to watch namespaces for Gateways, will retry")
+            }
         }
     }
 }

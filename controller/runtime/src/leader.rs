@@ -41,7 +41,7 @@ impl Term {
         if let Some(keeper) = self.keeper.take()
             && tokio::time::timeout(GIVE_UP, keeper).await.is_err()
         {
-            tracing::warn!(term = self.number, "the term was not released in time");
+            tracing::warn!(term = self.number, "timed out releasing leadership");
         }
     }
 }
@@ -69,7 +69,7 @@ pub async fn lead<F, Fut>(
             () = shutdown.cancelled() => return,
             term = scope.acquire() => term,
         };
-        tracing::info!(scope = name, term = term.number, "leading");
+        tracing::info!(scope = name, term = term.number, "acquired leadership");
         metrics.leads(name, true);
         tokio::select! {
             () = shutdown.cancelled() => {}
@@ -77,7 +77,7 @@ pub async fn lead<F, Fut>(
             () = work(term.number, term.lost.clone()) => {}
         }
         metrics.leads(name, false);
-        tracing::info!(scope = name, term = term.number, "leading no more");
+        tracing::info!(scope = name, term = term.number, "stopped leading");
         term.give_up().await;
     }
 }
@@ -190,7 +190,7 @@ impl LeaseScope {
         let live = match self.client.get_live::<Lease>(&self.key).await {
             Ok(live) => live,
             Err(error) => {
-                tracing::warn!(%error, "leader election");
+                tracing::warn!(%error, "failed to read the leader election lease");
                 return None;
             }
         };
@@ -203,7 +203,11 @@ impl LeaseScope {
                 self.client.patch::<Lease>(&self.key, patch).await
             }
         };
-        written.inspect_err(|error| tracing::debug!(%error, "leader election")).ok()
+        written
+            .inspect_err(
+                |error| tracing::debug!(%error, "failed to acquire the leader election lease"),
+            )
+            .ok()
     }
 
     fn lease(&self, transitions: i32, now: Timestamp) -> Lease {
@@ -270,7 +274,7 @@ impl LeaseScope {
         if let Some(patch) = test
             && let Err(error) = self.client.patch::<Lease>(&self.key, patch).await
         {
-            tracing::debug!(%error, "releasing the lease");
+            tracing::debug!(%error, "failed to release the leader election lease");
         }
     }
 }
@@ -382,11 +386,11 @@ mod tests {
         let (one, other) = (held.acquire().await, held.acquire().await);
         assert_eq!((one.number, other.number), (7, 7));
         one.give_up().await;
-        assert!(!other.lost.is_cancelled(), "one component gave up for all");
+        assert!(!other.lost.is_cancelled(), "one component released the shared term");
         held.lost.cancel();
         assert!(other.lost.is_cancelled());
         let again = tokio::time::timeout(Duration::from_millis(20), held.acquire()).await;
-        assert!(again.is_err(), "a term that is over was given out");
+        assert!(again.is_err(), "a lost term was acquired again");
     }
 
     #[tokio::test]

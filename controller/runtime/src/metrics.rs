@@ -93,22 +93,22 @@ impl Metrics {
     /// Metrics that `registry` exposes. Call it once per registry.
     pub fn register(registry: &mut Registry) -> Self {
         let m = Metrics::default();
-        registry.register("workqueue_depth", "Keys that wait", m.depth.clone());
-        registry.register("workqueue_in_flight", "Keys at work", m.in_flight.clone());
-        registry.register("workqueue_adds", "Keys added", m.adds.clone());
+        registry.register("workqueue_depth", "Current depth of the work queue", m.depth.clone());
         registry.register(
-            "workqueue_retries",
-            "Keys added again after a failure",
-            m.retries.clone(),
+            "workqueue_in_flight",
+            "Keys currently being processed",
+            m.in_flight.clone(),
         );
+        registry.register("workqueue_adds", "Keys added to the work queue", m.adds.clone());
+        registry.register("workqueue_retries", "Keys requeued after a failure", m.retries.clone());
         registry.register(
             "workqueue_queue_duration_seconds",
-            "How long a key waits before it is taken",
+            "Time a key spends in the work queue before it is processed",
             m.waited.clone(),
         );
         registry.register(
             "workqueue_work_duration_seconds",
-            "How long a key's work takes",
+            "Time spent processing a key",
             m.worked.clone(),
         );
         registry.register(
@@ -118,7 +118,7 @@ impl Metrics {
         );
         registry.register(
             "rest_client_request_duration_seconds",
-            "How long requests to the API server take until their headers are back",
+            "Latency of requests to the API server, up to the response headers",
             m.request_seconds.clone(),
         );
         registry.register(
@@ -128,12 +128,12 @@ impl Metrics {
         );
         registry.register(
             "leader_election_master_status",
-            "1 where this process leads",
+            "1 if this process is the leader, 0 otherwise",
             m.leader.clone(),
         );
         registry.register(
             "rkube_events_dropped",
-            "Events not recorded because the recorder was behind or the object's share was used up",
+            "Events dropped because the recorder's queue was full or the object exceeded its rate limit",
             m.events_dropped.clone(),
         );
         register_undecodable(registry);

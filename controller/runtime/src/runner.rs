@@ -58,7 +58,7 @@ pub async fn run<C: Controller>(
         });
     }
     if let Some(Err(error)) = tasks.join_next().await {
-        tracing::error!(controller = controller.name(), %error, "worker fell");
+        tracing::error!(controller = controller.name(), %error, "controller worker failed");
     }
 }
 
@@ -133,9 +133,9 @@ fn report(
         overtaken || e.is_namespace_terminating()
     };
     if error.downcast_ref::<ClientError>().is_some_and(everyday) {
-        tracing::debug!(controller, ?key, %error, ?again_after, "overtaken; trying again");
+        tracing::debug!(controller, ?key, %error, ?again_after, "reconcile hit a concurrent change, will retry");
     } else {
-        tracing::warn!(controller, ?key, %error, ?again_after, "failed; trying again");
+        tracing::warn!(controller, ?key, %error, ?again_after, "failed to reconcile, will retry");
     }
 }
 
@@ -154,7 +154,7 @@ mod tests {
         type Action = String;
 
         fn reconcile(&self, view: &u32, _now: Timestamp) -> Plan<String> {
-            assert_ne!(*view, 13, "a view that makes the rule panic");
+            assert_ne!(*view, 13, "a view that makes the reconciler panic");
             let actions = ["a", "b", "c"].map(|a| format!("{a}{view}")).to_vec();
             Plan { actions, recheck_after: (*view == 2).then_some(Duration::from_millis(30)) }
         }

@@ -138,12 +138,15 @@ async fn a_lease_is_created_kept_and_released() {
     let scope = LeaseScope::new(writer, key, "me", times);
     let start = tokio::time::Instant::now();
     let term = scope.acquire().await;
-    assert!(start.elapsed() >= Duration::from_secs(1), "the other's time must have passed");
+    assert!(
+        start.elapsed() >= Duration::from_secs(1),
+        "the other holder's lease must have expired"
+    );
     assert_eq!(term.number, 4);
     let writes = || log.lock().iter().filter(|(m, ..)| *m == Method::PATCH).count();
     until(|| writes() >= 3).await;
     assert!(!term.lost.is_cancelled());
     let before = writes();
     term.give_up().await;
-    assert!(writes() > before, "the lease is released before the term is given up");
+    assert!(writes() > before, "the lease is released before `release` returns");
 }

@@ -175,7 +175,11 @@ impl Sim {
             object["status"]["volumesInUse"] = in_use.into();
             self.write("nodes", object);
         } else if self.storage.about_to.remove(&here) {
-            assert!(self.storage.attached.contains(&here), "{here:?} went: {}", self.story());
+            assert!(
+                self.storage.attached.contains(&here),
+                "{here:?} was detached before it was mounted: {}",
+                self.story()
+            );
             self.storage.mounted.insert(here);
         } else if !self.storage.mounted.contains(&here) {
             let attached = object["status"]["volumesAttached"].as_array();
@@ -206,7 +210,7 @@ impl Sim {
             let is_used =
                 self.storage.mounted.contains(&here) || self.storage.about_to.contains(&here);
             let is_off = self.storage.off.contains(node.as_str());
-            assert!(!is_used || is_off, "{here:?} is taken away in use: {}", self.story());
+            assert!(!is_used || is_off, "{here:?} was detached while in use: {}", self.story());
             object["metadata"]["finalizers"] = Value::Null;
         } else if object["metadata"]["finalizers"].is_null() {
             object["metadata"]["finalizers"] = json!(["external-attacher/d"]);
@@ -291,7 +295,7 @@ impl Sim {
                 return;
             }
         }
-        panic!("it never comes to rest: {}", self.story());
+        panic!("the simulation does not converge: {}", self.story());
     }
 
     /// All that was written, for whoever has to find out why a seed fails.

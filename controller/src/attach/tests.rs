@@ -118,7 +118,7 @@ fn what_a_node_has_mounted_is_seized_only_from_one_that_is_lost() {
         recheck_after: recheck.map(Duration::from_secs),
     };
     view.nodes.insert("n1".into(), node("True", &[NAME], &[NAME]));
-    assert_eq!(plan(&view, 9999), none(None), "it will say when it is done");
+    assert_eq!(plan(&view, 9999), none(None), "a ready node reports when it has unmounted");
 
     view.nodes.insert("n1".into(), node("Unknown", &[NAME], &[NAME]));
     assert_eq!(plan(&view, 1200), none(Some(60)));

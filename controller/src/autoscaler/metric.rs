@@ -162,14 +162,14 @@ fn blamed(metric: &MetricSpec) -> (&'static str, String) {
 fn samples<'a>(reading: Read<'a>) -> Result<&'a BTreeMap<String, Sample>, String> {
     match reading.map_err(String::clone)? {
         Reading::Pods(samples) => Ok(samples),
-        Reading::Total(_) => Err("the metric is not one of pods".into()),
+        Reading::Total(_) => Err("expected a per-pod metric, got a single value".into()),
     }
 }
 
 fn total(reading: Read<'_>) -> Result<i64, String> {
     match reading.map_err(String::clone)? {
         Reading::Total(total) => Ok(*total),
-        Reading::Pods(_) => Err("the metric is one of pods".into()),
+        Reading::Pods(_) => Err("expected a single value, got a per-pod metric".into()),
     }
 }
 

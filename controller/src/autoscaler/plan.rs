@@ -251,7 +251,7 @@ fn measure(
 
 /// What is told if too few metrics can be read: the first failure stands for all.
 fn invalid(faults: &[Fault], all: usize, status: &mut Draft) -> String {
-    let Some(first) = faults.first() else { return "there are no metrics".into() };
+    let Some(first) = faults.first() else { return "no metrics are specified".into() };
     let message = format!("the HPA was unable to compute the replica count: {}", first.message);
     status.set(ACTIVE, false, (first.reason, &message));
     let count = format!("{} invalid out of {all}", faults.len());

@@ -196,7 +196,7 @@ fn a_metric_that_says_nothing_only_keeps_pods() {
     let target = json!({"type": "AverageValue", "averageValue": "10"});
     let both =
         |total| seen(&[cpu(50), queue(target.clone())], vec![unread(), Ok(Reading::Total(total))]);
-    assert_eq!(both(70_000).scaled_to(), Some(4), "7 are asked for, twice as many allowed");
+    assert_eq!(both(70_000).scaled_to(), Some(4), "7 are proposed, twice as many allowed");
     assert_eq!(both(10_000).scaled_to(), None);
 }
 
@@ -329,8 +329,8 @@ fn an_autoscaler_wakes_what_it_has_emptied() {
     let emptied = |total, least| with(total, least).with(json!({"status": status})).wanting(0);
     assert_eq!(emptied(0, 0).scaled_to(), None);
     assert_eq!(emptied(25_000, 0).scaled_to(), Some(3));
-    assert_eq!(emptied(0, 2).scaled_to(), Some(2), "it may no longer be empty");
-    assert_eq!(with(25_000, 0).wanting(0).scaled_to(), None, "somebody else emptied it");
+    assert_eq!(emptied(0, 2).scaled_to(), Some(2), "minReplicas no longer allows zero");
+    assert_eq!(with(25_000, 0).wanting(0).scaled_to(), None, "another client scaled it to zero");
 
     // The leader died right after it had announced that, before or after it wrote the scale.
     let orphaned = |total| with(total, 0).with(json!({"status": announced}));

@@ -133,12 +133,14 @@ fn in_use(view: &View) -> Option<String> {
     let wanted = ports(&view.service);
     let mut tcp = wanted.iter().filter(|(protocol, _)| protocol == "TCP").map(|(_, port)| port);
     if let Some((port, whose)) = tcp.find_map(|port| Some((port, view.reserved.get(port)?))) {
-        return Some(format!("port {port}/TCP of the nodes is {whose}: take another one"));
+        return Some(format!(
+            "port {port}/TCP on the nodes is reserved for {whose}; use another port"
+        ));
     }
     let ((protocol, port), key) = holder(view)?;
     Some(format!(
-        "port {port}/{protocol} of the nodes belongs to the service {key}: \
-         this one gets it when that goes, or take another port"
+        "port {port}/{protocol} on the nodes is in use by Service {key}; delete that Service or use another \
+         port"
     ))
 }
 
@@ -178,8 +180,8 @@ fn at_nodes(view: &View) -> Verdict {
     let nodes = view.nodes.iter().map(Arc::as_ref);
     let all = entrances(nodes.clone());
     if all.is_empty() {
-        let message = "no node takes connections from outside: none is ready, or all have the label \
-                       node.kubernetes.io/exclude-from-external-load-balancers";
+        let message = "no node accepts external traffic: none is ready, or all have the label \
+             node.kubernetes.io/exclude-from-external-load-balancers";
         return Verdict::none("NoNodes", message.into());
     }
     let conflict = nodes.clone().find_map(|node| ingress_conflict(view, node));
@@ -187,8 +189,8 @@ fn at_nodes(view: &View) -> Verdict {
     let all = entrances(nodes.clone());
     if let Some((port, ingress)) = conflict.filter(|_| all.is_empty()) {
         let message = format!(
-            "port {port}/TCP of the nodes serves Ingresses, starting with the older {ingress}: \
-             use another port or an address pool"
+            "port {port}/TCP on the nodes is in use by Ingresses, including the older {ingress}; use \
+             another port or an address pool"
         );
         return Verdict::none(PORT_IN_USE, message);
     }
@@ -204,7 +206,7 @@ fn at_nodes(view: &View) -> Verdict {
     let families = families(&view.service);
     let served = |mut addresses: BTreeSet<String>| {
         addresses.retain(|ip| ip.parse().is_ok_and(|ip| families.contains(&Family::of(ip))));
-        let message = "its ports lead to it at the nodes' own addresses".into();
+        let message = "the Service's ports are exposed on the node addresses".into();
         Verdict { addresses, mode: "Proxy", reason: "Served", message }
     };
     if !keeps_local(&view.service) {
@@ -216,8 +218,7 @@ fn at_nodes(view: &View) -> Verdict {
     let local = entrances(nodes.filter(has_endpoints));
     match local.is_empty() {
         true => {
-            let message = "externalTrafficPolicy is Local, and no node that takes connections has a \
-                           ready endpoint";
+            let message = "externalTrafficPolicy is Local, and no node that accepts external traffic has a ready endpoint";
             Verdict::none("NoEndpoints", message.into())
         }
         false => served(local),
@@ -254,7 +255,7 @@ pub(super) mod testing {
             others: others.iter().map(|other| Arc::clone(other)).collect(),
             nodes: vec![node(1), node(2)],
             with_endpoints: ["n2".into()].into(),
-            reserved: [(6443, "the API server's")].into(),
+            reserved: [(6443, "the API server")].into(),
             oldest_ingress: None,
             pool: None,
         }
@@ -327,9 +328,7 @@ mod tests {
         };
         assert!(addresses.is_empty());
         assert!(
-            condition
-                .message
-                .starts_with("port 80/TCP of the nodes belongs to the service shop/a:")
+            condition.message.starts_with("port 80/TCP on the nodes is in use by Service shop/a;")
         );
         // It waits as long as the other one is there, and no longer.
         let new = service("b", 2, json!({}), written(&waits));
@@ -353,7 +352,7 @@ mod tests {
         let [Action::Serve { condition, .. }, _] = &decide(&greedy)[..] else { panic!() };
         assert_eq!(
             condition.message,
-            "port 6443/TCP of the nodes is the API server's: take another one"
+            "port 6443/TCP on the nodes is reserved for the API server; use another port"
         );
         assert_eq!(decided(&view(service("a", 1, ports("UDP"), json!({})), &[])).1, "Served");
     }

@@ -50,9 +50,11 @@ pub(super) fn choose(view: &View, pool: &Result<Pool, String>) -> Verdict {
     }
     let message = match families[..] {
         [family] if pool.addresses(family).next().is_none() => {
-            format!("{settings} has no address of {family}: add some")
+            format!("{settings} has no {family} addresses; add some to the pool")
         }
-        _ => format!("all addresses of {settings} are taken: add some, or remove a load balancer"),
+        _ => format!(
+            "all addresses of {settings} are in use; add addresses or remove a load balancer"
+        ),
     };
     Verdict::none(NONE_FREE, message)
 }
@@ -73,10 +75,10 @@ fn requested(
         let refuse =
             |reason, why: &str| Err(Verdict::none(reason, format!("{source} {requested} {why}")));
         let Some(ip) = requested.parse().ok().filter(|ip| pool.contains(*ip)) else {
-            return refuse(NOT_THERE, &format!("is not among the addresses of {settings}"));
+            return refuse(NOT_THERE, &format!("is not in the address pool of {settings}"));
         };
         if !families(&view.service).contains(&Family::of(ip)) {
-            return refuse(NOT_THERE, "is of none of the service's ipFamilies");
+            return refuse(NOT_THERE, "does not match any of the Service's ipFamilies");
         }
         if let Some(other) =
             all.iter().find(|other| other.is_ipv4() == ip.is_ipv4() && **other != ip)
@@ -87,7 +89,7 @@ fn requested(
             );
         }
         if let Some(whose) = taken.get(&ip) {
-            return refuse(IN_USE, &format!("belongs to {whose}"));
+            return refuse(IN_USE, &format!("is in use by {whose}"));
         }
         all.push(ip);
     }
@@ -118,8 +120,12 @@ fn sharing(service: &Service, other: &Service) -> Option<Result<(), &'static str
 
 fn own(ips: Dual<IpAddr>) -> Verdict {
     let addresses: BTreeSet<String> = ips.iter().map(|ip| ip.to_string()).collect();
-    let what = if addresses.len() == 1 { "is its own address" } else { "are its own addresses" };
-    let message = format!("{ips} {what}, which one node at a time takes");
+    let what = if addresses.len() == 1 {
+        "is the Service's virtual IP"
+    } else {
+        "are the Service's virtual IPs"
+    };
+    let message = format!("{ips} {what}, held by one node at a time");
     Verdict { addresses, mode: "VIP", reason: OWN_ADDRESS, message }
 }
 
@@ -134,7 +140,7 @@ fn taken(view: &View) -> BTreeMap<IpAddr, String> {
     };
     let services = view.others.iter().filter(is_other).flat_map(|other| {
         let obstacle = sharing(&view.service, other).and_then(Result::err).unwrap_or_default();
-        let whose = format!("the service {}{obstacle}", ObjectKey::of(&other.metadata));
+        let whose = format!("Service {}{obstacle}", ObjectKey::of(&other.metadata));
         // Two may have got the same in one moment.
         let kept = has.filter(|_| is_ours(other) && rank(&view.service) < rank(other));
         let theirs = balancer::ingress(other).iter().filter_map(move |entry| address(&entry.ip));
@@ -143,7 +149,7 @@ fn taken(view: &View) -> BTreeMap<IpAddr, String> {
         theirs.map(move |ip| (ip, whose.clone()))
     });
     let nodes = view.nodes.iter().flat_map(|node| {
-        let whose = format!("the node {}", node.metadata.name.as_deref().unwrap_or_default());
+        let whose = format!("node {}", node.metadata.name.as_deref().unwrap_or_default());
         addresses(node).into_iter().map(move |ip| (ip, whose.clone()))
     });
     services.chain(nodes).collect()
@@ -220,9 +226,9 @@ mod tests {
             (addresses, condition.message)
         };
         assert_eq!(asked("10.0.0.7").0, ["10.0.0.7"]);
-        assert!(asked("10.0.0.3").1.ends_with("belongs to the service shop/a"));
+        assert!(asked("10.0.0.3").1.ends_with("is in use by Service shop/a"));
         assert!(
-            asked("10.0.1.3").1.contains("is not among the addresses of ConfigMap kube-system/")
+            asked("10.0.1.3").1.contains("is not in the address pool of ConfigMap kube-system/")
         );
     }
 

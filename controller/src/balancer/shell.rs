@@ -145,10 +145,10 @@ impl Balancers {
         let mut slices = self.slices.by_index(Index::Service, "kubernetes");
         slices.retain(|slice| namespace(&slice.metadata) == "default");
         let ports = slices.iter().flat_map(|slice| slice.ports.iter().flatten());
-        let servers = ports.filter_map(|port| Some((port.port?, "the API server's")));
+        let servers = ports.filter_map(|port| Some((port.port?, "the API server")));
         let agents = nodes.iter().filter_map(|node| {
             let endpoints = node.status.as_ref()?.daemon_endpoints.as_ref()?;
-            Some((endpoints.kubelet_endpoint.as_ref()?.port, "the kubelets'"))
+            Some((endpoints.kubelet_endpoint.as_ref()?.port, "the kubelet"))
         });
         agents.chain(servers).collect()
     }

@@ -355,7 +355,7 @@ fn a_surge_starts_new_pods_beside_the_old() {
     cluster.change("n1", |pod| if is_new(&pod) { ready(pod, 155) } else { pod });
     cluster.now = 160;
     assert_eq!(cluster.plan().recheck_after, Some(Duration::from_secs(5)));
-    assert_eq!(cluster.step(), [""; 0], "the new pod has to serve for a while");
+    assert_eq!(cluster.step(), [""; 0], "the new pod has to be ready for minReadySeconds");
     cluster.now = 165;
     assert_eq!(cluster.step(), ["delete n1"]);
     assert_eq!(cluster.step(), ["create n2"]);

@@ -185,7 +185,7 @@ mod tests {
         let mut nodes = vec![node("a", "True"), node("b", "True"), node("a", "True")];
         assert_eq!(capacity(nodes.iter()), capacity_of(&[("a", 4000), ("b", 2000)]));
         nodes.push(Node::default());
-        assert_eq!(capacity(nodes.iter()).len(), 2, "one that is not ready counts for nothing");
+        assert_eq!(capacity(nodes.iter()).len(), 2, "a node that is not ready is ignored");
         nodes[1].metadata.labels = None;
         assert_eq!(capacity(nodes.iter()), Capacity::new());
     }

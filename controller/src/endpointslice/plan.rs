@@ -303,7 +303,11 @@ mod tests {
         assert_eq!(reconcile(&view(service(json!({})), vec![], empty.clone())), Plan::none());
         let plan = reconcile(&view(service(json!({})), vec![pod(1, true)], empty.clone()));
         let kinds: Vec<_> = plan.actions.iter().map(|a| matches!(a, Action::Delete(_))).collect();
-        assert_eq!(kinds, [false, true], "the slice with ports comes before that without goes");
+        assert_eq!(
+            kinds,
+            [false, true],
+            "the slice with ports is created before the empty one is deleted"
+        );
     }
 
     #[test]

@@ -41,7 +41,7 @@ pub(crate) async fn start(ctx: Context) {
     let changed = changes(&ctx);
     let discover_first = look(&ctx, &graph, &queue).await;
     if let Err(error) = discover_first {
-        tracing::warn!(%error, "discovery for the garbage collector");
+        tracing::warn!(%error, "failed to discover API resources for the garbage collector");
         return;
     }
     let events = ctx.recorder("garbage-collector-controller");
@@ -68,7 +68,7 @@ async fn look(ctx: &Context, graph: &Graph, queue: &WorkQueue<Key>) -> Result<()
     }
     let list = added.iter().map(|(_, kind)| kind.source.wait_synced());
     if tokio::time::timeout(LISTED_WITHIN, join_all(list)).await.is_err() {
-        tracing::warn!("a kind can't be listed; the garbage collector goes on without it");
+        tracing::warn!("timed out listing a resource; the garbage collector continues without it");
     }
     for (index, kind) in added {
         let waiting = graph.strangers_of(&kind.resource);

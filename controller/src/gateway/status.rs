@@ -101,10 +101,8 @@ pub(super) fn gateway(
         }));
     }
     let idle = match (has_valid, view.addresses.is_empty()) {
-        (false, _) => Some(Fault::new("Invalid", "none of its listeners is served")),
-        (true, true) => {
-            Some(Fault::new("AddressNotAssigned", "no node takes traffic from outside"))
-        }
+        (false, _) => Some(Fault::new("Invalid", "the Gateway has no valid listeners")),
+        (true, true) => Some(Fault::new("AddressNotAssigned", "no node accepts external traffic")),
         (true, false) => None,
     };
     let conditions = accepted(gateway, now).unless("Programmed", idle.as_ref()).done();
@@ -152,7 +150,8 @@ fn of_listener(
 fn check_certificates(view: &View, listener: &Listener) -> Result<(), Fault> {
     for (namespace, name) in listener.certificates.clone()? {
         let secret = view.secrets.named(&namespace, &name);
-        let secret = secret.ok_or_else(|| format!("there is none of type {}", tls_secret::TYPE));
+        let secret =
+            secret.ok_or_else(|| format!("not found, or not of type {}", tls_secret::TYPE));
         secret.and_then(|secret| tls_secret::read(&secret)).map_err(|why| {
             Fault::new("InvalidCertificateRef", format!("Secret {namespace}/{name}: {why}"))
         })?;
@@ -168,7 +167,7 @@ fn overlap(gateway: &Gateway, listener: &Listener) -> Option<Fault> {
             && other.port == listener.port
             && hostname::intersect(&other.hostname, &listener.hostname)
     })?;
-    let message = format!("its hostname overlaps with that of listener {}", other.name);
+    let message = format!("the hostname overlaps with that of listener {}", other.name);
     ends_tls(listener).then(|| Fault::new("OverlappingHostnames", message))
 }
 

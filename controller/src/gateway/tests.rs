@@ -42,7 +42,11 @@ impl Cluster {
                 self.0.objects.insert(Object { status, ..Object::clone(&object) });
             }
         }
-        assert_eq!(Rule.reconcile(&self.0, at(60)).actions, [], "it comes to rest");
+        assert_eq!(
+            Rule.reconcile(&self.0, at(60)).actions,
+            [],
+            "a second reconcile changes nothing"
+        );
         self.0.objects.get(kind, &name).unwrap().status.clone()
     }
 

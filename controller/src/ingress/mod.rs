@@ -99,9 +99,9 @@ fn text(lost: &[Lost], own: &str) -> String {
     };
     let more = match lost.len() {
         1 => String::new(),
-        count => format!(", and {} more of its rules are taken", count - 1),
+        count => format!("; {} more of this Ingress's rules also conflict", count - 1),
     };
-    format!("{} of {host} goes to {owner}, which is older{more}", first.path)
+    format!("{} of {host} is routed by {owner}, which is older{more}", first.path)
 }
 
 #[cfg(test)]
@@ -140,8 +140,8 @@ mod tests {
             addresses: ["10.0.0.1".to_owned()].into(),
             ..View::default()
         };
-        let warning =
-            "/ of a.example goes to Ingress i, which is older, and 1 more of its rules are taken";
+        let warning = "/ of a.example is routed by Ingress i, which is older; 1 more of this Ingress's rules also \
+             conflict";
         let addresses = BTreeSet::from(["10.0.0.1".to_owned()]);
         let publish = Action::Publish(new.clone(), addresses);
         let actions = |view: &View| Rule.reconcile(view, at(0)).actions;
@@ -158,6 +158,6 @@ mod tests {
             actions(&view).iter().all(|a| matches!(a, Action::Publish(_, at) if at.is_empty()))
         );
         view.addresses.clear();
-        assert_eq!(actions(&view).len(), 2, "addresses that are gone are taken back");
+        assert_eq!(actions(&view).len(), 2, "addresses that are gone are removed");
     }
 }

@@ -196,7 +196,7 @@ impl Sim {
                 return;
             }
         }
-        panic!("seed {seed} never comes to rest: {}", self.story());
+        panic!("seed {seed} does not converge: {}", self.story());
     }
 
     /// All that was written, for whoever has to find out why a seed fails.

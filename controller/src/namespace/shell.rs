@@ -55,7 +55,7 @@ pub(crate) async fn start(ctx: Context) {
         queue: queue.clone(),
     });
     if let Err(error) = controller.discover().await {
-        tracing::warn!(%error, "discovery for the namespace controller");
+        tracing::warn!(%error, "failed to discover API resources for the namespace controller");
         return;
     }
     queue.feed(&namespaces, |change: &Change<Namespace>| {
@@ -87,7 +87,10 @@ impl Namespaces {
             if let Some(source) = &source {
                 // A kind may go while it is listed.
                 if tokio::time::timeout(LISTED_WITHIN, source.wait_synced()).await.is_err() {
-                    tracing::warn!(resource = resource.dotted(), "a kind can't be listed");
+                    tracing::warn!(
+                        resource = resource.dotted(),
+                        "timed out listing a resource for namespace deletion"
+                    );
                     continue;
                 }
                 self.listen(source.as_ref());

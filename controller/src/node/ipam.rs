@@ -89,7 +89,7 @@ struct Ipam {
 pub(crate) async fn start(ctx: Context) {
     let cidr = ctx.config.cluster_cidr.clone();
     let Some(rule) = Rule::new(&cidr, ctx.config.node_cidr_mask_size) else {
-        tracing::info!(cidr, "nodes get no pod CIDR from here");
+        tracing::info!(cidr, "pod CIDR allocation is disabled");
         return std::future::pending().await;
     };
     let queue = WorkQueue::new("node-ipam", &ctx.metrics);

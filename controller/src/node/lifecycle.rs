@@ -245,6 +245,6 @@ mod tests {
         let mut view = view(node("Unknown", json!([])), 1000);
         assert_eq!(marks(&view, 1050), 1);
         view.pods = vec![pod("1970-01-01T00:02:00Z")];
-        assert_eq!(marks(&view, 1050), 0, "said since");
+        assert_eq!(marks(&view, 1050), 0, "the kubelet reported it ready afterwards");
     }
 }

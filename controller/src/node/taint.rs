@@ -166,7 +166,7 @@ mod tests {
         let mine = json!({"key": "mine", "effect": "NoExecute"});
         let weak = json!({"key": "weak", "effect": "NoSchedule"});
         let told =
-            json!({"key": "told", "effect": "NoExecute", "timeAdded": "1970-01-01T00:00:07Z"});
+            json!({"key": "timed", "effect": "NoExecute", "timeAdded": "1970-01-01T00:00:07Z"});
         let first = driving(&node(json!([mine, weak, told])), &[], at(20));
         assert_eq!(times(&first), [at(20), at(7)]);
         let other = json!({"key": "other", "effect": "NoExecute"});

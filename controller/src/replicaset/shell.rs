@@ -110,7 +110,7 @@ impl<K: Replicated> Replicas<K> {
         let key = ObjectKey::of(&view.set.metadata);
         let patch = claim::of_seen(&view.set.metadata, serde_json::json!({ "status": patch }));
         if let Err(error) = self.ctx.client.patch_status::<K>(&key, patch).await {
-            tracing::debug!(%error, "replica failure not reported");
+            tracing::debug!(%error, "failed to set the ReplicaFailure condition");
         }
     }
 }

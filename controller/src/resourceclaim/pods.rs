@@ -106,7 +106,7 @@ impl View {
         annotations.get_or_insert_default().insert(ENTRY.into(), entry.name.clone());
         let free = names(&self.pod, entry).find(|name| self.claim(name).is_none());
         let metadata = ObjectMeta {
-            name: Some(free.ok_or("all names for its claim are taken")?),
+            name: Some(free.ok_or("all candidate names for the ResourceClaim are in use")?),
             namespace: self.pod.metadata.namespace.clone(),
             owner_references: Some(vec![controlled_by(&self.pod.metadata, "v1", "Pod")]),
             annotations,

@@ -143,7 +143,7 @@ impl Controller for Shell {
             Action::Confirm(consumer) => {
                 let pod = ObjectKey::new(&key.namespace, &consumer.name);
                 if client.get_live::<Pod>(&pod).await?.is_some_and(|pod| needs(&pod, &consumer)) {
-                    return Err(format!("the cache does not know pod {pod} yet").into());
+                    return Err(format!("pod {pod} is not in the cache yet").into());
                 }
             }
             Action::Keep(kept) => {

@@ -56,7 +56,11 @@ fn a_claim_is_made_under_one_name_unless_a_stranger_has_it() {
     let second = created(for_pod(json!({}), &[stranger]));
     assert_ne!(second.metadata.name, made.metadata.name);
     let record = Record { entry: "gpu".into(), claim: name(&second.metadata).into() };
-    assert_eq!(for_pod(json!({}), &[second]), [record], "though the stranger went");
+    assert_eq!(
+        for_pod(json!({}), &[second]),
+        [record],
+        "even after the unrelated claim is deleted"
+    );
 }
 
 #[test]

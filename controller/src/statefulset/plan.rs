@@ -269,7 +269,10 @@ impl<'a> Work<'a> {
         if let Some(other) = self.view.pods.iter().find(|pod| name(&pod.metadata) == pod_name) {
             // Somebody else's, or let go: the name is free once it is gone.
             if !is_going(other) {
-                self.warn_of(&pod_name, "a pod that is not the set's has this name");
+                self.warn_of(
+                    &pod_name,
+                    "a pod with this name exists and is not owned by the StatefulSet",
+                );
             }
             return;
         }

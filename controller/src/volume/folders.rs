@@ -65,7 +65,7 @@ impl Agents {
     ) -> Result<Vec<u8>, Refusal> {
         let failed = |why: String| Refusal {
             no_room: false,
-            message: format!("node {node} can't be asked: {why}"),
+            message: format!("request to node {node} failed: {why}"),
         };
         let request = Request::builder()
             .method(method)
@@ -78,7 +78,7 @@ impl Agents {
             Ok((head.status, body.collect_bytes().await.map_err(|e| e.to_string())?))
         };
         let answer = tokio::time::timeout(PATIENCE, answer).await;
-        let answer = answer.unwrap_or_else(|_| Err("it does not answer".to_owned()));
+        let answer = answer.unwrap_or_else(|_| Err("timed out".to_owned()));
         let (status, body) = answer.map_err(failed)?;
         match status.is_success() {
             true => Ok(body.to_vec()),
@@ -116,7 +116,7 @@ impl Folders for Agents {
         let answer = self.ask(Method::PUT, node, volume, body.to_string().into_bytes()).await?;
         serde_json::from_slice(&answer).map_err(|error| Refusal {
             no_room: false,
-            message: format!("node {node} gave an answer that can't be read: {error}"),
+            message: format!("failed to parse the response of node {node}: {error}"),
         })
     }
 

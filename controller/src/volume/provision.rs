@@ -102,7 +102,8 @@ fn make(view: &View, is_held: bool) -> Vec<Action> {
     }
     if chosen.is_empty() {
         let binding = view.class.as_ref().and_then(|class| class.volume_binding_mode.as_deref());
-        let message = "a volume on a node's disk needs a node: use a class with volumeBindingMode WaitForFirstConsumer, and a pod that uses the claim";
+        let message = "no node is selected for this node-local volume; use a class with volumeBindingMode \
+             WaitForFirstConsumer, and a pod that uses the claim";
         let told = Action::Tell(EventType::Warning, "ProvisioningFailed", message.to_owned());
         return if binding == Some("Immediate") { vec![told] } else { Vec::new() };
     }
@@ -132,13 +133,13 @@ fn beyond_us(claim: &PersistentVolumeClaim) -> Option<String> {
     if let Some(mode) = modes.find(|m| !["ReadWriteOnce", "ReadWriteOncePod"].contains(&m.as_str()))
     {
         return Some(format!(
-            "its volumes are on one node's disk, so they can be ReadWriteOnce or ReadWriteOncePod, not {mode}"
+            "node-local volumes support the access modes ReadWriteOnce or ReadWriteOncePod, not {mode}"
         ));
     }
     let why = if spec.data_source.is_some() || spec.data_source_ref.is_some() {
-        "its volumes begin empty: a dataSource is not supported"
+        "dataSource is not supported: node-local volumes are created empty"
     } else if spec.selector.is_some() {
-        "its volumes are made for their claims: a selector is not supported"
+        "selector is not supported for dynamically provisioned volumes"
     } else {
         return None;
     };
@@ -352,7 +353,10 @@ mod tests {
     fn what_a_folder_cant_be_is_told() {
         for (spec, why) in [
             (json!({"accessModes": ["ReadWriteMany"]}), "not ReadWriteMany"),
-            (json!({"selector": {}}), "a selector is not supported"),
+            (
+                json!({"selector": {}}),
+                "selector is not supported for dynamically provisioned volumes",
+            ),
         ] {
             let told = actions(&view(json!({"spec": spec})));
             let [Action::Tell(EventType::Warning, "ProvisioningFailed", message)] = &told[..]

@@ -195,7 +195,7 @@ impl Makes {
         }
         let mut message = format!("Successfully provisioned volume {volume}");
         if !folder.enforced {
-            message += &format!("; node {node_name} can't hold it to its size");
+            message += &format!("; node {node_name} cannot enforce its size limit");
         }
         self.0.events.event(claim, EventType::Normal, "ProvisioningSucceeded", &message);
         Ok(())
@@ -280,7 +280,8 @@ impl Controller for Makes {
                 if !self.0.is_gone(&node).await? {
                     return Err(overtaken::<Node>(&ObjectKey::cluster(node)).into());
                 }
-                let message = format!("node {node} is gone: another one has to be chosen");
+                let message =
+                    format!("node {node} no longer exists; another node must be selected");
                 self.warn(claim, "ProvisioningFailed", &message);
                 Ok(self.choose_again(claim, &node).await?)
             }

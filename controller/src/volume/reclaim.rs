@@ -92,14 +92,17 @@ fn kept(volume: &PersistentVolume, node: &str) -> String {
     let path = local.map(|local| local.path.as_str()).unwrap_or_default();
     let volume = name(&volume.metadata);
     format!(
-        "the reclaim policy is Retain: the data stay on node {node} in {path}. To remove them: kubectl delete --raw /api/v1/nodes/{node}/proxy/volumes/{volume}"
+        "the reclaim policy is Retain: the data remains on node {node} in {path}. To remove it: kubectl \
+         delete --raw /api/v1/nodes/{node}/proxy/volumes/{volume}"
     )
 }
 
 fn mourn(volume: &PersistentVolume, claim: &PersistentVolumeClaim, node: &str) -> Action {
     let (claim, namespace) = (name(&claim.metadata), claim.metadata.namespace.as_deref());
     let message = format!(
-        "node {node} is gone from the cluster, and with it volume {} and its data. If the node does not come back, start anew: kubectl delete pvc {claim} -n {}, then delete the pods that use it",
+        "node {node} was removed from the cluster, so volume {} and its data are unavailable. If the node \
+         will not return, start over with an empty volume: kubectl delete pvc {claim} -n {}, then delete \
+         the pods that use it",
         name(&volume.metadata),
         namespace.unwrap_or("default"),
     );

@@ -50,7 +50,7 @@ impl Disks {
 }
 
 fn away() -> Refusal {
-    Refusal { no_room: false, message: "no answer".into() }
+    Refusal { no_room: false, message: "no response".into() }
 }
 
 #[async_trait]
@@ -314,8 +314,8 @@ impl Sim {
             let volume = volumes.iter().find(|volume| volume["metadata"]["name"] == name);
             let holds =
                 volume.is_some_and(|v| v["spec"]["claimRef"]["uid"] == claim["metadata"]["uid"]);
-            assert!(holds, "seed {seed}: {name} is not its claim's: {}", story(&self.model));
-            assert!(taken.insert(name.to_owned()), "seed {seed}: two have {name}");
+            assert!(holds, "seed {seed}: {name} is not bound to its claim: {}", story(&self.model));
+            assert!(taken.insert(name.to_owned()), "seed {seed}: two claims are bound to {name}");
         }
     }
 
@@ -338,7 +338,7 @@ impl Sim {
                 return;
             }
         }
-        panic!("seed {seed} never comes to rest: {}", story(&self.model));
+        panic!("seed {seed} does not converge: {}", story(&self.model));
     }
 }
 

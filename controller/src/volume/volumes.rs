@@ -149,11 +149,13 @@ fn release(volume: &PersistentVolume, now: Timestamp) -> Vec<Action> {
     let failed = match reclaim_policy(volume) {
         "Delete" if !has_provisioner => Some((
             "VolumeFailedDelete",
-            "no provisioner made this volume, so none deletes it: remove what it holds by hand, then the PersistentVolume",
+            "cannot delete a volume that no provisioner created; remove its data manually, then delete the \
+             PersistentVolume",
         )),
         "Recycle" => Some((
             "VolumeFailedRecycle",
-            "No recycler plugin found for the volume! The Recycle reclaim policy is deprecated: use dynamic provisioning instead, or remove what the volume holds and then its spec.claimRef",
+            "No recycler plugin found for the volume! The Recycle reclaim policy is deprecated: use dynamic \
+             provisioning instead, or remove the volume's data and then its spec.claimRef",
         )),
         _ => None,
     };

@@ -282,7 +282,8 @@ fn explain_conflict(e: Error, info: &Info) -> Error {
         return resource::no_such_type(e, &info.resource);
     }
     Error::msg(format!(
-        "{}\nThese fields have other managers. Either take them over with --force-conflicts, or leave them out of the manifest, or write the values that they have now and so manage them together.",
+        "{}\nThese fields have other managers. Take ownership with --force-conflicts, remove them from the \
+         manifest, or set them to their current values to share ownership.",
         e.bare()
     ))
 }

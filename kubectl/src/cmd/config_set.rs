@@ -189,7 +189,7 @@ pub fn set(ctx: &Context, property: &str, text: &str, raw_bytes: bool) -> Result
     let config = load(ctx)?;
     let (section, name, fields) = parse_property(&config.value, property)?;
     let Some(field) = fields.last() else {
-        return Err(Error::msg("can't set a map to a value: an entry's field has to be named"));
+        return Err(Error::msg("can't set a map to a value: specify a field of the entry"));
     };
     let value = value_of(field, text, raw_bytes)?;
     let file = match section {

@@ -117,7 +117,7 @@ async fn upload(ctx: &Context, args: &CpArgs, from: &Path, pod: &Info, to: &str)
     let (folder, name) = target(ctx, args, from, pod, to).await?;
     let mut process = start(ctx, args, pod, &["tar", "-xmf", "-", "-C", &folder], true).await?;
     let Some(stdin) = process.stdin.take() else {
-        return Err(Error::msg("the container takes no input"));
+        return Err(Error::msg("the container's stdin is not available"));
     };
     let (mut stdin, source) = (SyncIoBridge::new(stdin), from.to_owned());
     let send =
@@ -126,7 +126,7 @@ async fn upload(ctx: &Context, args: &CpArgs, from: &Path, pod: &Info, to: &str)
     let (sent, _, stderr) = tokio::join!(send, text_of(stdout), text_of(stderr));
     ended(process, &stderr).await?;
     sent.map_err(std::io::Error::from)?
-        .map_err(|e| Error::msg(format!("copying {}: {e}", from.display())))
+        .map_err(|e| Error::msg(format!("failed to copy {}: {e}", from.display())))
 }
 
 /// The remote folder to unpack in, and the name there.
@@ -165,7 +165,7 @@ async fn download(ctx: &Context, args: &CpArgs, pod: &Info, from: &str, to: &Pat
     let unpack = async {
         match stdout {
             Some(archive) => unpack(ctx, archive, name, &to).await,
-            None => Err(Error::msg("the container gives no output")),
+            None => Err(Error::msg("the container's stdout is not available")),
         }
     };
     let (unpacked, stderr) = tokio::join!(unpack, text_of(stderr));
@@ -173,7 +173,7 @@ async fn download(ctx: &Context, args: &CpArgs, pod: &Info, from: &str, to: &Pat
     ended(process, &stderr).await?;
     if count == 0 {
         return Err(Error::msg(format!(
-            "{from} in pod {} holds nothing that can be copied",
+            "{from} in pod {} contains nothing that can be copied",
             pod.name
         )));
     }

@@ -217,7 +217,7 @@ fn compare(ctx: &Context, root: &Path) -> Result<u8> {
         .args(["LIVE", "MERGED"])
         .current_dir(root)
         .output()
-        .map_err(|e| Error::msg(format!("executable {:?} can't be run: {e}", words[0])))?;
+        .map_err(|e| Error::msg(format!("failed to run {:?}: {e}", words[0])))?;
     ctx.io.print(&output.stdout);
     ctx.io.print_err(&output.stderr);
     Ok(output.status.code().and_then(|c| u8::try_from(c).ok()).unwrap_or(1))

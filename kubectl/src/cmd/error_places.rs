@@ -21,7 +21,7 @@ pub fn with_places(e: Error, info: &Info) -> Error {
     if let Some((kind, field)) = mistyped_field(&status.message) {
         let place = manifest.place_of_mistyped(field, kind);
         lines.extend(place.map(|(p, path)| {
-            format!("{p}: {path}: a {kind} is not what belongs here{}", manifest.caret(&path))
+            format!("{p}: {path}: this field cannot be a {kind}{}", manifest.caret(&path))
         }));
     }
     lines.dedup();

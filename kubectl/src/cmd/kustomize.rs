@@ -66,7 +66,7 @@ struct UnusedFlags {
 
 pub fn run(ctx: &Context, args: &KustomizeArgs) -> Result<()> {
     if args.enable_helm || args.enable_alpha_plugins {
-        return Err(Error::msg("this builder runs neither Helm nor plugins"));
+        return Err(Error::msg("rkubectl kustomize does not support Helm charts or plugins"));
     }
     let restrictor = match args.load_restrictor.as_str() {
         "LoadRestrictionsRootOnly" | "rootOnly" => Restrictor::RootOnly,

@@ -120,8 +120,12 @@ fn transferred(entries: &[Value], manager: &str) -> Result<Option<Vec<Value>>> {
 }
 
 fn fields_of(entry: &Value) -> Result<FieldSet> {
-    FieldSet::deserialize(&entry["fieldsV1"])
-        .map_err(|e| Error::msg(format!("reading the fields of manager {}: {e}", entry["manager"])))
+    FieldSet::deserialize(&entry["fieldsV1"]).map_err(|e| {
+        Error::msg(format!(
+            "failed to parse the managed fields of manager {}: {e}",
+            entry["manager"]
+        ))
+    })
 }
 
 #[cfg(test)]

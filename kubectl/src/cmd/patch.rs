@@ -98,7 +98,7 @@ fn applied_here(info: &Info, kind: PatchType, patch: &Value) -> Result<Value> {
             let patch: json_patch::Patch = serde_json::from_value(patch.clone())
                 .map_err(|e| Error::msg(format!("invalid JSON patch: {e}")))?;
             json_patch::patch(&mut object, &patch)
-                .map_err(|e| Error::msg(format!("the patch does not fit: {e}")))?;
+                .map_err(|e| Error::msg(format!("failed to apply the patch: {e}")))?;
         }
         _ => json_patch::merge(&mut object, patch),
     }

@@ -191,7 +191,7 @@ async fn serve(listener: TcpListener, local: SocketAddr, link: Arc<Link>) {
                     link.io.line(format!("Handling connection for {}", local.port()));
                     connections.spawn(forward_connection(socket, local.port(), link.clone()));
                 }
-                Err(e) => link.io.note(format!("error: accepting on {local}: {e}")),
+                Err(e) => link.io.note(format!("error: failed to accept a connection on {local}: {e}")),
             },
             Some(_) = connections.join_next() => {}
         }

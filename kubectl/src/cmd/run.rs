@@ -255,7 +255,8 @@ pub fn apply_overrides(object: &mut Value, text: &str, kind: &str) -> Result<()>
             let schema = rkube_api::schema::builtin();
             let kind = object["kind"].as_str().unwrap_or("");
             let id = schema.id_of_kind("", "v1", kind);
-            let id = id.ok_or_else(|| wrong(format!("{kind} has no such patches")))?;
+            let id = id
+                .ok_or_else(|| wrong(format!("{kind} does not support strategic merge patches")))?;
             *object = rkube_api::patch::strategic::apply(schema, id, object.take(), &patch)
                 .map_err(|e| wrong(e.message))?;
         }
@@ -294,7 +295,7 @@ async fn attached(ctx: &Context, args: &RunArgs, mut info: Info) -> Result<()> {
     };
     let attached = match phase(&info.object).as_str() {
         "Running" => super::exec::attach_to(ctx, &info, &streams).await,
-        _ => Err(Error::msg("it has ended already")),
+        _ => Err(Error::msg("the pod has already terminated")),
     };
     match attached {
         Ok(()) => {}

@@ -242,7 +242,7 @@ async fn look(
         match event {
             Ok(event) if event["type"] == "DELETED" => {
                 return Err(Error::msg(format!(
-                    "object {}/{} was deleted while it was waited for",
+                    "object {}/{} was deleted while waiting for it",
                     info.resource.plural, info.name
                 )));
             }

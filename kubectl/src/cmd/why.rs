@@ -33,7 +33,7 @@ const KINDS: [(&str, &str, &str, &str); 7] = [
 pub async fn run(ctx: &Context, args: &WhyArgs) -> Result<()> {
     if args.target.is_empty() {
         return Err(Error::msg(
-            "say what isn't ready: rkubectl why deployment/NAME, pod/NAME, ...",
+            "specify the object to explain: rkubectl why deployment/NAME, pod/NAME, ...",
         ));
     }
     let wanted = args.target.wanted();

@@ -56,7 +56,8 @@ pub fn build_with(
     let shown = folder.display().to_string();
     if shown.contains("://") || shown.starts_with("github.com/") || shown.starts_with("git@") {
         return Err(format!(
-            "{shown}: remote kustomizations are not fetched: clone it and name the folder"
+            "{shown}: remote kustomizations are not fetched: clone the repository and specify the local \
+             directory"
         ));
     }
     let mut builder = Builder { restrictor, warnings, above: Vec::new() };
@@ -138,7 +139,7 @@ impl Builder<'_> {
         for key in map.keys() {
             if !KNOWN.contains(&key.as_str()) {
                 return Err(format!(
-                    "{}: invalid Kustomization: unknown field {key:?}: this builder does not know it",
+                    "{}: invalid Kustomization: unknown field {key:?}: not supported by this builder",
                     file.display()
                 ));
             }
@@ -155,7 +156,7 @@ impl Builder<'_> {
         for (key, value) in map {
             let (fits, wanted) = match key.as_str() {
                 "namePrefix" | "nameSuffix" | "namespace" | "kind" | "apiVersion" => {
-                    (value.is_string(), "a text")
+                    (value.is_string(), "a string")
                 }
                 "metadata" | "commonLabels" | "commonAnnotations" | "generatorOptions"
                 | "sortOptions" => (value.is_object(), "a map"),
@@ -218,7 +219,8 @@ impl Builder<'_> {
     fn accumulate(&mut self, k: &Kustomization, name: &str, all: &mut Vec<Res>) -> Result<()> {
         if name.contains("://") || name.starts_with("github.com/") || name.starts_with("git@") {
             return Err(format!(
-                "accumulating resources: {name}: remote resources are not fetched: copy them and name the file"
+                "accumulating resources: {name}: remote resources are not fetched: download them and \
+                 specify the local file"
             ));
         }
         let path = k.folder.join(name);

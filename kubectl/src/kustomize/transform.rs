@@ -45,7 +45,7 @@ fn pairs(value: &Value, what: &str) -> Result<Map<String, Value>> {
     let map = value.as_object().cloned().unwrap_or_default();
     match map.iter().find(|(_, v)| !v.is_string()) {
         Some((key, value)) => {
-            Err(format!("invalid Kustomization: {what}.{key}: {value} is no text: quote it"))
+            Err(format!("invalid Kustomization: {what}.{key}: {value} is not a string: quote it"))
         }
         None => Ok(map),
     }

@@ -16,7 +16,7 @@ pub fn explain(claim: &Value, evidence: &Evidence) -> Finding {
     };
     let size = text(&claim["spec"]["resources"]["requests"]["storage"]);
     let name = shown(claim);
-    let mut finding = Finding::new(format!("{name} is {phase} (wants {size}, {class})"));
+    let mut finding = Finding::new(format!("{name} is {phase} (requests {size}, {class})"));
     if let Some(since) = claim["metadata"]["deletionTimestamp"].as_str() {
         let users = names(&users(claim, evidence));
         let held =
@@ -63,11 +63,13 @@ fn waits_for(claim: &Value, evidence: &Evidence) -> Finding {
     };
     if let Some(volume) = evidence.volumes.iter().flatten().find(refers) {
         let (name, phase) = (text(&volume["metadata"]["name"]), text(&volume["status"]["phase"]));
-        return Finding::new(format!("volume {name} ({phase}) is meant for it, and not yet bound"));
+        return Finding::new(format!(
+            "volume {name} ({phase}) is reserved for it but not bound yet"
+        ));
     }
     let name = class_name(claim);
     if name.is_empty() {
-        return Finding::new("waits for a free volume without a storage class that suits it");
+        return Finding::new("waits for a free volume without a storage class that matches it");
     }
     let Some(class) = class(claim, evidence) else {
         return Finding::new(match evidence.classes {
@@ -80,11 +82,11 @@ fn waits_for(claim: &Value, evidence: &Evidence) -> Finding {
     let waits = class["volumeBindingMode"] == "WaitForFirstConsumer";
     match (users(claim, evidence).as_slice(), provisioner) {
         (_, provisioner) if !node.is_empty() => {
-            Finding::new(format!("{provisioner} is to make its volume on node {node}"))
+            Finding::new(format!("{provisioner} is to provision its volume on node {node}"))
         }
         ([], _) if waits => Finding::new("waits for the first pod that uses it"),
         (users, _) if waits => {
-            let mut finding = Finding::new(format!("waits until {} has a node", names(users)));
+            let mut finding = Finding::new(format!("waits until {} is scheduled", names(users)));
             let short = evidence.nodes.iter().filter_map(|n| {
                 let short = short_of_room(claim, n, evidence)?;
                 Some(Finding::new(format!("node {}: {short}", text(&n["metadata"]["name"]))))
@@ -93,9 +95,11 @@ fn waits_for(claim: &Value, evidence: &Evidence) -> Finding {
             finding
         }
         (_, NO_PROVISIONER) => Finding::new(format!(
-            "waits for a free volume that suits it: storage class {name} makes none"
+            "waits for a matching free volume: storage class {name} has no provisioner"
         )),
-        (_, provisioner) => Finding::new(format!("waits for {provisioner} to make its volume")),
+        (_, provisioner) => {
+            Finding::new(format!("waits for {provisioner} to provision its volume"))
+        }
     }
 }
 
@@ -115,7 +119,7 @@ fn on_node(claim: &Value, node: &Value, evidence: &Evidence) -> Option<String> {
             return short_of_room(claim, node, evidence);
         }
         return (node["metadata"]["name"] != making)
-            .then(|| format!("the volume of claim {name} is being made on {making}"));
+            .then(|| format!("the volume of claim {name} is being provisioned on {making}"));
     }
     let object = evidence.volumes.iter().flatten().find(|v| v["metadata"]["name"] == volume)?;
     let required = &object["spec"]["nodeAffinity"]["required"];
@@ -137,9 +141,11 @@ fn short_of_room(claim: &Value, node: &Value, evidence: &Evidence) -> Option<Str
     match free {
         Ok(free) if free >= wants => None,
         Ok(free) => {
-            Some(format!("{} free for volumes, claim {name} wants {}", show(free), show(wants)))
+            Some(format!("{} free for volumes, claim {name} requests {}", show(free), show(wants)))
         }
-        Err(_) => Some(format!("tells of no room for volumes, claim {name} wants {}", show(wants))),
+        Err(_) => {
+            Some(format!("reports no capacity for volumes, claim {name} requests {}", show(wants)))
+        }
     }
 }
 
@@ -221,7 +227,7 @@ mod tests {
         assert!(waits(class("")).contains("a free volume without a storage class"));
         assert_eq!(
             waits(json!({"metadata": {"annotations": {SELECTED_NODE: "n2"}}})),
-            "└─ local.rkube.io is to make its volume on node n2"
+            "└─ local.rkube.io is to provision its volume on node n2"
         );
         assert_eq!(
             waits(json!({"spec": {"volumeName": "v"}})),
@@ -233,7 +239,7 @@ mod tests {
             "status": {"phase": "Available"}});
         let evidence = Evidence { volumes: Some(vec![volume]), ..evidence(&claim) };
         let text = explain(&claim, &evidence).lines()[1..].join("\n");
-        assert_eq!(text, "└─ volume v (Available) is meant for it, and not yet bound");
+        assert_eq!(text, "└─ volume v (Available) is reserved for it but not bound yet");
     }
 
     #[test]
@@ -242,12 +248,11 @@ mod tests {
         let evidence = Evidence { objects: vec![user()], ..evidence(&claim) };
         assert_eq!(
             explain(&claim, &evidence).lines().join("\n"),
-            "persistentvolumeclaim/data is Pending (wants 10Gi, storage class local)\n\
-             └─ waits until pod/p has a node\n   \
-                └─ node n1: 3.2Gi free for volumes, claim data wants 10Gi"
+            "persistentvolumeclaim/data is Pending (requests 10Gi, storage class local)\n└─ waits until \
+             pod/p is scheduled\n   └─ node n1: 3.2Gi free for volumes, claim data requests 10Gi"
         );
         let against = |i: usize| against(&evidence.nodes[i], &user(), &evidence);
-        assert_eq!(against(0), ["3.2Gi free for volumes, claim data wants 10Gi"]);
+        assert_eq!(against(0), ["3.2Gi free for volumes, claim data requests 10Gi"]);
         assert!(against(1).is_empty());
     }
 
@@ -259,7 +264,7 @@ mod tests {
             "spec": {"nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchFields": by_name}]}}}});
         let evidence = Evidence { volumes: Some(vec![volume]), ..evidence(&claim) };
         let against = |i: usize| against(&evidence.nodes[i], &user(), &evidence);
-        assert_eq!(against(0), ["volume v of claim data can't be used there"]);
+        assert_eq!(against(0), ["volume v of claim data is not accessible from this node"]);
         assert!(against(1).is_empty());
     }
 }

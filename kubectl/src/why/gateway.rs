@@ -25,9 +25,9 @@ fn gateway(object: &Value, evidence: &Evidence) -> Finding {
     let addresses: Vec<_> = list(&status["addresses"]).iter().map(|a| text(&a["value"])).collect();
     let class = text(&object["spec"]["gatewayClassName"]);
     let state = match (list(&status["listeners"]), &addresses[..]) {
-        ([], []) => format!("no controller has taken it up: is there a gatewayclass/{class}?"),
+        ([], []) => format!("no controller has accepted it: does gatewayclass/{class} exist?"),
         (_, []) => "no address".to_owned(),
-        (_, addresses) => format!("reached at {}", addresses.join(", ")),
+        (_, addresses) => format!("reachable at {}", addresses.join(", ")),
     };
     let mut below = complaints(status);
     below.extend(list(&status["listeners"]).iter().map(|listener| {

@@ -47,7 +47,7 @@ pub fn explain(object: &Value, evidence: &Evidence) -> Finding {
     let addresses: Vec<&str> = addresses.collect();
     let state = match addresses.is_empty() {
         true => "no address yet".to_owned(),
-        false => format!("reached at {}", addresses.join(", ")),
+        false => format!("reachable at {}", addresses.join(", ")),
     };
     let mut finding = Finding::new(format!("{}: {state}", shown(object)));
     let Ok(ingress) = serde_json::from_value::<Ingress>(object.clone()) else { return finding };
@@ -72,9 +72,11 @@ fn class(ingress: &Ingress, entrance: &Entrance) -> Option<Finding> {
     let classes = entrance.classes.as_ref()?;
     let named = |name: &str| classes.iter().find(|class| class["metadata"]["name"] == name);
     let text = match class_of(ingress).map(|name| (name, named(name))) {
-        None => "it names no class, so nobody serves it: set spec.ingressClassName".to_owned(),
+        None => "it has no class, so no controller serves it: set spec.ingressClassName".to_owned(),
         Some((name, None)) if IMPLICIT_CLASSES.contains(&name) => return None,
-        Some((name, None)) => format!("its class {name} does not exist, so nobody serves it"),
+        Some((name, None)) => {
+            format!("its class {name} does not exist, so no controller serves it")
+        }
         Some((_, Some(class))) if class["spec"]["controller"] == CONTROLLER => return None,
         Some((name, Some(class))) => {
             format!(
@@ -100,17 +102,18 @@ fn backends(ingress: &Ingress, evidence: &Evidence) -> Vec<Finding> {
 pub(super) fn backend(backend: &IngressBackend, from: &str, evidence: &Evidence) -> Finding {
     let entrance = &evidence.entrance;
     let Some(wanted) = &backend.service else {
-        return Finding::new(format!("{from} leads to a resource, which the nodes can't serve"));
+        return Finding::new(format!("{from} has a resource backend, which the nodes can't serve"));
     };
     let name = &wanted.name;
     let service = entrance.services.iter().find(|s| s["metadata"]["name"] == **name);
     let Some(service) = service else {
-        return Finding::new(format!("service/{name} does not exist, and {from} leads there"));
+        return Finding::new(format!("service/{name} does not exist, but {from} routes to it"));
     };
     if service["spec"]["type"] == "ExternalName" {
         let to = text(&service["spec"]["externalName"]);
-        let why =
-            format!("service/{name} is only another name of {to}: {from} needs one with endpoints");
+        let why = format!(
+            "service/{name} is an ExternalName for {to}: {from} needs a Service with endpoints"
+        );
         return Finding::new(why);
     }
     let port = wanted.port.as_ref();
@@ -168,7 +171,8 @@ fn certificates(ingress: &Ingress, entrance: &Entrance) -> Vec<Finding> {
         let Some(secret) = entrance.secrets.get(name) else { continue };
         let hosts = tls.hosts.as_deref().unwrap_or(&[]);
         if let Err(why) = certificate(secret, hosts, entrance.now) {
-            let text = format!("secret/{name} {why}: browsers refuse what is shown instead");
+            let text =
+                format!("secret/{name} {why}: browsers will reject the certificate that is served");
             findings.push(Finding::new(text));
         }
     }
@@ -186,17 +190,17 @@ fn certificate(secret: &Value, hosts: &[String], now: Timestamp) -> Result<(), S
     }
     let pem = STANDARD.decode(text(&secret["data"]["tls.crt"])).unwrap_or_default();
     let Some(Ok(pem)) = Pem::iter_from_buffer(&pem).next() else {
-        return Err("holds no certificate in its tls.crt".into());
+        return Err("has no certificate in tls.crt".into());
     };
-    let certificate = pem.parse_x509().map_err(|_| "holds a certificate that can't be read")?;
+    let certificate = pem.parse_x509().map_err(|_| "has a certificate that cannot be parsed")?;
     let validity = certificate.validity();
     let time =
         |seconds: i64| Timestamp::from_second(seconds).map_or(String::new(), |t| t.to_string());
     if validity.not_after.timestamp() < now.as_second() {
-        return Err(format!("ran out at {}", time(validity.not_after.timestamp())));
+        return Err(format!("expired at {}", time(validity.not_after.timestamp())));
     }
     if validity.not_before.timestamp() > now.as_second() {
-        return Err(format!("is good only from {}", time(validity.not_before.timestamp())));
+        return Err(format!("is not valid before {}", time(validity.not_before.timestamp())));
     }
     let names = names(&certificate);
     let covers = |host: &String| {
@@ -390,16 +394,15 @@ mod tests {
     fn every_reason_is_named() {
         let mut evidence = evidence("2026-01-01T00:00:00Z");
         let object = ingress("i", "2026-01-02T00:00:00Z");
-        let wanted = "\
-ingress.networking.k8s.io/i: reached at 10.0.0.1
+        let wanted = "ingress.networking.k8s.io/i: reachable at 10.0.0.1
 ├─ service/web port http: 1 of 2 endpoints ready
 ├─ service/web has no port 81, only 80 http
-├─ service/none does not exist, and a.example/b/ leads there
+├─ service/none does not exist, but a.example/b/ routes to it
 ├─ service/idle port 80: it has no endpoints
 │  └─ service/idle: no pod has the labels app=idle
-├─ service/named is only another name of x.example: a.example/d/ needs one with endpoints
-├─ secret/good is for a.example and not for b.example: browsers refuse what is shown instead
-└─ secret/lost does not exist: browsers refuse what is shown instead";
+├─ service/named is an ExternalName for x.example: a.example/d/ needs a Service with endpoints
+├─ secret/good is for a.example and not for b.example: browsers will reject the certificate that is served
+└─ secret/lost does not exist: browsers will reject the certificate that is served";
         assert_eq!(explain(&object, &evidence).lines().join("\n"), wanted);
         evidence.entrance.ingresses.push(ingress("old", "2026-01-01T00:00:00Z"));
         let told = explain(&object, &evidence).lines().join("\n");
@@ -450,14 +453,17 @@ ingress.networking.k8s.io/i: reached at 10.0.0.1
         let told = |evidence: &Evidence| explain(&object, evidence).lines().join("\n");
         assert!(
             told(&evidence("2031-01-01T00:00:00Z"))
-                .contains("secret/good ran out at 2030-01-01T00:00:00Z")
+                .contains("secret/good expired at 2030-01-01T00:00:00Z")
         );
         assert!(
-            told(&evidence("2019-01-01T00:00:00Z")).contains("secret/good is good only from 2020")
+            told(&evidence("2019-01-01T00:00:00Z"))
+                .contains("secret/good is not valid before 2020")
         );
         let mut other = evidence("2026-01-01T00:00:00Z");
         other.entrance.classes = Some(Vec::new());
-        assert!(told(&other).contains("its class rkube does not exist, so nobody serves it"));
+        assert!(
+            told(&other).contains("its class rkube does not exist, so no controller serves it")
+        );
         let nginx = json!({"metadata": {"name": "rkube"}, "spec": {"controller": "k8s.io/nginx"}});
         other.entrance.classes = Some(vec![nginx]);
         assert!(

@@ -127,7 +127,7 @@ pub fn chain(object: &Value, evidence: &Evidence) -> Finding {
     if owned.is_empty() && finding.below.is_empty() && wants_pods(object) {
         finding
             .below
-            .push(Finding::new("nothing has been made for it yet: does its controller run?"));
+            .push(Finding::new("nothing has been created for it yet: is its controller running?"));
     }
     if !settled.is_empty() {
         finding
@@ -192,7 +192,7 @@ fn state(object: &Value, evidence: &Evidence) -> String {
             number(&status["updatedReplicas"])
         ),
         "ReplicaSet" | "StatefulSet" | "ReplicationController" => format!(
-            "{} of {wanted} replicas ready, {} made",
+            "{} of {wanted} replicas ready, {} created",
             number(&status["readyReplicas"]),
             number(&status["replicas"])
         ),
@@ -232,7 +232,7 @@ fn state(object: &Value, evidence: &Evidence) -> String {
             }
         }
         _ => match text(&status["phase"]) {
-            "" => "its kind tells nothing about its state".into(),
+            "" => "no status is available for this kind".into(),
             phase => phase.to_owned(),
         },
     }
@@ -269,19 +269,19 @@ fn full_quotas(evidence: &Evidence) -> Vec<Finding> {
 /// What has refused a request, judging by its message.
 fn refusal(message: &str) -> &'static str {
     if message.contains("exceeded quota") {
-        " [refused by a resource quota]"
+        " [rejected by a resource quota]"
     } else if message.contains("admission webhook") || message.contains("failed calling webhook") {
-        " [refused by an admission webhook]"
+        " [rejected by an admission webhook]"
     } else if message.contains("ValidatingAdmissionPolicy") {
-        " [refused by an admission policy]"
+        " [rejected by an admission policy]"
     } else if message.contains("violates PodSecurity") {
-        " [refused by pod security]"
+        " [rejected by pod security]"
     } else if message.contains("LimitRange")
         || message.contains("maximum cpu usage per")
         || message.contains("maximum memory usage per")
         || message.contains("minimum cpu usage per")
     {
-        " [refused by a limit range]"
+        " [rejected by a limit range]"
     } else if message.contains("serviceaccount") && message.contains("not found") {
         " [its service account is missing]"
     } else {
@@ -348,10 +348,10 @@ mod tests {
         let evidence = Evidence { objects: vec![set("d"), ready], ..Default::default() };
         assert_eq!(
             chain(&web(1), &evidence).lines().join("\n"),
-            "deployment.apps/web: 1 of 2 replicas available, 2 up to date\n\
-             └─ replicaset.apps/web-1: 1 of 2 replicas ready, 1 made\n   \
-                ├─ condition ReplicaFailure=True (FailedCreate): pods \"web-1-x\" is forbidden: exceeded quota: q [refused by a resource quota]\n   \
-                └─ 1 pod ready: web-1-a"
+            "deployment.apps/web: 1 of 2 replicas available, 2 up to date\n└─ replicaset.apps/web-1: 1 of 2 \
+             replicas ready, 1 created\n   ├─ condition ReplicaFailure=True (FailedCreate): pods \
+             \"web-1-x\" is forbidden: exceeded quota: q [rejected by a resource quota]\n   └─ 1 pod \
+             ready: web-1-a"
         );
     }
 
@@ -359,7 +359,7 @@ mod tests {
     fn nothing_was_made() {
         let text = chain(&web(0), &Evidence::default()).lines().join("\n");
         assert!(
-            text.ends_with("└─ nothing has been made for it yet: does its controller run?"),
+            text.ends_with("└─ nothing has been created for it yet: is its controller running?"),
             "{text}"
         );
     }

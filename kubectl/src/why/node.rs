@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 /// A node with its own troubles.
 pub fn explain(node: &Value) -> Finding {
     let complaints = complaints(node);
-    let state = if complaints.is_empty() { "ready" } else { "in trouble" };
+    let state = if complaints.is_empty() { "ready" } else { "has problems" };
     let mut finding = Finding::new(format!("node/{}: {state}", text(&node["metadata"]["name"])));
     finding.below = complaints.into_iter().map(Finding::new).collect();
     finding
@@ -34,7 +34,7 @@ pub fn complaints(node: &Value) -> Vec<String> {
         }
     }
     if node["spec"]["unschedulable"] == true {
-        out.push("cordoned: it takes no new pods".into());
+        out.push("cordoned: it accepts no new pods".into());
     }
     out
 }
@@ -60,13 +60,13 @@ pub fn unschedulable_reasons(node: &Value, pod: &Value, placed: Option<&[Value]>
                 Some(has) => format!("has {has}"),
                 None => "has no such label".to_owned(),
             };
-            out.push(format!("node selector wants {key}={}, it {has}", text(value)));
+            out.push(format!("node selector requires {key}={}, the node {has}", text(value)));
         }
     }
     let terms = &spec["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
         ["nodeSelectorTerms"];
     if !list(terms).is_empty() && !list(terms).iter().any(|t| term_fits(t, node)) {
-        out.push("none of the required node affinity's terms fits".into());
+        out.push("no required node affinity term matches".into());
     }
     if let Some(placed) = placed {
         out.extend(missing_resources(node, pod, placed));
@@ -139,7 +139,7 @@ fn missing_resources(node: &Value, pod: &Value, placed: &[Value]) -> Vec<String>
     let mut out = Vec::new();
     let slots = all("pods") / 1000;
     if !allocatable["pods"].is_null() && i64::try_from(others.len()).is_ok_and(|n| n >= slots) {
-        out.push(format!("pods: all {slots} places are taken"));
+        out.push(format!("pods: all {slots} slots are in use"));
     }
     for (name, asked) in requests(pod) {
         let used: i64 = others
@@ -150,7 +150,7 @@ fn missing_resources(node: &Value, pod: &Value, placed: &[Value]) -> Vec<String>
         if asked > free {
             let show = |milli: i64| amount(&name, milli);
             out.push(format!(
-                "{name}: asks for {}, {} of {} are free",
+                "{name}: requests {}, {} of {} are free",
                 show(asked),
                 show(free),
                 show(all(&name))
@@ -201,10 +201,10 @@ mod tests {
             [
                 "it is cordoned",
                 "taint gpu=yes:NoSchedule is not tolerated",
-                "node selector wants disk=fast, it has slow",
-                "none of the required node affinity's terms fits",
-                "pods: all 1 places are taken",
-                "memory: asks for 2Gi, 768Mi of 1Gi are free",
+                "node selector requires disk=fast, the node has slow",
+                "no required node affinity term matches",
+                "pods: all 1 slots are in use",
+                "memory: requests 2Gi, 768Mi of 1Gi are free",
             ]
         );
         let tolerant = json!({"spec": {"tolerations": [{"operator": "Exists"}]}});

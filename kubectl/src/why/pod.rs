@@ -33,7 +33,7 @@ pub fn explain(pod: &Value, evidence: &Evidence) -> Finding {
     if let (Some(_), [first, ..]) =
         (pod["metadata"]["deletionTimestamp"].as_str(), list(&pod["metadata"]["finalizers"]))
     {
-        finding.below.push(Finding::new(format!("finalizer {} holds it", text(first))));
+        finding.below.push(Finding::new(format!("finalizer {} blocks the deletion", text(first))));
     }
     let isolation = policy::isolation(pod, evidence);
     let told = isolation.len();
@@ -57,9 +57,7 @@ pub fn explain(pod: &Value, evidence: &Evidence) -> Finding {
     finding.below.extend(gates(pod));
     finding.below.extend(warnings(pod, evidence));
     if finding.below.len() == told {
-        finding
-            .below
-            .push(Finding::new("nothing is wrong with it so far: it has not had the time"));
+        finding.below.push(Finding::new("no problem found so far: it may still be starting"));
     }
     finding
 }
@@ -85,7 +83,7 @@ fn scheduling(pod: &Value, evidence: &Evidence) -> Vec<Finding> {
                 name => name,
             };
             Finding::new(format!(
-                "not scheduled: {name} has not said anything about it yet; does it run?"
+                "not scheduled: {name} has not reported on it yet; is it running?"
             ))
         }
     };
@@ -97,7 +95,7 @@ fn scheduling(pod: &Value, evidence: &Evidence) -> Vec<Finding> {
         reasons.extend(claim::against(n, pod, evidence));
         let name = text(&n["metadata"]["name"]);
         verdict.below.push(Finding::new(match reasons.is_empty() {
-            true => format!("node {name}: nothing seen here speaks against it"),
+            true => format!("node {name}: no reason found to rule it out"),
             false => format!("node {name}: {}", reasons.join("; ")),
         }));
     }
@@ -217,7 +215,7 @@ fn container(status: &Value, spec: &Value, word: &str) -> Finding {
     let restarts = number(&status["restartCount"]);
     let mut finding = if state["waiting"].is_object() {
         let reason = match text(&state["waiting"]["reason"]) {
-            "" => "waits",
+            "" => "waiting",
             reason => reason,
         };
         let message = text(&state["waiting"]["message"]);
@@ -227,7 +225,7 @@ fn container(status: &Value, spec: &Value, word: &str) -> Finding {
         Finding::new(format!("{head}: {}", ended(&state["terminated"])))
     } else {
         Finding::new(format!(
-            "{head}: runs since {}, not ready",
+            "{head}: running since {}, not ready",
             text(&state["running"]["startedAt"])
         ))
     };
@@ -239,9 +237,10 @@ fn container(status: &Value, spec: &Value, word: &str) -> Finding {
     }
     let last = &status["lastState"]["terminated"];
     if last.is_object() {
-        finding
-            .below
-            .push(Finding::new(format!("before: {} (restarted {restarts} times)", ended(last))));
+        finding.below.push(Finding::new(format!(
+            "last state: {} (restarted {restarts} times)",
+            ended(last)
+        )));
     }
     if state["running"].is_object() {
         for (name, field) in [("startup", "startupProbe"), ("readiness", "readinessProbe")] {
@@ -260,7 +259,7 @@ fn container(status: &Value, spec: &Value, word: &str) -> Finding {
 }
 
 fn ended(t: &Value) -> String {
-    let mut out = format!("ended with exit code {}", number(&t["exitCode"]));
+    let mut out = format!("terminated with exit code {}", number(&t["exitCode"]));
     if number(&t["signal"]) > 0 {
         out.push_str(&format!(" by signal {}", number(&t["signal"])));
     }
@@ -323,9 +322,8 @@ mod tests {
             Evidence { nodes: vec![node], placed: Some(vec![placed]), ..Default::default() };
         assert_eq!(
             lines(pod, &evidence),
-            "pod/p: Pending, not ready\n\
-             └─ not scheduled (Unschedulable): 0/1 nodes are available: 1 Insufficient cpu.\n   \
-                └─ node n1: cpu: asks for 2, 700m of 1 are free"
+            "pod/p: Pending, not ready\n└─ not scheduled (Unschedulable): 0/1 nodes are available: 1 \
+             Insufficient cpu.\n   └─ node n1: cpu: requests 2, 700m of 1 are free"
         );
     }
 
@@ -345,14 +343,11 @@ mod tests {
         let evidence = Evidence { missing, ..Default::default() };
         assert_eq!(
             lines(pod, &evidence),
-            "pod/p: Running, not ready on node n\n\
-             ├─ configmap/conf, which it refers to, does not exist\n\
-             ├─ container a: ImagePullBackOff: not found\n\
-             │  └─ image no/such\n\
-             ├─ container b: CrashLoopBackOff\n\
-             │  └─ before: ended with exit code 137, OOMKilled (restarted 4 times)\n\
-             └─ container c: runs since T, not ready\n   \
-                └─ readiness probe has not succeeded: GET /ok on port 80, every 10s, timeout 1s"
+            "pod/p: Running, not ready on node n\n├─ configmap/conf, which it refers to, does not exist\n├─ \
+             container a: ImagePullBackOff: not found\n│  └─ image no/such\n├─ container b: \
+             CrashLoopBackOff\n│  └─ last state: terminated with exit code 137, OOMKilled (restarted 4 \
+             times)\n└─ container c: running since T, not ready\n   └─ readiness probe has not \
+             succeeded: GET /ok on port 80, every 10s, timeout 1s"
         );
     }
 }

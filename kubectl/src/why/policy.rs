@@ -81,7 +81,7 @@ fn may_be_port(allowed: &Value, target: &Value) -> bool {
 /// The policies that isolate a pod, for each direction.
 pub fn isolation(pod: &Value, evidence: &Evidence) -> Vec<Finding> {
     let selecting = selecting(pod, evidence);
-    let directions = [("Ingress", "it is sent"), ("Egress", "it sends")];
+    let directions = [("Ingress", "it receives"), ("Egress", "it sends")];
     let findings = directions.into_iter().filter_map(|(way, what)| {
         let types = |policy: &Value| list(&policy["spec"]["policyTypes"]).iter().any(|t| t == way);
         let isolating = selecting.iter().filter(|policy| types(policy));
@@ -119,7 +119,7 @@ mod tests {
         assert_eq!(
             told(&pod),
             [
-                "isolated for ingress: it is sent only what the NetworkPolicies deny, web allow",
+                "isolated for ingress: it receives only what the NetworkPolicies deny, web allow",
                 "isolated for egress: it sends only what NetworkPolicy deny allows",
             ]
         );

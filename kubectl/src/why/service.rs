@@ -39,8 +39,8 @@ pub fn outside(object: &Value, evidence: &Evidence) -> Vec<Finding> {
     });
     let places: Vec<&str> = places.collect();
     let mut findings = vec![Finding::new(match places.is_empty() {
-        true => format!("no address from outside: {}", lacking(object)),
-        false => format!("from outside: {} at {}", ports.join(", "), places.join(", ")),
+        true => format!("no external address: {}", lacking(object)),
+        false => format!("external: {} at {}", ports.join(", "), places.join(", ")),
     })];
     findings.extend(places.iter().filter_map(|ip| at_node(object, ip, evidence)).map(Finding::new));
     findings.extend(taken(object, evidence).into_iter().map(Finding::new));
@@ -53,9 +53,9 @@ fn lacking(service: &Value) -> String {
         return text(&condition["message"]).into();
     }
     match text(&service["spec"]["loadBalancerClass"]) {
-        "" => "nobody has given it one; nodes do unless the servers run with --load-balancer none"
+        "" => "no controller has assigned one; rkube does unless the servers run with --load-balancer none"
             .into(),
-        class => format!("whoever serves the class {class} has given it none"),
+        class => format!("the controller of the class {class} has not assigned one"),
     }
 }
 
@@ -111,13 +111,13 @@ mod tests {
     fn it_says_where_or_why_not() {
         let served =
             service(json!({"loadBalancer": {"ingress": [{"ip": "10.0.0.1"}, {"ip": "10.0.0.2"}]}}));
-        assert_eq!(told(&served, vec![]), ["from outside: 80/TCP at 10.0.0.1, 10.0.0.2"]);
+        assert_eq!(told(&served, vec![]), ["external: 80/TCP at 10.0.0.1, 10.0.0.2"]);
         let condition = json!({"type": CONDITION, "status": "False", "message": "it waits"});
         let waits = service(json!({"conditions": [condition]}));
-        assert_eq!(told(&waits, vec![]), ["no address from outside: it waits"]);
+        assert_eq!(told(&waits, vec![]), ["no external address: it waits"]);
         let mut other = service(json!({}));
         other["spec"]["loadBalancerClass"] = "a.example/b".into();
-        assert!(told(&other, vec![])[0].ends_with("the class a.example/b has given it none"));
+        assert!(told(&other, vec![])[0].ends_with("the class a.example/b has not assigned one"));
     }
 
     #[test]
@@ -125,11 +125,11 @@ mod tests {
         let event = |ip: &str, node: &str, minute: u8| {
             json!({"reason": MOVED, "lastTimestamp": format!("2026-01-02T03:{minute:02}:00Z"),
                 "involvedObject": {"kind": "Service", "uid": "s"},
-                "message": format!("{ip} is at {node} from now on")})
+                "message": format!("{ip} is now announced by node {node}")})
         };
         let service = service(json!({"loadBalancer": {"ingress": [{"ip": "10.0.0.7"}]}}));
         let moved = vec![event("10.0.0.7", "n2", 2), event("10.0.0.7", "n1", 1)];
-        assert_eq!(told(&service, moved)[1..], ["10.0.0.7 is at n2 from now on"]);
+        assert_eq!(told(&service, moved)[1..], ["10.0.0.7 is now announced by node n2"]);
         assert!(told(&service, vec![event("10.0.0.8", "n2", 2)])[1..].is_empty());
     }
 
@@ -138,7 +138,7 @@ mod tests {
         let event = |reason: &str, node: &str, minute: u8| {
             json!({"reason": reason, "type": "Warning", "lastTimestamp": format!("2026-01-02T03:{minute:02}:00Z"),
                 "involvedObject": {"kind": "Service", "uid": "s"},
-                "message": format!("port 80/TCP of {node} is somebody's")})
+                "message": format!("port 80/TCP of {node} is in use")})
         };
         let served = service(json!({"loadBalancer": {"ingress": [{"ip": "10.0.0.1"}]}}));
         let events = vec![
@@ -147,6 +147,6 @@ mod tests {
             event(TAKEN, "n2", 3),
             event(FREE, "n2", 1),
         ];
-        assert_eq!(told(&served, events)[1..], ["port 80/TCP of n2 is somebody's"]);
+        assert_eq!(told(&served, events)[1..], ["port 80/TCP of n2 is in use"]);
     }
 }

@@ -121,7 +121,7 @@ macro_rules! call {
                 $name,
                 $subject,
                 Code::DeadlineExceeded,
-                format!("no answer within {} s", (limit + MARGIN).as_secs()),
+                format!("no response within {} s", (limit + MARGIN).as_secs()),
             )),
         }
     }};
@@ -136,7 +136,12 @@ pub(crate) fn gone_is_done<T>(result: Result<T>) -> Result<()> {
 }
 
 fn missing(operation: &'static str, subject: &str) -> CriError {
-    CriError::new(operation, subject, Code::Other, "the runtime's answer is empty")
+    CriError::new(
+        operation,
+        subject,
+        Code::Other,
+        "the container runtime returned an empty response",
+    )
 }
 
 fn spec(image: &str) -> wire::ImageSpec {

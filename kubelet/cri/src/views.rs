@@ -19,7 +19,7 @@ impl Containerd {
     /// Makes a view of an image's files, or finds the one that there is.
     pub(crate) async fn make_view(&self, image: &str, key: &str) -> Result<View> {
         let chain = chain_id(&self.image_info(image).await?).ok_or_else(|| {
-            let text = "the runtime does not tell which files the image has";
+            let text = "the container runtime does not report the image's layers";
             CriError::new("ImageStatus", image, Code::Other, text)
         })?;
         let (snapshotter, key) = (self.snapshotter().await?, key.to_owned());

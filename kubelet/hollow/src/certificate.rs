@@ -63,7 +63,11 @@ async fn sign(client: &Client, node: &str, request: String) -> Result<Vec<u8>> {
             let mut conditions = status.conditions.into_iter().flatten();
             if let Some(end) = conditions.find(|c| matches!(c.type_.as_str(), "Denied" | "Failed"))
             {
-                return Err(format!("request {name}: {}", end.message.unwrap_or_default()).into());
+                return Err(format!(
+                    "CertificateSigningRequest {name} was denied or failed: {}",
+                    end.message.unwrap_or_default()
+                )
+                .into());
             }
         }
     }

@@ -94,12 +94,12 @@ async fn keep_alive(fleet: &Fleet, index: usize, failing: &AtomicBool) {
     }
     match outcome {
         Ok(()) if failing.swap(false, Ordering::Relaxed) => {
-            tracing::info!("leases are renewed again");
+            tracing::info!("node lease renewal recovered");
         }
         Ok(()) => {}
         Err(error) if !failing.swap(true, Ordering::Relaxed) => {
-            tracing::warn!(%error, "leases are not renewed");
+            tracing::warn!(%error, "failed to renew node leases");
         }
-        Err(error) => tracing::debug!(%error, "a lease is not renewed"),
+        Err(error) => tracing::debug!(%error, "failed to renew node lease"),
     }
 }

@@ -43,7 +43,7 @@ async fn follow(fleet: &Fleet, queue: Queue) {
                     consider(fleet, &queue, pod).await;
                 }
             }
-            Err(error) => tracing::warn!(%error, "pods are not seen"),
+            Err(error) => tracing::warn!(%error, "failed to list or watch pods"),
         }
     }
 }
@@ -64,10 +64,10 @@ async fn carry_out(fleet: &Fleet, pod: Pod, action: Action) {
             // It is gone, or another pod of its name is there: that one comes by itself.
             Some(StatusCode::NOT_FOUND | StatusCode::CONFLICT) => return,
             Some(code) if code.is_client_error() && code != StatusCode::TOO_MANY_REQUESTS => {
-                tracing::warn!(%error, "a pod is left alone");
+                tracing::warn!(%error, "failed to update pod, will not retry");
                 return;
             }
-            _ => tracing::debug!(%error, "trying again"),
+            _ => tracing::debug!(%error, "failed to update pod, will retry"),
         }
         tokio::time::sleep(backoff.pause(rand::random())).await;
     }

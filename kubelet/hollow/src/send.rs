@@ -22,7 +22,7 @@ pub enum HollowError {
         message: String,
     },
     /// Nobody could ask the nodes.
-    #[error("listening at the loopback device for questions to simulated nodes: {0}")]
+    #[error("failed to listen on loopback for requests to simulated nodes: {0}")]
     Listen(#[source] std::io::Error),
     /// There was no answer.
     #[error("{method} {path}: {source}")]

@@ -57,7 +57,7 @@ pub async fn run(fleet: &Fleet, listener: TcpListener) {
         .for_each_concurrent(CONNECTIONS, async |stream| {
             let served = tokio::time::timeout(PATIENCE, serve(fleet, &certificates, stream)).await;
             if let Ok(Err(error)) = served {
-                tracing::warn!(error, "a question to a simulated node");
+                tracing::warn!(error, "failed to serve a request to a simulated node");
             }
         })
         .await;
@@ -70,7 +70,7 @@ async fn serve(
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
     let greeting = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
     let name = greeting.client_hello().server_name().unwrap_or_default().to_owned();
-    let index = fleet.index(&name).ok_or_else(|| format!("{name:?} is no simulated node"))?;
+    let index = fleet.index(&name).ok_or_else(|| format!("{name:?} is not a simulated node"))?;
     let cell = certificates.lock().entry(index).or_default().clone();
     let config = cell.get_or_try_init(|| certificate::obtain(&fleet.client, &name)).await?;
     let stream = greeting.into_stream(config.clone()).await?;
@@ -83,7 +83,7 @@ async fn serve(
 async fn answer(fleet: &Fleet, index: usize, request: Request<Incoming>) -> Response<Full<Bytes>> {
     let (method, path) = (request.method().clone(), request.uri().path().to_owned());
     let Some(name) = path.strip_prefix("/volumes/").filter(|name| !name.contains('/')) else {
-        return say(StatusCode::NOT_FOUND, "a simulated node has volumes only\n");
+        return say(StatusCode::NOT_FOUND, "a simulated node serves only /volumes/\n");
     };
     let (status, text) = match method {
         Method::PUT => {
@@ -106,12 +106,12 @@ async fn answer(fleet: &Fleet, index: usize, request: Request<Incoming>) -> Resp
             fleet.with_volumes(index, |volumes| volumes.remove(name));
             (StatusCode::OK, String::new())
         }
-        _ => return say(StatusCode::METHOD_NOT_ALLOWED, "ask with PUT or DELETE\n"),
+        _ => return say(StatusCode::METHOD_NOT_ALLOWED, "method not allowed; use PUT or DELETE\n"),
     };
     if status == StatusCode::OK
         && let Err(error) = tell(fleet, index).await
     {
-        tracing::warn!(%error, "a simulated node's room is not told");
+        tracing::warn!(%error, "failed to report the free volume capacity of a simulated node");
     }
     say(status, text)
 }

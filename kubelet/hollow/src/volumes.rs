@@ -19,7 +19,9 @@ impl Volumes {
         let (more, free) = (bytes.saturating_sub(has), self.free());
         if more > free {
             let (more, free) = (more >> 20, free >> 20);
-            return Err(format!("no room for volume {name}: {more} MiB of {free} MiB free\n"));
+            return Err(format!(
+                "not enough space for volume {name}: it needs {more} MiB, and {free} MiB are free\n"
+            ));
         }
         self.0.insert(name.to_owned(), has.max(bytes));
         Ok(has.max(bytes))
@@ -44,10 +46,10 @@ mod tests {
     fn no_more_is_promised_than_there_is() {
         let mut volumes = Volumes::default();
         assert_eq!(volumes.put("a", 60 << 30), Ok(60 << 30));
-        assert_eq!(volumes.put("a", 1), Ok(60 << 30), "none shrinks");
+        assert_eq!(volumes.put("a", 1), Ok(60 << 30), "a volume never shrinks");
         assert_eq!(
             volumes.put("b", 41 << 30).unwrap_err(),
-            "no room for volume b: 41984 MiB of 40960 MiB free\n"
+            "not enough space for volume b: it needs 41984 MiB, and 40960 MiB are free\n"
         );
         assert_eq!(volumes.put("a", 100 << 30), Ok(DISK));
         assert_eq!(volumes.free(), 0);

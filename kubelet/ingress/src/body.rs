@@ -73,7 +73,7 @@ impl Body for Upload {
         }
         let silence = upload.silence.get_or_insert_with(|| Box::pin(tokio::time::sleep(SILENCE)));
         ready!(silence.as_mut().poll(cx));
-        Poll::Ready(Some(Err("the client stopped in the midst of what it sent".into())))
+        Poll::Ready(Some(Err("timed out reading the request body from the client".into())))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -123,7 +123,7 @@ impl Body for Answer {
             Answer::Boxed(body) => Pin::new(body).poll_frame(cx),
             Answer::Passed { body, has_ended, deadline, .. } => {
                 if deadline.as_mut().is_some_and(|end| end.as_mut().poll(cx).is_ready()) {
-                    return Poll::Ready(Some(Err("the answer takes too long".into())));
+                    return Poll::Ready(Some(Err("timed out reading the response body".into())));
                 }
                 let frame = ready!(Pin::new(body).poll_frame(cx));
                 *has_ended = frame.is_none();

@@ -221,7 +221,11 @@ mod tests {
         for _ in 0..3 {
             assert_eq!(turn(&all[..2], None), all[2]);
             assert_ne!(turn(&[], Some(all[1])), all[1]);
-            assert_eq!(turn(&all[..2], Some(all[2])), all[2], "better than nobody");
+            assert_eq!(
+                turn(&all[..2], Some(all[2])),
+                all[2],
+                "an avoided endpoint is better than none"
+            );
         }
         assert_eq!(choose(&three, client, &all, |_| false), None);
         assert_eq!(choose(&running(0, false), client, &[], |_| false), None);
@@ -238,7 +242,7 @@ mod tests {
             assert_eq!(choice(&four), chosen);
             used.insert(chosen);
             if three.upstream.endpoints.contains(&chosen) {
-                assert_eq!(choice(&three), chosen, "another one's end moves nobody");
+                assert_eq!(choice(&three), chosen, "removing another endpoint moves no client");
             }
         }
         assert_eq!(used.len(), 4);

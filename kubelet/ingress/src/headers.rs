@@ -34,14 +34,14 @@ const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 /// What is wrong with it: two hosts could mean one application here and another one behind.
 pub fn host(head: &request::Parts) -> Result<HeaderValue, &'static str> {
     if let Some(authority) = head.uri.authority() {
-        return HeaderValue::from_str(authority.as_str()).map_err(|_| "the host can't be read");
+        return HeaderValue::from_str(authority.as_str()).map_err(|_| "the host is invalid");
     }
     let mut hosts = head.headers.get_all(header::HOST).iter();
     match (hosts.next(), hosts.next()) {
         (Some(host), None) => Ok(host.clone()),
         (None, _) if head.version < Version::HTTP_11 => Ok(HeaderValue::from_static("")),
-        (None, _) => Err("the request names no host"),
-        (Some(_), Some(_)) => Err("the request names more than one host"),
+        (None, _) => Err("the request has no Host header"),
+        (Some(_), Some(_)) => Err("the request has more than one Host header"),
     }
 }
 

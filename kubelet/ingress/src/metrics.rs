@@ -47,9 +47,9 @@ pub struct Counts {
 impl Metrics {
     /// Shows them.
     pub fn register(&self, registry: &mut Registry) {
-        let requests = "Requests to Ingresses by the class of their answers";
+        let requests = "Ingress requests by response status class";
         registry.register("rkube_ingress_requests", requests, self.requests.clone());
-        let seconds = "Seconds until an answer began";
+        let seconds = "Time until the response headers, in seconds";
         registry.register("rkube_ingress_answer_seconds", seconds, self.seconds.clone());
     }
 

@@ -54,7 +54,7 @@ impl Mirrors {
                 {
                     // Read to its end, so that the connection can be used again.
                     Ok(mut answer) => while let Some(Ok(_)) = answer.frame().await {},
-                    Err(failure) => tracing::debug!(?failure, "a mirror"),
+                    Err(failure) => tracing::debug!(?failure, "failed to mirror a request"),
                 }
             }));
         }

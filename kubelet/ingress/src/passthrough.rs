@@ -40,6 +40,6 @@ pub async fn backend(
 /// Passes on what either side says until both are done.
 pub async fn join(mut client: impl AsyncRead + AsyncWrite + Unpin, mut backend: TcpStream) {
     if let Err(error) = copy_bidirectional(&mut client, &mut backend).await {
-        tracing::debug!(%error, "a connection of a TLSRoute");
+        tracing::debug!(%error, "TLSRoute connection failed");
     }
 }

@@ -115,7 +115,7 @@ async fn accept(door: Arc<Door>) {
             Ok(accepted) => accepted,
             Err(error) => {
                 // The client has gone already, or others have to end first.
-                tracing::debug!(%error, "accepting a connection to an Ingress");
+                tracing::debug!(%error, "failed to accept an Ingress connection");
                 tokio::time::sleep(PAUSE).await;
                 continue;
             }
@@ -168,7 +168,7 @@ async fn greet(core: Arc<Core>, mut stream: TcpStream, mut from: IpAddr, door: &
         return serve(Visitor::new(core, from, door.socket), stream, &door.end).await;
     };
     if let Err(error) = greet_by_tls(core, stream, from, door, tls).await {
-        tracing::debug!(%error, %from, "a TLS greeting");
+        tracing::debug!(%error, %from, "TLS handshake failed");
     }
 }
 
@@ -224,7 +224,7 @@ where
     let mut connection = pin!(connection);
     if let Some(ended) = end.run_until_cancelled(connection.as_mut()).await {
         if let Err(error) = ended {
-            tracing::debug!(error, "a connection to an Ingress");
+            tracing::debug!(error, "Ingress connection failed");
         }
         return;
     }

@@ -82,7 +82,7 @@ impl Visitor {
     ) -> (Option<usize>, Reply) {
         let refused = |status, why| (None, own(status, why));
         if request.method() == Method::CONNECT {
-            return refused(StatusCode::METHOD_NOT_ALLOWED, "this is no proxy to elsewhere");
+            return refused(StatusCode::METHOD_NOT_ALLOWED, "CONNECT is not supported");
         }
         let (mut head, body) = request.into_parts();
         client.host = match headers::host(&head) {
@@ -122,7 +122,7 @@ impl Visitor {
                 )
             }
             Some(Found::Gateway(Err(Misdirected))) => {
-                refused(StatusCode::MISDIRECTED_REQUEST, "this host needs a connection of its own")
+                refused(StatusCode::MISDIRECTED_REQUEST, "this host needs a separate connection")
             }
         }
     }
@@ -215,7 +215,10 @@ impl Visitor {
         };
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             let (Some(theirs), Some(_)) = (theirs, upgrade) else {
-                return own(StatusCode::BAD_GATEWAY, "the application changed over unasked");
+                return own(
+                    StatusCode::BAD_GATEWAY,
+                    "the application switched protocols without an upgrade request",
+                );
             };
             let to = response.headers().get(UPGRADE).cloned();
             tokio::spawn(tunnel::join(theirs, hyper::upgrade::on(&mut response)));
@@ -253,7 +256,7 @@ async fn within(time: Option<Duration>, answer: impl Future<Output = Reply>) -> 
     };
     match tokio::time::timeout_at(end, answer).await {
         Ok(reply) => reply.map(|body| body.until(end)),
-        Err(_) => own(StatusCode::GATEWAY_TIMEOUT, "the application did not answer in time"),
+        Err(_) => own(StatusCode::GATEWAY_TIMEOUT, "the application did not respond in time"),
     }
 }
 
@@ -276,12 +279,12 @@ fn failed(failure: &Failure) -> Reply {
             (StatusCode::SERVICE_UNAVAILABLE, "the application has no instance that is ready")
         }
         Failure::Unreachable(why) => {
-            tracing::debug!(why, "no endpoint of an Ingress can be reached");
+            tracing::debug!(why, "failed to connect to any endpoint of an Ingress backend");
             (StatusCode::BAD_GATEWAY, "no instance of the application can be reached")
         }
         Failure::Broken(why) => {
-            tracing::debug!(why, "an endpoint of an Ingress broke off");
-            (StatusCode::BAD_GATEWAY, "the application broke off before it answered")
+            tracing::debug!(why, "request to an Ingress endpoint failed");
+            (StatusCode::BAD_GATEWAY, "the application closed the connection before it responded")
         }
     };
     own(status, text)

@@ -8,10 +8,10 @@ use tokio::io::copy_bidirectional;
 pub async fn join(client: OnUpgrade, application: OnUpgrade) {
     let (client, application) = match tokio::try_join!(client, application) {
         Ok(both) => both,
-        Err(error) => return tracing::debug!(%error, "an upgraded connection"),
+        Err(error) => return tracing::debug!(%error, "failed to upgrade a connection"),
     };
     let (mut client, mut application) = (TokioIo::new(client), TokioIo::new(application));
     if let Err(error) = copy_bidirectional(&mut client, &mut application).await {
-        tracing::debug!(%error, "an upgraded connection");
+        tracing::debug!(%error, "upgraded connection failed");
     }
 }

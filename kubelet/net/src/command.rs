@@ -32,11 +32,11 @@ pub enum NetError {
     },
     /// Neither the kernel nor a program makes a device of WireGuard.
     #[error(
-        "this machine has no WireGuard: load the kernel's module, or install wireguard-go ({0})"
+        "WireGuard is not available on this machine: load the kernel module, or install wireguard-go ({0})"
     )]
     NoWireguard(String),
     /// No socket could be had.
-    #[error("a socket of this node: {0}")]
+    #[error("failed to open a socket: {0}")]
     Socket(std::io::Error),
     /// A file could not be read or written.
     #[error("{path}: {source}")]
@@ -47,7 +47,7 @@ pub enum NetError {
         source: std::io::Error,
     },
     /// The tool's answer is not what it should be.
-    #[error("cannot read the answer of {tool}: {message}")]
+    #[error("cannot parse the output of {tool}: {message}")]
     Answer {
         /// `ip` or `nft`
         tool: &'static str,

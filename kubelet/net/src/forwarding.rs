@@ -43,7 +43,7 @@ impl Changed {
     pub fn undo(self) {
         for (name, value) in self.0.iter().rev() {
             if let Err(error) = sysctl(name, value) {
-                tracing::warn!(%error, "putting a setting of the kernel back");
+                tracing::warn!(%error, "failed to restore a sysctl");
             }
         }
     }

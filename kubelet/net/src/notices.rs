@@ -81,7 +81,7 @@ impl Guard {
 
     fn new(tables: Vec<String>) -> Self {
         let notices = Notices::open().inspect_err(|error| {
-            tracing::warn!(%error, "the kernel does not tell who changes its rules");
+            tracing::warn!(%error, "failed to subscribe to nftables notifications");
         });
         Guard { tables, notices: notices.ok(), may_be_lost: false }
     }
@@ -97,14 +97,14 @@ impl Guard {
                     .is_ok_and(|there| self.tables.iter().any(|table| !there.contains(table)));
                 self.may_be_lost = false;
                 if is_lost {
-                    tracing::info!(tables = ?self.tables, "rules of this machine were removed");
+                    tracing::info!(tables = ?self.tables, "nftables rules were removed by another process");
                     return;
                 }
             }
             match notices.next().await {
                 Ok(all) => self.may_be_lost = all.iter().any(|notice| notice.may_end(&self.tables)),
                 Err(error) => {
-                    tracing::warn!(%error, "hearing who changes the kernel's rules");
+                    tracing::warn!(%error, "failed to receive nftables notifications");
                     return std::future::pending().await;
                 }
             }

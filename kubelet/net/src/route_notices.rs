@@ -24,7 +24,7 @@ impl RouteNotices {
     /// From now on.
     pub fn open() -> Self {
         let listener = Listener::open(NETLINK_ROUTE, GROUPS).inspect_err(|error| {
-            tracing::warn!(%error, "the kernel does not tell who changes its routes");
+            tracing::warn!(%error, "failed to subscribe to route notifications");
         });
         RouteNotices(listener.ok())
     }
@@ -37,7 +37,7 @@ impl RouteNotices {
                 Ok(Some(told)) if !messages(&told).any(concerns) => {}
                 Ok(_) => return,
                 Err(error) => {
-                    tracing::warn!(%error, "hearing who changes the kernel's routes");
+                    tracing::warn!(%error, "failed to receive route notifications");
                     return std::future::pending().await;
                 }
             }

@@ -45,7 +45,7 @@ pub async fn remove(
     }
     links::remove().await?;
     let moving = addresses::remove_all().await?;
-    done.extend((moving > 0).then(|| format!("{moving} addresses of load balancers")));
+    done.extend((moving > 0).then(|| format!("{moving} load balancer IPs")));
     let left = routes::remove_all().await?;
     done.extend((left > 0).then(|| format!("{left} routes to other nodes' pods")));
     for table in ours {
@@ -54,13 +54,13 @@ pub async fn remove(
     }
     let pods: Vec<_> = pods.into_iter().flat_map(Dual::iter).map(firewall::Pass::Through).collect();
     if firewall::take_back(firewall::OF_NODE, &pods).await? {
-        done.push("rules of ours in this machine's firewall".into());
+        done.push("rkube's rules from the host firewall".into());
     }
     let loopback = ip_json(&["addr", "show", "dev", "lo"]).await?;
     if loopback.to_string().contains(&format!("\"{cluster_dns}\"")) {
         let address = IpNet::from(cluster_dns).to_string();
         run("ip", &["addr", "delete", &address, "dev", "lo"], "").await?;
-        done.push(format!("address {cluster_dns} of cluster DNS"));
+        done.push(format!("cluster DNS address {cluster_dns}"));
     }
     Ok(done)
 }

@@ -22,7 +22,7 @@ struct Machine {
 impl Machine {
     async fn pair() -> [Machine; 2] {
         let both = [1, 2].map(|number| {
-            unshare(CloneFlags::CLONE_NEWNET).expect("a network (it takes root)");
+            unshare(CloneFlags::CLONE_NEWNET).expect("a new network namespace (requires root)");
             Machine { network: File::open("/proc/thread-self/ns/net").unwrap(), number }
         });
         let first = format!("/proc/{}/fd/{}", std::process::id(), both[0].network.as_raw_fd());

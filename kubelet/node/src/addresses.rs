@@ -53,7 +53,9 @@ pub async fn keep(
                     tell(&mut words, node, &known, news).await;
                 }
             }
-            Err(error) => tracing::error!(%error, "the addresses of load balancers on this node"),
+            Err(error) => {
+                tracing::error!(%error, "failed to manage load balancer IPs on this node")
+            }
         }
     }
 }
@@ -61,7 +63,7 @@ pub async fn keep(
 async fn tell(words: &mut Words, node: &str, known: &BTreeMap<IpAddr, Name>, news: News) {
     let (ip, kind, reason, message) = match news {
         News::Took(ip) => {
-            (ip, EventType::Normal, "AddressTaken", format!("{ip} is at {node} from now on"))
+            (ip, EventType::Normal, "AddressTaken", format!("{ip} is now announced by node {node}"))
         }
         News::Strange(ip, _) => (ip, EventType::Warning, "AddressConflict", news.to_string()),
     };

@@ -29,7 +29,7 @@ impl Certificate {
                 life: (validity.not_after - validity.not_before)?.try_into().ok()?,
             })
         };
-        read().context("this node's certificate is unreadable")
+        read().context("failed to parse this node's certificate")
     }
 
     /// Whether its end has passed.

@@ -26,13 +26,13 @@ pub async fn clear_node(dir: &Path, cgroup_root: &str, forget: bool) -> Result<V
     for cgroup_root in roots {
         let machine = Machine::of_config(&KubeletConfig { cgroup_root, ..config.clone() });
         let stopped = tokio::task::spawn_blocking(move || machine.stop_all()).await?;
-        done.extend(told(stopped.context("ending the node's containers")?));
+        done.extend(told(stopped.context("failed to stop the node's containers")?));
     }
     let logs = var_log::withdraw(&config, Path::new(var_log::ROOT));
-    let logs = logs.context("unmounting the logs of containers")?;
+    let logs = logs.context("failed to unmount container logs")?;
     done.extend(logs.iter().map(|path| format!("unmounted {}", path.display())));
     let network = rkube_net::teardown::remove(dns, pods).await;
-    let network = network.context("taking the pod network down")?;
+    let network = network.context("failed to tear down the pod network")?;
     done.extend(network.into_iter().map(|what| format!("removed {what}")));
     let ipam_dir = Containerd::new(dir.join("containerd"), Vec::new()).ipam_dir();
     if cni::remove(Path::new(cni::STOCK_CONF_DIR), &ipam_dir)? {
@@ -47,10 +47,10 @@ async fn stop_in_stock(socket: &str, pods: &Path, forget: bool) -> Result<Option
             Ok((count > 0).then(|| format!("stopped {count} pods of the runtime at {socket}")))
         }
         // It may have been uninstalled first.
-        Err(error) if error.code == rkube_cri::Code::Unavailable => {
-            Ok(Some(format!("no runtime answers at {socket}: pods that it has left running go on")))
-        }
-        Err(error) => Err(error).context("stopping the node's pods"),
+        Err(error) if error.code == rkube_cri::Code::Unavailable => Ok(Some(format!(
+            "the container runtime at {socket} is unreachable: any pods that it left running keep running"
+        ))),
+        Err(error) => Err(error).context("failed to stop the node's pods"),
     }
 }
 

@@ -29,8 +29,8 @@ pub async fn watch(endpoints: &Endpoints, node: &str) -> Infallible {
 fn told(ahead: i64) -> String {
     let way = if ahead > 0 { "behind" } else { "ahead of" };
     format!(
-        "this machine's clock is {} s {way} the API server's: certificates, leases and tokens depend \
-         on both; set them, best by NTP",
+        "this machine's clock is {} s {way} the API server's: certificates, leases and tokens depend on \
+         both; synchronize the clocks, preferably with NTP",
         ahead.abs()
     )
 }

@@ -89,7 +89,7 @@ impl Containerd {
             };
             match outcome.await {
                 Err(error) if began.elapsed() < START_TIMEOUT && !is_missing(&error) => {
-                    tracing::warn!("containerd is not ready, it is tried again: {error:#}");
+                    tracing::warn!("failed to set up containerd, will retry: {error:#}");
                     tokio::time::sleep(FIRST_PAUSE).await;
                 }
                 outcome => return outcome,
@@ -113,7 +113,7 @@ impl Containerd {
             std::fs::rename(&log, self.dir.join("containerd.log.1"))?;
         }
         let out = std::fs::File::create(&log)
-            .with_context(|| format!("creating containerd's log {}", log.display()))?;
+            .with_context(|| format!("failed to create containerd's log {}", log.display()))?;
         let mut child = Command::from(descriptors::command("containerd"))
             .arg("--config")
             .arg(self.config_file())
@@ -127,15 +127,21 @@ impl Containerd {
             .stderr(out)
             .process_group(0)
             .spawn()
-            .context("starting containerd (is the package containerd installed?)")?;
+            .context("failed to start containerd (is the package containerd installed?)")?;
         let deadline = Instant::now() + START_TIMEOUT;
         while !self.listens().await {
             if let Some(status) = child.try_wait()? {
-                bail!("containerd ended at its start ({status}); see {}", log.display());
+                bail!("containerd exited during startup ({status}); see {}", log.display());
             }
             if Instant::now() > deadline {
-                child.kill().await.context("ending a containerd that does not listen")?;
-                bail!("containerd does not listen; see {}", log.display());
+                child
+                    .kill()
+                    .await
+                    .context("failed to kill containerd, which is not listening on its socket")?;
+                bail!(
+                    "timed out waiting for containerd to listen on its socket; see {}",
+                    log.display()
+                );
             }
             tokio::time::sleep(POLL).await;
         }
@@ -145,16 +151,18 @@ impl Containerd {
     /// Ends the one that runs; containers go on without it.
     async fn end(&self) -> Result<()> {
         let present = self.present();
-        tracing::info!(?present, "containerd's configuration has changed, starting it anew");
+        tracing::info!(?present, "containerd's configuration has changed, restarting containerd");
         for pid in present {
-            kill(Pid::from_raw(pid), Signal::SIGTERM).context("ending containerd")?;
+            kill(Pid::from_raw(pid), Signal::SIGTERM).context("failed to stop containerd")?;
         }
         let gone = async {
             while !self.present().is_empty() {
                 tokio::time::sleep(POLL).await;
             }
         };
-        tokio::time::timeout(START_TIMEOUT, gone).await.context("containerd does not end")
+        tokio::time::timeout(START_TIMEOUT, gone)
+            .await
+            .context("timed out waiting for containerd to exit")
     }
 
     /// Whether one listens that somebody has started before. One that runs and does not listen is
@@ -170,7 +178,7 @@ impl Containerd {
                 return false;
             }
             if Instant::now() > deadline {
-                tracing::warn!(?present, "ending a containerd that does not listen");
+                tracing::warn!(?present, "containerd is not listening on its socket, killing it");
                 processes::end(&present);
             }
             tokio::time::sleep(POLL).await;
@@ -198,10 +206,10 @@ impl Containerd {
             let ran = self.ended().await;
             let pause = next_pause(last, ran);
             last = Some(pause);
-            tracing::warn!(?ran, ?pause, "containerd has ended, starting it again");
+            tracing::warn!(?ran, ?pause, "containerd exited, restarting it");
             tokio::time::sleep(pause).await;
             if let Err(error) = self.ready().await {
-                tracing::error!("starting containerd again: {error:#}");
+                tracing::error!("failed to restart containerd: {error:#}");
             }
         }
     }
@@ -211,7 +219,7 @@ impl Containerd {
     async fn while_it_lives<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         tokio::select! {
             done = work => done,
-            ran = self.ended() => bail!("containerd ended {ran:?} after it had been started"),
+            ran = self.ended() => bail!("containerd exited {ran:?} after it started"),
         }
     }
 
@@ -236,7 +244,7 @@ impl Containerd {
         }
         image_archives::import(&self.socket(), pause::oci_archive().as_slice())
             .await
-            .context("importing the pause image")?;
+            .context("failed to import the pause image")?;
         Ok(())
     }
 
@@ -245,9 +253,10 @@ impl Containerd {
         let write = |path: PathBuf, text: &str| -> Result<()> {
             if let Some(parent) = path.parent() {
                 std::fs::create_dir_all(parent)
-                    .with_context(|| format!("creating {}", parent.display()))?;
+                    .with_context(|| format!("failed to create {}", parent.display()))?;
             }
-            std::fs::write(&path, text).with_context(|| format!("writing {}", path.display()))
+            std::fs::write(&path, text)
+                .with_context(|| format!("failed to write {}", path.display()))
         };
         std::fs::create_dir_all(self.cni_conf_dir())?;
         std::fs::create_dir_all(self.dir.join("root"))?;
@@ -267,7 +276,7 @@ impl Containerd {
     /// Our own configuration, and after it the tables of the administrator's files by their names.
     fn config(&self) -> Result<String> {
         let dir = self.additions_dir();
-        let reading = || format!("reading {}", dir.display());
+        let reading = || format!("failed to read {}", dir.display());
         let entries: std::io::Result<Vec<_>> =
             std::fs::read_dir(&dir).with_context(reading)?.collect();
         let files = entries.with_context(reading)?.into_iter().map(|entry| entry.path());
@@ -277,7 +286,7 @@ impl Containerd {
         let mut added = String::new();
         for file in files {
             let text = std::fs::read_to_string(&file)
-                .with_context(|| format!("reading {}", file.display()))?;
+                .with_context(|| format!("failed to read {}", file.display()))?;
             added += tables(&text).with_context(|| format!("{}", file.display()))?;
         }
         // A table may stand only once.
@@ -297,7 +306,7 @@ fn tables(text: &str) -> Result<&str> {
         let key = plain.split('=').next().unwrap_or_default().trim();
         ensure!(
             plain.is_empty() || plain.starts_with('#') || key == "version",
-            "{plain:?} stands in no table; a runtime's is \
+            "{plain:?} is outside of any TOML table; the table for a runtime is \
              [plugins.\"io.containerd.grpc.v1.cri\".containerd.runtimes.NAME]"
         );
         at += line.len();
@@ -403,7 +412,7 @@ mod tests {
         assert_eq!(containerd.config().unwrap().matches(NRI).count(), 1, "it replaces ours");
         add("root = '/'\n[x]\n");
         let told = format!("{:#}", containerd.write_config().unwrap_err());
-        assert!(told.contains("vm.toml: \"root = '/'\" stands in no table"), "{told}");
+        assert!(told.contains("vm.toml: \"root = '/'\" is outside of any TOML table"), "{told}");
     }
 
     #[tokio::test]
@@ -439,6 +448,6 @@ mod tests {
         drop(listener);
         drop(connection);
         let told = working.await.unwrap().unwrap_err().to_string();
-        assert!(told.starts_with("containerd ended"), "{told}");
+        assert!(told.starts_with("containerd exited"), "{told}");
     }
 }

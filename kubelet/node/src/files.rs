@@ -71,7 +71,7 @@ impl NodeFiles {
     /// The node's private key, PEM.
     pub fn read_key(&self) -> Result<String> {
         std::fs::read_to_string(self.key())
-            .with_context(|| format!("reading {}", self.key().display()))
+            .with_context(|| format!("failed to read {}", self.key().display()))
     }
 
     /// What the cluster told this node when it joined; None if it never did.
@@ -117,12 +117,13 @@ fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
             text => Ok(Some(serde_json::from_slice(&text?)?)),
         }
     };
-    read().with_context(|| format!("reading {}", path.display()))
+    read().with_context(|| format!("failed to read {}", path.display()))
 }
 
 /// Writes a file that appears whole and that only its owner may read.
 fn write_private(path: &Path, content: &[u8]) -> Result<()> {
-    file::write(path, content, file::PRIVATE).with_context(|| format!("writing {}", path.display()))
+    file::write(path, content, file::PRIVATE)
+        .with_context(|| format!("failed to write {}", path.display()))
 }
 
 #[cfg(test)]

@@ -89,7 +89,7 @@ async fn listen(port: u16) -> TcpListener {
         match listener {
             Ok(listener) => return listener,
             Err(error) if !std::mem::replace(&mut told, true) => {
-                tracing::warn!(%error, port, "load balancers can't ask here for endpoints");
+                tracing::warn!(%error, port, "failed to listen on the health check node port, will retry");
             }
             Err(_) => {}
         }

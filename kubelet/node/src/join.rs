@@ -28,7 +28,7 @@ pub async fn ensure_member(
         let Some(token) = token.and_then(|token| token.parse::<Token>().ok()) else {
             ensure!(
                 certificate.node == node_name,
-                "this node has joined as {:?}: to join as {node_name:?} it needs --token",
+                "this node has joined as {:?}; pass --token to join as {node_name:?}",
                 certificate.node
             );
             return Ok(membership);
@@ -44,13 +44,16 @@ pub async fn ensure_member(
         if membership.is_of(&token.ca_hash) || !is_served(servers, &token).await {
             return Ok(membership);
         }
-        tracing::warn!("the token is of another cluster than this node joined: it joins that one");
+        tracing::warn!(
+            "the token belongs to a different cluster than the one this node joined; joining the \
+             token's cluster"
+        );
         return join(files, servers, &token, node_name, addresses).await;
     }
     let Some(token) = token else {
         bail!(
-            "this node has not joined a cluster yet: give --token (`rkube token create --role node` on a \
-             server makes one)"
+            "this node has not joined a cluster yet: pass --token (create one on a server with `rkube token \
+             create --role node`)"
         );
     };
     join(files, servers, &token.parse()?, node_name, addresses).await
@@ -84,7 +87,9 @@ async fn is_served(servers: &[String], token: &Token) -> bool {
     for server in servers {
         match fetch_ca(server, token).await {
             Ok(_) => return true,
-            Err(error) => tracing::info!("the token does not count: {error:#}"),
+            Err(error) => {
+                tracing::info!("cannot verify the token against the server's CA: {error:#}")
+            }
         }
     }
     false
@@ -100,7 +105,7 @@ pub async fn join(
 ) -> Result<Membership> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let csr = signing_request(&key)?;
-    let mut answer = Err(anyhow::anyhow!("no API server is named"));
+    let mut answer = Err(anyhow::anyhow!("no API server is configured"));
     for server in servers {
         let ask = async {
             let ca = fetch_ca(server, token).await?;
@@ -132,7 +137,7 @@ async fn request(
 ) -> Result<Membership> {
     let body = serde_json::json!({"nodeName": node_name, "addresses": addresses, "csr": csr});
     let answer = post(server, token, ca, "/rkube/v1/join", &body).await;
-    let doing = format!("joining the cluster of {server} as {node_name}");
+    let doing = format!("failed to join the cluster at {server} as {node_name}");
     answer.map_err(|error| refused(error, doing, "rkube token create --role node"))
 }
 
@@ -144,7 +149,7 @@ pub fn node_config(files: &NodeFiles, membership: &Membership) -> Result<Config>
     let cas = CertificateDer::pem_slice_iter(membership.ca.as_bytes())
         .map(|ca| ca.map(|der| der.to_vec()))
         .collect::<Result<_, _>>()
-        .map_err(|e| anyhow::anyhow!("the cluster's certificate authority: {e:?}"))?;
+        .map_err(|e| anyhow::anyhow!("failed to parse the cluster's CA certificate: {e:?}"))?;
     config.root_cert = Some(cas);
     config.auth_info = AuthInfo {
         client_certificate_data: Some(encode(&membership.certificate)),

@@ -20,7 +20,7 @@ const SETTINGS: (&str, &str) = ("kube-system", "kube-dns");
 pub async fn answer(address: IpAddr, resolver: &Arc<Resolver>) -> Infallible {
     loop {
         if let Err(error) = server::run(address, resolver.clone()).await {
-            tracing::error!(%error, "cluster DNS on this node");
+            tracing::error!(%error, "failed to serve cluster DNS on this node, will retry");
         }
         tokio::time::sleep(RETRY).await;
     }
@@ -30,7 +30,9 @@ pub async fn answer(address: IpAddr, resolver: &Arc<Resolver>) -> Infallible {
 pub async fn follow_settings(client: Client, resolver: &Resolver) -> Infallible {
     let forwarding = follow(client.clone(), SETTINGS, |data| match Forwarding::read(data) {
         Ok(forwarding) => resolver.forward(forwarding),
-        Err(error) => tracing::error!("ConfigMap {}/{}: {error}", SETTINGS.0, SETTINGS.1),
+        Err(error) => {
+            tracing::error!("failed to parse ConfigMap {}/{}: {error}", SETTINGS.0, SETTINGS.1)
+        }
     });
     let custom = follow(client, coredns::CONFIG_MAP, |data| {
         let custom = Custom::parse(data);

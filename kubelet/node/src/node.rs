@@ -79,7 +79,7 @@ impl Node {
     /// # Errors
     /// If it has no folder or no address of its own.
     pub fn new(args: &NodeArgs, data_dir: &Path, servers: Vec<String>) -> Result<Self> {
-        let first = servers.first().context("no API server is named")?;
+        let first = servers.first().context("no API server is configured")?;
         let dir = data_dir.join("agent");
         folder::make_private(&dir)?;
         let dir = dir.canonicalize()?;
@@ -120,7 +120,7 @@ impl Node {
         let run = async move {
             let token = match token {
                 Some(token) if join::is_outdated(&self.files, token)? => {
-                    tracing::info!("the token names a CA that was given up, and does not count");
+                    tracing::info!("ignoring the token because it pins a retired CA");
                     None
                 }
                 token => token,
@@ -156,11 +156,14 @@ impl Node {
             self.clear_earlier().await;
         }
         let ips = own.select(membership.cluster_cidr.families()).map_err(|family| {
-            anyhow!("the cluster has {family}, and the device of {own} no such address: name one with --node-ip")
+            anyhow!(
+                "the cluster uses {family}, but the interface with {own} has no {family} address; \
+                 specify one with --node-ip"
+            )
         })?;
         let is_too_small =
             ips.has(Family::V6) && self.args.pod_network.pod_mtu.is_some_and(|mtu| mtu < 1280);
-        ensure!(!is_too_small, "--pod-mtu: IPv6 needs 1280 bytes at least");
+        ensure!(!is_too_small, "--pod-mtu: IPv6 requires at least 1280 bytes");
         Ok(Joined { membership, ips })
     }
 
@@ -168,8 +171,10 @@ impl Node {
     /// containerd, its addresses and its bridge would be in the way.
     async fn clear_earlier(&self) {
         match clear_node(&self.dir, &self.args.kubelet.cgroup_root, false).await {
-            Ok(done) => done.iter().for_each(|what| tracing::info!("of an earlier node: {what}")),
-            Err(error) => tracing::warn!("clearing what an earlier node left: {error:#}"),
+            Ok(done) => done
+                .iter()
+                .for_each(|what| tracing::info!("cleaning up after a previous node: {what}")),
+            Err(error) => tracing::warn!("failed to clean up after a previous node: {error:#}"),
         }
     }
 
@@ -189,7 +194,7 @@ impl Node {
         let mut mirrors = Vec::new();
         for mirror in &self.args.registry_mirrors {
             let Some((host, url)) = mirror.split_once('=') else {
-                bail!("--registry-mirror {mirror:?}: the form is HOST=URL");
+                bail!("--registry-mirror {mirror:?}: expected HOST=URL");
             };
             mirrors.push((host.into(), url.into()));
         }
@@ -204,7 +209,7 @@ impl Node {
     async fn start_containerd(&self, joined: &Joined) -> Result<PathBuf> {
         let named = self.args.container_runtime_endpoint.as_deref();
         let named = named.map(|named| Path::new(named.strip_prefix("unix://").unwrap_or(named)));
-        stock::note(&self.dir, named).context("noting the container runtime")?;
+        stock::note(&self.dir, named).context("failed to record the container runtime endpoint")?;
         if let Some(socket) = named {
             return Ok(socket.to_owned());
         }
@@ -285,7 +290,7 @@ impl Node {
             let addresses = joined.ips.iter().collect();
             let Err(error) =
                 Renewal { servers: &servers, files: &self.files, addresses }.keep().await;
-            tracing::error!("{error:#}");
+            tracing::error!("failed to keep this node's certificate renewed: {error:#}");
         };
         let others = async {
             tokio::join!(
@@ -303,8 +308,8 @@ impl Node {
             )
         };
         tokio::select! {
-            outcome = tasks.finish("kubelet", kubelet) => outcome.context("running the kubelet"),
-            _ = others => bail!("what a node does beside its pods ended"),
+            outcome = tasks.finish("kubelet", kubelet) => outcome.context("the kubelet failed"),
+            _ = others => bail!("the node's background tasks exited unexpectedly"),
         }
     }
 
@@ -336,12 +341,13 @@ impl Node {
 
 /// This machine's address on the way to a server.
 fn address_towards(server: &str) -> Result<IpAddr> {
-    let uri: http::Uri = server.parse().with_context(|| format!("{server:?} is no URL"))?;
-    let host = uri.host().with_context(|| format!("{server:?} names no host"))?;
+    let uri: http::Uri =
+        server.parse().with_context(|| format!("{server:?} is not a valid URL"))?;
+    let host = uri.host().with_context(|| format!("{server:?} has no host"))?;
     let port = uri.port_u16().unwrap_or(443);
     let addresses = (host.trim_matches(['[', ']']), port)
         .to_socket_addrs()
-        .with_context(|| format!("looking up {host}"))?;
+        .with_context(|| format!("failed to resolve {host}"))?;
     let mut targets: Vec<SocketAddr> = addresses.collect();
     targets.sort_by_key(SocketAddr::is_ipv6);
     let own = targets.into_iter().find_map(|target| host::address_towards(target).ok());

@@ -56,10 +56,10 @@ impl<'a> OtherCluster<'a> {
 
     fn tell(&mut self, server: &str, claimed: String) {
         tracing::error!(
-            "{server} is of another cluster than this node joined (its certificate authority is \
-             {claimed}): it was made anew, or restored from a snapshot. To join it run \
-             `rkube token create --role node` there, and start this agent with --token TOKEN. Until \
-             then its pods run on as they are"
+            "{server} belongs to a different cluster than the one this node joined (its certificate \
+             authority is {claimed}): the cluster was recreated or restored from a snapshot. To join it, \
+             run `rkube token create --role node` there, and restart this agent with --token TOKEN. \
+             Until then this node's pods keep running unchanged"
         );
         self.told = claimed;
     }
@@ -67,11 +67,11 @@ impl<'a> OtherCluster<'a> {
 
 /// Replaces this process by one that joins at its start. Containers notice nothing.
 fn start_again() {
-    tracing::warn!("the cluster of this node's token is there: starting again to join it");
+    tracing::warn!("the server's CA matches this node's token; restarting to join that cluster");
     let program = std::env::current_exe();
     let error =
         program.map(|program| Command::new(program).args(std::env::args_os().skip(1)).exec());
-    tracing::error!("starting again: {error:?}");
+    tracing::error!("failed to restart the agent: {error:?}");
 }
 
 #[cfg(test)]

@@ -157,7 +157,7 @@ mod tests {
             stat.contains(") S ") && caught.contains("SigCgt:\t0000000000004002")
         };
         while !waiting() {
-            assert!(child.try_wait().unwrap().is_none(), "ended by itself");
+            assert!(child.try_wait().unwrap().is_none(), "exited before the signal");
             std::thread::yield_now();
         }
         nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM).unwrap();

@@ -104,10 +104,10 @@ impl PodNetwork for Pods {
             return Ok(());
         }
         let why = match self.in_force.borrow().fault.as_str() {
-            "" => "the API server has not told them".to_owned(),
+            "" => "they have not been received from the API server yet".to_owned(),
             fault => fault.to_owned(),
         };
-        Err(format!("the NetworkPolicies of this node are not in force: {why}"))
+        Err(format!("the NetworkPolicies of this node are not enforced: {why}"))
     }
 
     async fn clear(&self, pod_uid: &str) -> Result<(), String> {

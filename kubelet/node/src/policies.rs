@@ -116,7 +116,7 @@ impl<'a> Node<'a> {
             patience = match self.apply().await {
                 Ok(()) => Duration::MAX,
                 Err(error) => {
-                    tracing::error!(%error, "the rules for NetworkPolicies on this node");
+                    tracing::error!(%error, "failed to apply nftables rules for NetworkPolicies, will retry");
                     self.started.fail(error.to_string());
                     RETRY
                 }
@@ -225,8 +225,8 @@ impl<'a> Node<'a> {
     }
 
     fn failed(&self, what: &'static str, error: &kube::Error) {
-        tracing::warn!(%error, "watching {what}");
-        self.started.fail(format!("watching {what}: {error}"));
+        tracing::warn!(%error, "failed to watch {what}");
+        self.started.fail(format!("failed to watch {what}: {error}"));
     }
 
     /// Makes the kernel's rules follow, and says for which pods they do.

@@ -62,7 +62,8 @@ impl Renewal<'_> {
     }
 
     async fn renew_when_due(&self, mut cas: watch::Receiver<Option<String>>) -> Result<Infallible> {
-        let mut membership = self.files.membership()?.context("this node has not joined")?;
+        let mut membership =
+            self.files.membership()?.context("this node has not joined a cluster")?;
         let mut certificate = Certificate::parse(&membership.certificate)?;
         let mut is_named = false;
         loop {
@@ -79,7 +80,7 @@ impl Renewal<'_> {
             if is_due {
                 match self.renew(&membership).await {
                     Ok(renewed) => {
-                        tracing::info!("this node's certificate is renewed");
+                        tracing::info!("renewed this node's certificate");
                         certificate = Certificate::parse(&renewed.certificate)?;
                         membership = renewed;
                         is_named = self.annotate(&certificate, &membership).await;
@@ -89,7 +90,7 @@ impl Renewal<'_> {
                         }
                     }
                     Err(error) => tracing::warn!(
-                        "renewing this node's certificate: {}",
+                        "failed to renew this node's certificate, will retry: {}",
                         rkube_client::chain(&*error)
                     ),
                 }
@@ -121,7 +122,7 @@ impl Renewal<'_> {
         urls.shuffle(&mut rand::rng());
         let answer: Value = Endpoints::new(stranger, &urls)?.client().request(request).await?;
         let certificate =
-            answer["certificate"].as_str().context("the answer has no certificate")?;
+            answer["certificate"].as_str().context("the response contains no certificate")?;
         let ca = answer["ca"].as_str().unwrap_or(&last.ca).into();
         let renewed = Membership { certificate: certificate.into(), ca, ..last.clone() };
         self.files.save(&key, &renewed)?;

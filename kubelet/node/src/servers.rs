@@ -23,10 +23,10 @@ pub fn connect(given: &[String], files: &NodeFiles, member: &Membership) -> Resu
         token::https_url(server)?;
     }
     let config = join::node_config(files, member)?;
-    let endpoints = Endpoints::new(config, given).context("making a client")?;
+    let endpoints = Endpoints::new(config, given).context("failed to create the API client")?;
     match files.servers() {
         Ok(learned) => endpoints.learn(&learned),
-        Err(error) => tracing::warn!("{error:#}"),
+        Err(error) => tracing::warn!("failed to load the saved list of API servers: {error:#}"),
     }
     Ok(endpoints)
 }
@@ -45,15 +45,15 @@ pub async fn follow(
         let event = slices.next().await;
         if let Event::Failed(error) = &event {
             let error = rkube_client::chain(error);
-            tracing::warn!(error, "watching for API servers");
+            tracing::warn!(error, "failed to watch the API server endpoints");
             other.look(&error, &endpoints.urls()).await;
         }
         let Some(urls) = known.take(event) else { continue };
-        tracing::info!(?urls, "the API servers of the cluster");
+        tracing::info!(?urls, "updated the list of API servers");
         endpoints.learn(&urls);
         // It only helps the next start; the node must go on.
         if let Err(error) = files.save_servers(&urls) {
-            tracing::warn!("keeping the API servers: {error:#}");
+            tracing::warn!("failed to save the list of API servers: {error:#}");
         }
     }
 }
@@ -133,13 +133,13 @@ mod tests {
         };
         let both = ["https://192.0.2.1:6443", "https://192.0.2.2:6443"].map(String::from).to_vec();
         assert_eq!(known.take(listed), Some(both.clone()));
-        assert_eq!(known.take(Event::Applied(first.clone())), None, "no news");
+        assert_eq!(known.take(Event::Applied(first.clone())), None, "unchanged");
         let other = slice("kubernetes-ipv6-1", "IPv6", 1, &["2001:db8::1"]);
         let mut all = both.clone();
         all.push("https://[2001:db8::1]:1".into());
         assert_eq!(known.take(Event::Applied(other.clone())), Some(all));
         assert_eq!(known.take(Event::Deleted(other)), Some(both));
-        assert_eq!(known.take(Event::Deleted(first)), None, "nobody left to ask is no news");
+        assert_eq!(known.take(Event::Deleted(first)), None, "an empty list is ignored");
     }
 
     /// An API server with one member, and its URL.
@@ -212,7 +212,7 @@ mod tests {
         let error = rkube_client::chain(&refused.unwrap_err());
         assert!(error.contains("invalid peer certificate"), "{error}");
 
-        assert_eq!(joins(&new_url, None).await, old.ca_pem(), "nobody said that it is to join");
+        assert_eq!(joins(&new_url, None).await, old.ca_pem(), "no token was given");
         assert_eq!(
             joins(&old_url, Some(&tokens[1])).await,
             old.ca_pem(),

@@ -185,7 +185,7 @@ async fn keep_rules(
         patience = match serving.apply(services, &here, &host_ports).await {
             Ok(later) => later,
             Err(error) => {
-                tracing::error!(%error, "the rules for Services on this node");
+                tracing::error!(%error, "failed to apply nftables rules for Services, will retry");
                 RETRY
             }
         };
@@ -201,7 +201,7 @@ fn take(news: News, node: &str, known: &mut Services) {
             Event::Undecodable(_) => {}
             Event::Applied(service) => known.apply_service(&service),
             Event::Deleted(service) => known.delete_service(&service),
-            Event::Failed(error) => tracing::warn!(%error, "watching services"),
+            Event::Failed(error) => tracing::warn!(%error, "failed to watch Services"),
         },
         News::Slice(event) => match *event {
             Event::Listed { items, skipped, .. } => {
@@ -210,7 +210,7 @@ fn take(news: News, node: &str, known: &mut Services) {
             Event::Undecodable(_) => {}
             Event::Applied(slice) => known.apply_slice(&slice, node),
             Event::Deleted(slice) => known.delete_slice(&slice),
-            Event::Failed(error) => tracing::warn!(%error, "watching endpointslices"),
+            Event::Failed(error) => tracing::warn!(%error, "failed to watch EndpointSlices"),
         },
     }
 }

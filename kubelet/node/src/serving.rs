@@ -95,7 +95,7 @@ impl Serving {
         self.forget_clients(fronts, here).await;
         self.health.set(health);
         if let Err(error) = self.loopback.set(ways).await {
-            tracing::warn!(%error, "ports of pods and Services don't answer on this node's 127.0.0.1");
+            tracing::warn!(%error, "failed to serve host ports and Service ports on this node's 127.0.0.1");
         }
         Ok(self.conflicts.check(&ports, &here.addresses).await)
     }
@@ -125,9 +125,10 @@ impl Serving {
         };
         match tokio::task::spawn_blocking(forget).await {
             Ok(Ok(0)) | Err(_) => {}
-            Ok(Ok(count)) => tracing::debug!(count, "clients of UDP are led anew"),
+            Ok(Ok(count)) => tracing::debug!(count, "deleted stale UDP conntrack entries"),
             Ok(Err(error)) => {
-                tracing::warn!(%error, "clients of UDP may go on asking endpoints that are gone");
+                tracing::warn!(%error, "failed to delete stale UDP conntrack entries; clients may keep sending to removed \
+                     endpoints");
             }
         }
     }

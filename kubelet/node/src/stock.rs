@@ -36,7 +36,9 @@ pub async fn cgroup_root(socket: &Path, root: &str) -> Result<String> {
                 return as_slice(root)
                     .context("--cgroup-root: a runtime with SystemdCgroup needs a name");
             }
-            Err(error) => tracing::warn!(%error, "waiting for the runtime at {}", socket.display()),
+            Err(error) => {
+                tracing::warn!(%error, "cannot query the container runtime at {}, will retry", socket.display())
+            }
         }
         tokio::time::sleep(PAUSE).await;
     }

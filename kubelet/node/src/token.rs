@@ -55,7 +55,7 @@ impl Authority {
     /// Reads it from PEM.
     pub fn parse(pem: &str) -> Result<Self> {
         let der = CertificateDer::from_pem_slice(pem.as_bytes())
-            .map_err(|e| anyhow::anyhow!("the certificate authority: {e:?}"))?;
+            .map_err(|e| anyhow::anyhow!("failed to parse the CA certificate: {e:?}"))?;
         let hash = ca_hash(&der);
         Ok(Authority { der: der.to_vec(), hash })
     }
@@ -68,8 +68,8 @@ impl Authority {
         let pem = rkube_client::connect(config, Route::Internal, Protocol::Http1)?
             .request_text(request)
             .await
-            .with_context(|| format!("asking {server} for its certificate authority"))?;
-        Self::parse(&pem).with_context(|| format!("asking {server}"))
+            .with_context(|| format!("failed to fetch the certificate authority from {server}"))?;
+        Self::parse(&pem).with_context(|| format!("invalid response from {server}"))
     }
 }
 
@@ -84,7 +84,7 @@ fn config(server: &str) -> Result<Config> {
 pub fn https_url(server: &str) -> Result<http::Uri> {
     let url: http::Uri = server
         .parse()
-        .with_context(|| format!("{server:?} is no URL such as https://HOST:6443"))?;
+        .with_context(|| format!("{server:?} is not a valid URL; expected https://HOST:6443"))?;
     ensure!(
         url.scheme_str() == Some("https") && url.host().is_some_and(|host| !host.is_empty()),
         "{server:?}: the URL of an API server has the form https://HOST:6443"
@@ -97,8 +97,8 @@ pub async fn fetch_ca(server: &str, token: &Token) -> Result<Vec<u8>> {
     let Authority { der, hash } = Authority::claimed_by(server).await?;
     ensure!(
         hash == token.ca_hash,
-        "{server} has another certificate authority ({hash}) than the token names ({}): \
-         is it the right server?",
+        "{server} has a different certificate authority ({hash}) than the token pins ({}); check the \
+         server's address",
         token.ca_hash
     );
     Ok(der)
@@ -108,7 +108,9 @@ pub async fn fetch_ca(server: &str, token: &Token) -> Result<Vec<u8>> {
 pub fn refused(error: anyhow::Error, doing: String, makes_one: &str) -> anyhow::Error {
     match error.downcast_ref::<kube::Error>() {
         Some(kube::Error::Api(status)) if status.code == 401 => {
-            anyhow::anyhow!("{doing}: the token is unknown or at its end: `{makes_one}` makes one")
+            anyhow::anyhow!(
+                "{doing}: the join token is invalid or has expired; create a new one with `{makes_one}`"
+            )
         }
         Some(kube::Error::Api(status)) => anyhow::anyhow!("{doing}: {}", status.message),
         _ => error.context(doing),

@@ -60,7 +60,9 @@ impl Csi {
         let is_told =
             timeout_at(deadline, told.wait_for(|names| names.contains(&unique))).await.is_ok();
         if !is_told {
-            return Err(format!("the cluster has not heard yet that {unique} is used here"));
+            return Err(format!(
+                "volume {unique} has not yet been added to the node's status.volumesInUse"
+            ));
         }
         let api: Api<VolumeAttachment> = Api::all(self.client.clone());
         let mut attached = self.attached.subscribe();

@@ -19,7 +19,8 @@ impl Csi {
     /// What the cluster says of a driver; one that it says nothing of is an ordinary one.
     pub(super) async fn rules(&self, driver: &str) -> Result<CSIDriverSpec, String> {
         let found = Api::<CSIDriver>::all(self.client.clone()).get_opt(driver).await;
-        let found = found.map_err(|error| format!("csidriver {driver:?}: {error}"))?;
+        let found =
+            found.map_err(|error| format!("failed to get CSIDriver {driver:?}: {error}"))?;
         Ok(found.map(|driver| driver.spec).unwrap_or_default())
     }
 

@@ -185,7 +185,7 @@ mod tests {
             }
             let other = root.join("plugins_registry");
             mount(Some("tmpfs"), &other, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
-            assert_eq!(unshare(&notes).unwrap(), 0, "somebody has something mounted in it");
+            assert_eq!(unshare(&notes).unwrap(), 0, "another mount is below the root");
             umount2(&other, MntFlags::empty()).unwrap();
             assert_eq!((unshare(&notes).unwrap(), unshare(&notes).unwrap()), (1, 0));
             assert!(mounts_below(&root).unwrap().is_empty());

@@ -121,7 +121,7 @@ impl Csi {
         let noted = grown
             .and_then(|()| self.note(&wanted.volume, |record| record.bytes = wanted.volume.bytes));
         if let Err(error) = noted {
-            tracing::warn!(error, volume = wanted.volume.name, "let a volume grow");
+            tracing::warn!(error, volume = wanted.volume.name, "failed to expand volume");
         }
     }
 
@@ -158,7 +158,12 @@ impl Csi {
             }
             let patch = Patch::Merge(status(claim, volume.bytes, step, Timestamp::now()));
             let said = api.patch_status(&claim.name_any(), &PatchParams::default(), &patch).await;
-            let failed = |error| format!("persistentvolumeclaim {:?}: {error}", claim.name_any());
+            let failed = |error| {
+                format!(
+                    "failed to patch the status of PersistentVolumeClaim {:?}: {error}",
+                    claim.name_any()
+                )
+            };
             said.map(drop).map_err(failed)
         };
         say(Step::Begun).await?;
@@ -251,7 +256,11 @@ mod tests {
         };
         assert_eq!(need(&claim, &volume("ReadWriteMany"), 1), Some(Need::Node));
         assert_eq!(need(&claim, &volume("ReadWriteMany"), 2), None);
-        assert_eq!(need(&claim, &volume("ReadWriteMany"), 0), None, "it is made of that size");
+        assert_eq!(
+            need(&claim, &volume("ReadWriteMany"), 0),
+            None,
+            "a new volume already has its full size"
+        );
         assert_eq!(need(&claim, &volume("ReadWriteOnce"), 1), None);
     }
 }

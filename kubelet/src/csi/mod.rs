@@ -115,7 +115,7 @@ impl Csi {
     pub fn start(self: &Arc<Self>, tasks: &Tasks) -> [AbortOnDropHandle<()>; 2] {
         if let Err(error) = self.folders.prepare(&self.notes) {
             let root = self.folders.registry();
-            tracing::warn!(%error, folder = %root.display(), "storage drivers can't run here");
+            tracing::warn!(%error, folder = %root.display(), "failed to prepare the CSI directories; CSI drivers cannot run on this node");
         }
         let (node, unused) = (self.clone(), self.clone());
         [

@@ -54,7 +54,7 @@ impl Info {
     /// The driver does not know the node.
     pub fn of(driver: &str, info: &NodeGetInfoResponse) -> Result<Self, String> {
         if info.node_id.is_empty() {
-            return Err("NodeGetInfo: the answer has no node_id".to_owned());
+            return Err("NodeGetInfo: the response has no node_id".to_owned());
         }
         let topology = info.accessible_topology.clone().unwrap_or_default().segments;
         let keys: Vec<String> = topology.keys().cloned().collect();
@@ -141,7 +141,9 @@ impl Csi {
         while !self.infos.lock().contains_key(&driver) {
             match self.tell(&driver, None).await {
                 Ok(()) => return,
-                Err(error) => tracing::warn!(%error, driver, "say that a storage driver is gone"),
+                Err(error) => {
+                    tracing::warn!(%error, driver, "failed to remove an unregistered CSI driver from the Node and CSINode")
+                }
             }
             tokio::time::sleep(RETRY).await;
         }
@@ -158,7 +160,7 @@ impl Csi {
                     told = told.and(self.tell(name, Some(info)).await);
                 }
                 let Err(error) = told else { break };
-                tracing::warn!(%error, "write the node's CSINode");
+                tracing::warn!(%error, "failed to write CSINode, will retry");
                 tokio::time::sleep(RETRY).await;
             }
             if uids.changed().await.is_err() {

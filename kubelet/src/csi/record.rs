@@ -58,7 +58,9 @@ impl Record {
         let record: Self = serde_json::from_slice(&text).map_err(|error| error.to_string())?;
         match record.version {
             VERSION => Ok(record),
-            other => Err(format!("it is of version {other}, and this agent knows {VERSION}")),
+            other => Err(format!(
+                "unsupported format version {other}; this agent supports version {VERSION}"
+            )),
         }
     }
 
@@ -86,7 +88,7 @@ impl Records {
             let record = Record::read(&file);
             let record = record.inspect_err(|error| {
                 let file = file.display();
-                tracing::error!(%file, error, "what this says of a volume can't be used: unmount it by hand");
+                tracing::error!(%file, error, "failed to read CSI volume record; unmount the volume manually");
             });
             Some((id, record.ok()?))
         };

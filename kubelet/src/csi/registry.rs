@@ -46,7 +46,7 @@ fn check(info: &PluginInfo) -> Result<(), String> {
     match info.supported_versions.iter().any(is_first) {
         true => Ok(()),
         false => Err(format!(
-            "versions {:?} of the interface are not supported: 1.x is",
+            "unsupported CSI versions {:?}; only 1.x is supported",
             info.supported_versions
         )),
     }
@@ -70,7 +70,7 @@ mod tests {
             (plugin("", "1.0.0"), "the plugin has no name"),
             (
                 plugin("d", "10.0.0"),
-                "versions [\"0.3.0\", \"10.0.0\"] of the interface are not supported: 1.x is",
+                "unsupported CSI versions [\"0.3.0\", \"10.0.0\"]; only 1.x is supported",
             ),
         ];
         for (plugin, why) in refused {

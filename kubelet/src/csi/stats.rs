@@ -51,7 +51,7 @@ impl Csi {
         };
         let told = tokio::time::timeout(LIMIT, driver.stats(request)).await.ok()?;
         let told = told.inspect_err(|error| {
-            tracing::debug!(%error, volume = record.handle, "ask what is in use");
+            tracing::debug!(%error, volume = record.handle, "failed to get volume stats");
         });
         Some((place.volume, usage(&told.ok()?)))
     }

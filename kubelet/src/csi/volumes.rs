@@ -223,7 +223,7 @@ impl Csi {
         let mut is_done = true;
         for id in unused {
             if let Err(error) = self.unstage(&id).await {
-                tracing::warn!(error, "let go of a volume; it is tried again");
+                tracing::warn!(error, "failed to unstage volume, will retry");
                 is_done = false;
             }
         }
@@ -268,7 +268,7 @@ impl Csi {
         let mut records = self.records.lock();
         let put = records.put(id, record);
         put.map_err(|error| {
-            format!("write down what drivers do in {}: {error}", self.notes.display())
+            format!("failed to write CSI volume record in {}: {error}", self.notes.display())
         })?;
         tell(&self.in_use, records.in_use());
         Ok(())
@@ -280,13 +280,14 @@ fn check_mounted(target: &Path) -> Result<(), String> {
     match kind_of(target).map_err(|error| error.to_string())? {
         Some(_) => Ok(()),
         None => Err(format!(
-            "the driver has published the volume, and yet nothing is mounted at {} on the node: its pod has to \
-             mount the kubelet's folder with mountPropagation Bidirectional",
+            "the CSI driver published the volume, but nothing is mounted at {} on the node; the driver's \
+             pod must mount the kubelet directory with mountPropagation Bidirectional",
             target.display()
         )),
     }
 }
 
 fn make(folder: &Path) -> Result<(), String> {
-    fs::create_dir_all(folder).map_err(|error| format!("make {}: {error}", folder.display()))
+    fs::create_dir_all(folder)
+        .map_err(|error| format!("failed to create {}: {error}", folder.display()))
 }

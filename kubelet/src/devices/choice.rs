@@ -68,7 +68,10 @@ impl Pool {
         }
         match most <= free.len() {
             true => Ok(Self { free, reusable: BTreeSet::new() }),
-            false => Err(format!("requested: {most}, healthy and free: {}", free.len())),
+            false => Err(format!(
+                "not enough devices, requested: {most}, healthy and free: {}",
+                free.len()
+            )),
         }
     }
 
@@ -121,7 +124,10 @@ mod tests {
         assert_eq!(given("abcd", "", &[(Init, 2), (Main, 1), (Main, 2)]), "ab a bc");
         let wants = [(Init, 1), (Sidecar, 1), (Init, 2), (Main, 1)];
         assert_eq!(given("abc", "", &wants), "a a bc b");
-        assert_eq!(given("ab", "", &wants), "requested: 3, healthy and free: 2");
+        assert_eq!(
+            given("ab", "", &wants),
+            "not enough devices, requested: 3, healthy and free: 2"
+        );
     }
 
     #[test]

@@ -42,7 +42,8 @@ impl Ledger {
     pub fn open(data_dir: &Path, pods_dir: &Path, boot: &str) -> Self {
         let file = data_dir.join(FILE);
         let node = read_versioned::<OfNode>(&file, VERSION).unwrap_or_else(|error| {
-            tracing::error!(error, "resources are not known until their device plugins register");
+            tracing::error!(error, "failed to read the device checkpoint; resources are unknown until their device plugins \
+                 register");
             None
         });
         let of_pod = |folder: fs::DirEntry| {
@@ -85,7 +86,11 @@ impl Ledger {
     pub fn taken(&self, resource: &str) -> Result<BTreeSet<String>, String> {
         let mut taken = BTreeSet::new();
         for (uid, grants) in &self.pods {
-            let unknown = |why| format!("no device is free while pod {uid} may have it: {why}");
+            let unknown = |why| {
+                format!(
+                    "cannot allocate devices while the device checkpoint of pod {uid} is unreadable: {why}"
+                )
+            };
             let grants = grants.as_ref().map_err(unknown)?.iter();
             taken.extend(grants.filter(|g| g.resource == resource).flat_map(|g| g.ids.clone()));
         }
@@ -145,7 +150,7 @@ mod tests {
         assert_eq!(same.taken("a.b/gpu"), Ok(["x".to_owned()].into()));
         assert_eq!(next.taken("a.b/gpu"), Ok([].into()));
         assert_eq!([same.lacks("u1", "a.b/gpu"), next.lacks("u1", "a.b/gpu")], [false, true]);
-        assert!(!same.lacks("u1", "a.b/licence"), "no plugin stands behind it");
+        assert!(!same.lacks("u1", "a.b/licence"), "no plugin provides it");
     }
 
     #[test]
@@ -153,7 +158,10 @@ mod tests {
         let dir = with_pod(r#"{"version": 2}"#);
         let mut ledger = Ledger::open(dir.path(), dir.path(), "b1");
         let why = ledger.taken("a.b/gpu").unwrap_err();
-        assert!(why.ends_with("it is of version 2, and this agent knows 1"), "{why}");
+        assert!(
+            why.ends_with("unsupported format version 2; this agent supports version 1"),
+            "{why}"
+        );
         ledger.remove("u1").unwrap();
         assert_eq!(ledger.taken("a.b/gpu"), Ok([].into()));
     }

@@ -64,20 +64,22 @@ impl Devices {
         socket: &Path,
     ) -> Result<(), String> {
         if !versions.iter().any(|version| version == VERSION) {
-            return Err(format!("versions {versions:?} are not supported: {VERSION} is"));
+            return Err(format!(
+                "unsupported device plugin API versions {versions:?}; only {VERSION} is supported"
+            ));
         }
         if !choice::is_extended(resource) {
             return Err(format!(
-                "{resource:?} is no name of an extended resource, such as example.com/gpu"
+                "{resource:?} is not a valid extended resource name, such as example.com/gpu"
             ));
         }
         let noted = self.ledger.lock().add_resource(resource);
-        noted.map_err(|error| format!("write down {resource}: {error}"))?;
+        noted.map_err(|error| format!("failed to checkpoint resource {resource}: {error}"))?;
         let mut plugins = self.plugins.lock();
         plugins.retain(|_, plugin| plugin.socket != socket);
         plugins.insert(resource.to_owned(), Plugin::follow(socket, self.changed.clone()));
         self.changed.send_replace(());
-        tracing::info!(resource, "a device plugin has registered");
+        tracing::info!(resource, "device plugin registered");
         Ok(())
     }
 
@@ -119,7 +121,10 @@ impl Devices {
                 grants.push(grant.map_err(|why| format!("{resource}: {why}"))?);
             }
         }
-        self.ledger.lock().add(&uid, grants).map_err(|error| format!("write down devices: {error}"))
+        self.ledger
+            .lock()
+            .add(&uid, grants)
+            .map_err(|error| format!("failed to checkpoint allocated devices: {error}"))
     }
 
     /// Puts its devices into a container that is about to be made, and has them made ready.
@@ -138,7 +143,7 @@ impl Devices {
             let resource = &grant.resource;
             if grant.edits.needs_cdi() && !runtime.features("").await.map_err(|e| e.message)?.cdi {
                 return Err(format!(
-                    "{resource} is given by CDI, which this node's container runtime does not use"
+                    "{resource} requires CDI, which is not enabled in this node's container runtime"
                 ));
             }
             if grant.pre_start {
@@ -155,7 +160,10 @@ impl Devices {
     /// # Errors
     /// The disk's: they stay taken.
     pub fn release(&self, uid: &str) -> Result<(), String> {
-        self.ledger.lock().remove(uid).map_err(|error| format!("free devices: {error}"))
+        self.ledger
+            .lock()
+            .remove(uid)
+            .map_err(|error| format!("failed to release devices: {error}"))
     }
 
     fn offer(&self, resource: &str) -> Result<Offer, String> {

@@ -59,7 +59,7 @@ impl Plugin {
                     failures = 0;
                 }
                 if failures == 0 {
-                    tracing::warn!(error, socket = %path.display(), "a device plugin is away");
+                    tracing::warn!(error, socket = %path.display(), "cannot reach device plugin, will retry");
                 }
                 failures = failures.saturating_add(1);
                 tokio::time::sleep(RECONNECT.delay(failures)).await;
@@ -101,7 +101,7 @@ impl Offer {
         let request = AllocateRequest { container_requests: vec![container] };
         let said = answer("Allocate", self.client.clone().allocate(request)).await?;
         let first = said.container_responses.into_iter().next();
-        first.ok_or_else(|| "Allocate: the answer names no container".to_owned())
+        first.ok_or_else(|| "Allocate: the response has no container_responses".to_owned())
     }
 
     /// Has devices made ready for a container's start.
@@ -131,7 +131,7 @@ async fn listen(
         *last.lock() = Some(Offer { client: client.clone(), all, healthy, options });
         changed.send_replace(());
     }
-    Err("ListAndWatch has ended".to_owned())
+    Err("the ListAndWatch stream ended".to_owned())
 }
 
 async fn answer<T>(

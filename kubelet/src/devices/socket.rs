@@ -26,7 +26,7 @@ pub async fn serve(devices: Arc<Devices>, kubelet_root: PathBuf) {
     for failures in 1..=u32::MAX {
         let Err(error) = registrar.listen().await;
         if failures == 1 {
-            tracing::warn!(%error, folder = %registrar.dir.display(), "device plugins can't register");
+            tracing::warn!(%error, folder = %registrar.dir.display(), "failed to serve the device plugin registration socket, will retry");
         }
         tokio::time::sleep(RECONNECT.delay(failures)).await;
     }
@@ -50,7 +50,7 @@ impl Registrar {
     async fn bind(&self) -> io::Result<UnixListener> {
         let path = self.dir.join("kubelet.sock");
         if UnixStream::connect(&path).await.is_ok() {
-            return Err(io::Error::other("another kubelet listens there"));
+            return Err(io::Error::other("another kubelet is listening on kubelet.sock"));
         }
         fs::create_dir_all(&self.dir)?;
         // Who registers can have any file of the node mounted in pods.
@@ -84,11 +84,14 @@ impl Registration for Registrar {
         let name = Path::new(endpoint.trim_start_matches('/'));
         let leads_out = name.components().any(|part| part == Component::ParentDir);
         let outcome = match leads_out || name.file_name().is_none() {
-            true => Err(format!("{endpoint:?} names no socket in {}", self.dir.display())),
+            true => Err(format!(
+                "endpoint {endpoint:?} is not a socket path inside {}",
+                self.dir.display()
+            )),
             false => self.devices.register(&resource_name, &[version], &self.dir.join(name)),
         };
         outcome.map(|()| Response::new(Empty {})).map_err(|error| {
-            tracing::warn!(error, "a device plugin can't be used");
+            tracing::warn!(error, "failed to register device plugin");
             Status::invalid_argument(error)
         })
     }

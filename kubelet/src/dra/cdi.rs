@@ -73,7 +73,9 @@ pub fn read_specs() -> Vec<Spec> {
         for file in files.filter(|f| f.extension().is_some_and(|e| e == "json" || e == "yaml")) {
             match read_spec(&file) {
                 Ok(spec) => specs.push(Spec { dir, ..spec }),
-                Err(error) => tracing::warn!(%error, file = %file.display(), "read a CDI spec"),
+                Err(error) => {
+                    tracing::warn!(%error, file = %file.display(), "failed to read CDI spec")
+                }
             }
         }
     }
@@ -98,7 +100,8 @@ pub fn inject(
         let (spec, device) = find(specs, name)?;
         let common = used.insert(spec).then_some(&specs[spec].container_edits);
         for edits in common.into_iter().chain([&device.container_edits]) {
-            apply(edits, config).map_err(|why| format!("the agent can't give {name}: {why}"))?;
+            apply(edits, config)
+                .map_err(|why| format!("the agent cannot inject device {name}: {why}"))?;
         }
     }
     Ok(())
@@ -108,10 +111,10 @@ pub fn inject(
 fn find<'a>(specs: &'a [Spec], name: &str) -> Result<(usize, &'a Device), String> {
     let all = specs.iter().enumerate().flat_map(|(at, s)| s.devices.iter().map(move |d| (at, d)));
     let mut found = all.filter(|(at, d)| name.split_once('=') == Some((&specs[*at].kind, &d.name)));
-    let none = || format!("no spec in {} describes {name}", SPEC_DIRS.join(" or "));
+    let none = || format!("no CDI spec in {} defines {name}", SPEC_DIRS.join(" or "));
     let (at, device) = found.next().ok_or_else(none)?;
     if found.any(|(other, _)| specs[other].dir == specs[at].dir) {
-        return Err(format!("{name} is described twice in {}", specs[at].dir));
+        return Err(format!("{name} is defined twice in {}", specs[at].dir));
     }
     Ok((at, device))
 }
@@ -120,7 +123,8 @@ fn find<'a>(specs: &'a [Spec], name: &str) -> Result<(usize, &'a Device), String
 fn apply(edits: &Value, config: &mut ContainerConfig) -> Result<(), String> {
     let edits = Option::<Edits>::deserialize(edits).map_err(|e| e.to_string())?.unwrap_or_default();
     for variable in edits.env {
-        let (key, value) = variable.split_once('=').ok_or_else(|| format!("env {variable:?}"))?;
+        let (key, value) =
+            variable.split_once('=').ok_or_else(|| format!("invalid env entry {variable:?}"))?;
         config.envs.retain(|known| known.key != key);
         config.envs.push(cri::KeyValue { key: key.into(), value: value.into() });
     }
@@ -136,7 +140,7 @@ fn apply(edits: &Value, config: &mut ContainerConfig) -> Result<(), String> {
         if let Some(word) =
             r#type.iter().chain(&options).find(|w| !MOUNT_OPTIONS.contains(&w.as_str()))
         {
-            return Err(format!("a mount with {word:?}"));
+            return Err(format!("unsupported mount type or option {word:?}"));
         }
         let readonly = options.iter().any(|option| option == "ro");
         config.mounts.retain(|known| known.container_path != container_path);
@@ -185,7 +189,7 @@ mod tests {
     #[test]
     fn what_cannot_be_given_is_named() {
         for (dirs, name, why) in [
-            (SPEC_DIRS, "2", "describes a.b/gpu=2"),
+            (SPEC_DIRS, "2", "defines a.b/gpu=2"),
             (SPEC_DIRS, "hooked", "`hooks`"),
             (SPEC_DIRS, "strict", "\"noexec\""),
             (["/etc/cdi"; 2], "0", "twice in /etc/cdi"),

@@ -36,11 +36,11 @@ impl Claim {
     pub fn of(pod: &Pod, entry: &PodResourceClaim, claim: &ResourceClaim) -> Result<Self, String> {
         let uid = pod.uid().unwrap_or_default();
         if entry.resource_claim_template_name.is_some() && !is_made_for(claim, &pod.metadata) {
-            return Err("it was not made for this pod".into());
+            return Err("not created for this pod".into());
         }
-        let allocation = allocation(claim).ok_or("it is not allocated")?;
+        let allocation = allocation(claim).ok_or("not allocated")?;
         if !is_reserved_for(claim, &uid) {
-            return Err("it is not reserved for this pod".into());
+            return Err("not reserved for this pod".into());
         }
         Ok(Self {
             namespace: claim.namespace().unwrap_or_default(),
@@ -75,7 +75,7 @@ pub fn names(pod: &Pod) -> Result<Vec<(&PodResourceClaim, &str)>, String> {
     }
     let named = |entry| match claim_name(pod.status.as_ref(), entry) {
         Some(name) => Ok((entry, name)),
-        None => Err(format!("the ResourceClaim for {:?} is not made yet", entry.name)),
+        None => Err(format!("the ResourceClaim for {:?} has not been created yet", entry.name)),
     };
     entries(pod.spec.as_ref())
         .filter(|entry| needs_claim(pod.status.as_ref(), entry))
@@ -139,8 +139,8 @@ mod tests {
 
     #[test]
     fn a_pod_does_not_get_the_claim_of_another() {
-        assert_eq!(claim("other", "u").unwrap_err(), "it was not made for this pod");
-        assert_eq!(claim("u", "other").unwrap_err(), "it is not reserved for this pod");
+        assert_eq!(claim("other", "u").unwrap_err(), "not created for this pod");
+        assert_eq!(claim("u", "other").unwrap_err(), "not reserved for this pod");
     }
 
     #[test]

@@ -17,7 +17,7 @@ use tonic::transport::Channel;
 /// How long a driver may take over one call, as upstream.
 const LIMIT: Duration = Duration::from_secs(45);
 const SERVICES: [&str; 2] = ["v1.DRAPlugin", "v1beta1.DRAPlugin"];
-const LEFT_OUT: &str = "its answer leaves the claim out";
+const LEFT_OUT: &str = "the response has no result for the claim";
 
 /// In the order of their coming. While a driver is upgraded two may have one name: the later is asked.
 #[derive(Default)]
@@ -56,7 +56,11 @@ impl Drivers {
         let service = match SERVICES.map(|known| offered.iter().any(|name| name == known)) {
             [true, _] => Service::V1(V1::new(channel)),
             [_, true] => Service::V1beta1(V1beta1::new(channel)),
-            _ => return Err(format!("services {offered:?} are not supported: {SERVICES:?} are")),
+            _ => {
+                return Err(format!(
+                    "unsupported services {offered:?}; supported services are {SERVICES:?}"
+                ));
+            }
         };
         self.0.send_modify(|all| {
             all.retain(|driver| driver.socket != socket);
@@ -141,6 +145,6 @@ mod tests {
         let supported_versions = vec!["v1alpha4.Node".into()];
         let info = PluginInfo { name: "d".into(), supported_versions, ..PluginInfo::default() };
         let why = Drivers::default().register(Path::new("d"), Path::new("d"), &info).unwrap_err();
-        assert!(why.starts_with("services [\"v1alpha4.Node\"] are not supported"), "{why}");
+        assert!(why.starts_with("unsupported services [\"v1alpha4.Node\"]"), "{why}");
     }
 }

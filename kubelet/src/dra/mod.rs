@@ -115,8 +115,9 @@ impl Dra {
             cdi::pass_on(&devices, config);
             return Ok(());
         }
-        cdi::inject(&cdi::read_specs(), &devices, config)
-            .map_err(|why| format!("this node's container runtime does not use CDI, and {why}"))
+        cdi::inject(&cdi::read_specs(), &devices, config).map_err(|why| {
+            format!("CDI is not enabled in this node's container runtime, and {why}")
+        })
     }
 
     /// Takes its claims from a pod without processes.

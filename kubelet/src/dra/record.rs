@@ -57,8 +57,11 @@ impl Records {
     /// It is not known of one, until that is prepared anew or has ended.
     pub fn is_shared(&self, pod: &str, claim: &Claim) -> Result<bool, String> {
         for (other, claims) in self.pods.iter().filter(|(other, _)| *other != pod) {
-            let claims =
-                claims.as_ref().map_err(|why| format!("pod {other} may have it: {why}"))?;
+            let claims = claims.as_ref().map_err(|why| {
+                format!(
+                    "the claim may be in use by pod {other}, whose checkpoint is unreadable: {why}"
+                )
+            })?;
             if claims.iter().any(|held| held.uid == claim.uid) {
                 return Ok(true);
             }
@@ -93,17 +96,23 @@ impl Records {
     /// Removes the file of a pod that has no claims left that we know of.
     pub fn forget(&mut self, pod: &str) -> Result<(), String> {
         if let Some(Err(error)) = self.pods.remove(pod) {
-            tracing::error!(error, pod, "the claims of an ended pod may stay prepared");
+            tracing::error!(
+                error,
+                pod,
+                "failed to read the claim checkpoint of a terminated pod; its ResourceClaims may remain \
+                 prepared"
+            );
         }
         let file = self.pods_dir.join(pod).join(FILE);
-        remove_if_there(&file).map_err(|error| format!("remove {}: {error}", file.display()))
+        remove_if_there(&file)
+            .map_err(|error| format!("failed to remove {}: {error}", file.display()))
     }
 
     fn write(&mut self, pod: &str, claims: Vec<Claim>) -> Result<(), String> {
         let file = self.pods_dir.join(pod).join(FILE);
         let record = Record { version: VERSION, boot: self.boot.clone(), claims };
         let write = || file::write(&file, &serde_json::to_vec(&record)?, file::PUBLIC);
-        write().map_err(|error| format!("write {}: {error}", file.display()))?;
+        write().map_err(|error| format!("failed to write {}: {error}", file.display()))?;
         self.pods.insert(pod.to_owned(), Ok(record.claims));
         Ok(())
     }
@@ -139,7 +148,12 @@ mod tests {
         let dir = with_pods(&[("u1", FIRST_VERSION), ("u2", r#"{"version": 2}"#)]);
         let mut records = Records::open(dir.path(), "b1");
         let claim = records.of_pod("u1").remove(0);
-        assert!(records.is_shared("u1", &claim).unwrap_err().starts_with("pod u2 may have it"));
+        assert!(
+            records
+                .is_shared("u1", &claim)
+                .unwrap_err()
+                .starts_with("the claim may be in use by pod u2")
+        );
         records.forget("u2").unwrap();
         assert_eq!(records.is_shared("u1", &claim), Ok(false));
     }

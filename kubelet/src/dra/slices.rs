@@ -23,7 +23,7 @@ pub async fn withdraw(
         while let Ok(Ok(())) = tokio::time::timeout(grace, drivers.changed()).await {}
         let absent = of_absent(&node, &drivers.borrow());
         if let Err(error) = api.delete_collection(&DeleteParams::default(), &absent).await {
-            tracing::warn!(%error, "delete ResourceSlices of absent drivers; it is tried again");
+            tracing::warn!(%error, "failed to delete ResourceSlices of unregistered drivers, will retry");
         } else if drivers.changed().await.is_err() {
             return;
         }

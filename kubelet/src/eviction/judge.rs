@@ -83,7 +83,7 @@ fn describe(threshold: &Threshold, seen: &Observations) -> String {
         Signal::Memory | Signal::NodeFs | Signal::ImageFs => format!("{} MiB", amount >> 20),
         _ => amount.to_string(),
     };
-    format!("{}: {} are free, {} are wanted", threshold.signal, told(seen.available), told(wanted))
+    format!("{}: {} available, {} required", threshold.signal, told(seen.available), told(wanted))
 }
 
 #[cfg(test)]
@@ -136,7 +136,7 @@ mod tests {
         assert_eq!(node.see(0, &[(Signal::Memory, 100 * MIB)]), Verdict::default());
         let low = node.see(10, &[(Signal::Memory, 99 * MIB)]);
         assert_eq!(starved(&low), Some(Signal::Memory));
-        let text = "memory.available: 99 MiB are free, 100 MiB are wanted";
+        let text = "memory.available: 99 MiB available, 100 MiB required";
         assert_eq!(low.pressures, [(Pressure::Memory, text.to_owned())].into());
         let later = node.see(310, &[(Signal::Memory, 500 * MIB)]);
         assert_eq!((starved(&later), later.pressures.len()), (None, 1));
@@ -153,7 +153,7 @@ mod tests {
         assert_eq!(starved(&node.see(29, &low)), None);
         assert_eq!(starved(&node.see(30, &low)), Some(Signal::Memory));
         node.see(40, &[(Signal::Memory, 300 * MIB)]);
-        assert_eq!(starved(&node.see(50, &low)), None, "it counts anew");
+        assert_eq!(starved(&node.see(50, &low)), None, "the grace period restarts");
     }
 
     #[test]

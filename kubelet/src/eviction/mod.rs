@@ -286,7 +286,10 @@ impl Manager {
             }
         };
         if tokio::time::timeout(END, is_over).await.is_err() {
-            tracing::warn!(uid, "an evicted pod still runs; another one may have to go");
+            tracing::warn!(
+                uid,
+                "timed out waiting for an evicted pod to stop; another pod may be evicted"
+            );
         }
     }
 }

@@ -25,7 +25,7 @@ pub async fn reclaim(context: &Context, pods: &[Arc<Pod>]) {
     let dead: BTreeSet<String> = dead.map(|container| container.id.clone()).collect();
     for id in &dead {
         if let Err(error) = context.runtime.remove_container(id).await {
-            tracing::debug!(%error, id, "removing a dead container");
+            tracing::debug!(%error, id, "failed to remove dead container");
         }
     }
     let folders: Vec<_> =
@@ -33,7 +33,7 @@ pub async fn reclaim(context: &Context, pods: &[Arc<Pod>]) {
     let remove = move || {
         for folder in folders {
             if let Err(error) = volumes::remove(&folder) {
-                tracing::warn!(%error, path = %folder.display(), "removing volumes of an ended pod");
+                tracing::warn!(%error, path = %folder.display(), "failed to remove the volumes of a terminated pod");
             }
         }
     };
@@ -46,9 +46,14 @@ pub async fn reclaim(context: &Context, pods: &[Arc<Pod>]) {
         match context.runtime.remove_image(&image.id).await {
             Ok(()) => {
                 context.images.note_change();
-                tracing::info!(image = image.id, "the disk is full: removed an unused image");
+                tracing::info!(
+                    image = image.id,
+                    "removed an unused image to relieve disk pressure"
+                );
             }
-            Err(error) => tracing::debug!(%error, image = image.id, "removing an unused image"),
+            Err(error) => {
+                tracing::debug!(%error, image = image.id, "failed to remove unused image")
+            }
         }
     }
 }

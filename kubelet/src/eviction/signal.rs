@@ -37,7 +37,9 @@ impl Signal {
     pub fn named(name: &str) -> Result<Self, String> {
         let found = NAMES.iter().find(|(_, known)| *known == name).map(|(signal, _)| *signal);
         let all = || NAMES.map(|(_, known)| known).join(", ");
-        found.ok_or_else(|| format!("{name:?} is nothing that a node watches; it may be {}", all()))
+        found.ok_or_else(|| {
+            format!("unsupported eviction signal {name:?}; supported signals are {}", all())
+        })
     }
 
     /// What pods use up, as their resources call it.

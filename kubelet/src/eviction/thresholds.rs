@@ -20,7 +20,9 @@ impl Value {
             }
             None => whole(text).and_then(|n| u64::try_from(n).ok()).map(Self::Amount),
         };
-        value.ok_or_else(|| format!("{text:?} is neither a quantity, as 100Mi, nor a part, as 10%"))
+        value.ok_or_else(|| {
+            format!("{text:?} is neither a quantity, such as 100Mi, nor a percentage, such as 10%")
+        })
     }
 
     /// What that is of so much.
@@ -117,7 +119,7 @@ pub fn disk_reserve(config: &KubeletConfig, size: u64) -> u64 {
 fn seconds(text: &str) -> Result<Duration, String> {
     let span: Result<jiff::SignedDuration, _> = text.parse();
     let span = span.ok().and_then(|span| Duration::try_from(span).ok());
-    span.ok_or_else(|| format!("{text:?} is no time, as 1m30s"))
+    span.ok_or_else(|| format!("{text:?} is not a duration, such as 1m30s"))
 }
 
 #[cfg(test)]
@@ -178,7 +180,11 @@ mod tests {
     #[test]
     fn what_can_t_be_read_is_named() {
         for (name, value, told) in [
-            ("memory", "1Gi", "evictionHard: \"memory\" is nothing that a node watches; it may be"),
+            (
+                "memory",
+                "1Gi",
+                "evictionHard: unsupported eviction signal \"memory\"; supported signals are",
+            ),
             ("memory.available", "x", "evictionHard: \"x\" is neither a quantity"),
             ("memory.available", "101%", "evictionHard: \"101%\" is neither a quantity"),
         ] {

@@ -250,7 +250,7 @@ impl Machine {
 fn end(pids: &[i32]) -> io::Result<()> {
     match processes::end(pids).as_slice() {
         [] => Ok(()),
-        left => Err(io::Error::other(format!("processes {left:?} do not end"))),
+        left => Err(io::Error::other(format!("failed to kill processes {left:?}"))),
     }
 }
 

@@ -98,7 +98,7 @@ pub async fn run(context: Arc<Context>, known: Arc<Known>) {
         volumes.take_back_devices()
     };
     if let Ok(Err(error)) = tokio::task::spawn_blocking(sweep).await {
-        tracing::warn!(%error, "removing what was left of volumes; it is tried again at the next start");
+        tracing::warn!(%error, "failed to remove leftover volume data, will retry at the next start");
     }
     loop {
         let is_sure = look(&context, &known, &machine, &mut suspects).await;
@@ -130,9 +130,9 @@ async fn look(
     let Some(owners) = owners(context, known).await else { return false };
     let strays = strays(found, &owners);
     for trace in suspects.see(strays, Instant::now(), is_idle) {
-        tracing::info!(?trace, "removing what a dead process left");
+        tracing::info!(?trace, "removing orphaned resource");
         if let Err(error) = remove(context, machine, trace.clone()).await {
-            tracing::warn!(error, ?trace, "removing leftovers; it is tried again");
+            tracing::warn!(error, ?trace, "failed to remove orphaned resource, will retry");
         }
     }
     true
@@ -215,11 +215,11 @@ mod tests {
             let strays = traces.iter().map(|trace| (*trace).clone()).collect();
             suspects.see(strays, start + Duration::from_secs(seconds), seconds != 20)
         };
-        assert!(see(&[&a, &b], 0).is_empty(), "they may just be being made");
+        assert!(see(&[&a, &b], 0).is_empty(), "they may still be being created");
         assert!(see(&[&a], 4).is_empty(), "b has an owner");
-        assert_eq!(see(&[&a, &b], 9), vec![a.clone()], "b counts anew");
-        assert_eq!(see(&[&a, &b], 10), vec![a.clone()], "what could not be removed is tried again");
-        assert_eq!(see(&[&a], 20), vec![a.clone()], "a pod starts, and it was there before");
+        assert_eq!(see(&[&a, &b], 9), vec![a.clone()], "the age of b restarts");
+        assert_eq!(see(&[&a, &b], 10), vec![a.clone()], "a failed removal is retried");
+        assert_eq!(see(&[&a], 20), vec![a.clone()], "the resource predates the starting pod");
         assert!(see(&[&b], 21).is_empty());
     }
 
@@ -230,7 +230,7 @@ mod tests {
         let start = Instant::now();
         let mut see = |age| suspects.see(BTreeSet::from([trace.clone()]), start + age, false);
         assert!(see(Duration::ZERO).is_empty());
-        assert!(see(AGE).is_empty(), "it may be a pod's that starts");
+        assert!(see(AGE).is_empty(), "it may belong to a starting pod");
         assert_eq!(see(AGE_WHILE_PODS_START), vec![trace.clone()]);
     }
 }

@@ -66,7 +66,7 @@ impl Volumes {
         // Nobody detaches what is attached and not shown yet.
         let _changing = self.changing.lock();
         let device = attach(&self.dir.join(name));
-        show(&device.map_err(|why| format!("attaching volume {name}: {why}"))?)
+        show(&device.map_err(|why| format!("failed to attach volume {name}: {why}"))?)
     }
 
     /// Detaches the devices that no pod has any more.
@@ -85,7 +85,7 @@ impl Volumes {
         for name in lent {
             let home = self.dir.join(&name);
             if !users::is_used(&home, &pods, &[]) {
-                detach(&home).map_err(|why| format!("detaching volume {name}: {why}"))?;
+                detach(&home).map_err(|why| format!("failed to detach volume {name}: {why}"))?;
             }
         }
         Ok(())
@@ -122,7 +122,7 @@ fn attach(home: &Path) -> Result<PathBuf, String> {
         .map_err(|error| error.to_string())?;
     // Else everything would be cached twice. Not every file system below can do it.
     if let Err(error) = run("losetup", ["--direct-io=on", &device]) {
-        tracing::debug!(%error, image = %image.display(), "no direct I/O for a volume");
+        tracing::debug!(%error, image = %image.display(), "cannot enable direct I/O for volume");
     }
     Ok(PathBuf::from(device))
 }

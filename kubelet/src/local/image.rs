@@ -103,11 +103,12 @@ pub fn file(home: &Path) -> PathBuf {
 /// Takes the volume away from everybody for a moment, if nobody uses it.
 fn grow_closed(home: &Path) -> Result<(), String> {
     let image = file(home);
-    unmount(&home.join("mount"))
-        .map_err(|error| format!("it can grow once nothing uses it ({error})"))?;
+    unmount(&home.join("mount")).map_err(|error| {
+        format!("the volume can be expanded only when it is not in use ({error})")
+    })?;
     let resized = match device(&image) {
         // Whoever has it mounted elsewhere would go on writing what is moved here.
-        Ok(_) => Err("it can grow once no pod uses it".to_owned()),
+        Ok(_) => Err("the volume can be expanded only when no pod uses it".to_owned()),
         Err(_) => {
             let check = run("e2fsck", ["-f".as_ref(), "-p".as_ref(), image.as_os_str()]);
             let grown = check.and_then(|_| run("resize2fs", [&image]));
@@ -127,7 +128,7 @@ fn mount(home: &Path) -> Result<(), String> {
     // Else everything would be cached twice. Not every file system below can do it.
     let direct = device(&image).and_then(|device| run("losetup", ["--direct-io=on", &device]));
     if let Err(error) = direct {
-        tracing::debug!(%error, image = %image.display(), "no direct I/O for a volume");
+        tracing::debug!(%error, image = %image.display(), "cannot enable direct I/O for volume");
     }
     Ok(())
 }
@@ -140,7 +141,7 @@ fn device(image: &Path) -> Result<String, ToolError> {
         Some(device) => Ok(device.trim().to_owned()),
         None => Err(ToolError::Refused {
             tool: "losetup",
-            message: format!("no loop device shows {}", image.display()),
+            message: format!("no loop device is attached to {}", image.display()),
         }),
     }
 }

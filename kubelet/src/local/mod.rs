@@ -158,7 +158,7 @@ impl Volumes {
     fn put_as(&self, name: &str, bytes: u64, ways: &[Way]) -> Result<Volume, VolumeError> {
         check_name(name)?;
         if bytes == 0 {
-            return Err(VolumeError::Invalid("bytes: must be more than 0".to_owned()));
+            return Err(VolumeError::Invalid("bytes: must be greater than 0".to_owned()));
         }
         let _changing = self.changing.lock();
         let home = self.dir.join(name);
@@ -166,7 +166,7 @@ impl Volumes {
         let record = match Record::read(&home).map_err(VolumeError::Failed)? {
             None => self.make(name, bytes, ways)?,
             Some(record) if !ways.contains(&record.kept) => {
-                let text = format!("volume {name} is there, and of the other volumeMode");
+                let text = format!("volume {name} already exists with a different volumeMode");
                 return Err(VolumeError::Invalid(text));
             }
             Some(record) if record.bytes >= bytes => record,
@@ -185,12 +185,17 @@ impl Volumes {
         let _changing = self.changing.lock();
         let home = self.dir.join(name);
         let record = Record::read(&home)?.ok_or_else(|| {
-            format!("volume {name} is not on this node: there is no folder {}", home.display())
+            format!(
+                "volume {name} is not on this node: directory {} does not exist",
+                home.display()
+            )
         })?;
         if let Some(wanted) = record.wanted {
             // What kept it from growing may have ended.
             let grown = self.enlarge(name, &record, wanted);
-            grown.unwrap_or_else(|why| tracing::debug!(name, why, "the volume stays as it is"));
+            grown.unwrap_or_else(|why| {
+                tracing::debug!(name, why, "failed to expand volume; it keeps its current size")
+            });
         }
         self.open_as(name, &record)
     }
@@ -204,7 +209,10 @@ impl Volumes {
         let changing = self.changing.lock();
         let home = self.dir.join(name);
         let failed = |error: io::Error| {
-            VolumeError::Failed(format!("removing volume {name} in {}: {error}", home.display()))
+            VolumeError::Failed(format!(
+                "failed to remove volume {name} in {}: {error}",
+                home.display()
+            ))
         };
         if !home.try_exists().map_err(failed)? {
             return Ok(());
@@ -294,10 +302,10 @@ impl Volumes {
         if made.is_err()
             && let Err(error) = discard(&aside)
         {
-            tracing::warn!(%error, path = %aside.display(), "removing a volume that was not made");
+            tracing::warn!(%error, path = %aside.display(), "failed to remove a partially created volume");
         }
         self.changed.send_replace(());
-        made.map_err(|why| VolumeError::Failed(format!("making volume {name}: {why}")))
+        made.map_err(|why| VolumeError::Failed(format!("failed to create volume {name}: {why}")))
     }
 
     fn make_aside(&self, aside: &Path, bytes: u64, ways: &[Way]) -> Result<Record, String> {
@@ -309,7 +317,7 @@ impl Volumes {
                 Ok(()) => {
                     if kept == Way::Folder {
                         let why = reasons.join("; ");
-                        tracing::warn!(why, path = %aside.display(), "a volume without a limit");
+                        tracing::warn!(why, path = %aside.display(), "cannot enforce the size limit; creating the volume as a plain directory");
                     }
                     return Ok(Record::new(bytes, kept));
                 }
@@ -323,7 +331,8 @@ impl Volumes {
     fn grow(&self, name: &str, record: &Record, bytes: u64) -> Result<Record, VolumeError> {
         let size = |bytes| if record.kept == Way::Image { image::size_for(bytes) } else { bytes };
         self.room().check(name, size(bytes) - size(record.bytes))?;
-        let failed = |why: String| VolumeError::Failed(format!("growing volume {name}: {why}"));
+        let failed =
+            |why: String| VolumeError::Failed(format!("failed to expand volume {name}: {why}"));
         if let Err(why) = self.enlarge(name, record, bytes) {
             let later = record.wanting(bytes);
             later.write(&self.dir.join(name)).map_err(|error| failed(error.to_string()))?;
@@ -343,7 +352,7 @@ impl Volumes {
     fn open_as(&self, name: &str, record: &Record) -> Result<PathBuf, String> {
         let home = self.dir.join(name);
         let opened = self.keeper(record.kept).open(&home);
-        opened.map_err(|why| format!("opening volume {name}: {why}"))?;
+        opened.map_err(|why| format!("failed to open volume {name}: {why}"))?;
         if record.kept == Way::Device {
             return Ok(device::file(&home));
         }
@@ -351,8 +360,8 @@ impl Volumes {
         match data.is_dir() {
             true => Ok(data),
             false => Err(format!(
-                "the data of volume {name} is lost: {} is not there any more; put it back from a \
-                 backup, or delete the claim and make a new one",
+                "the data of volume {name} is lost: {} no longer exists; restore it from a backup, or \
+                 delete and recreate the claim",
                 data.display()
             )),
         }
@@ -361,8 +370,8 @@ impl Volumes {
 
 /// What is to be said of a file that held a volume's data.
 fn lost(file: &Path) -> String {
-    let advice = "its data is lost; put it back from a backup, or delete the claim";
-    format!("{} is not there any more: {advice}", file.display())
+    let advice = "its data is lost; restore it from a backup, or delete the claim";
+    format!("{} no longer exists: {advice}", file.display())
 }
 
 /// The folder for pods.
@@ -396,7 +405,7 @@ fn check_name(name: &str) -> Result<(), VolumeError> {
     match name.len() <= 253 && name.split('.').all(is_part) {
         true => Ok(()),
         false => Err(VolumeError::Invalid(format!(
-            "{name:?} is no name of a volume: lower case letters, digits, '-' and '.' make one"
+            "invalid volume name {name:?}: use only lowercase letters, digits, '-' and '.'"
         ))),
     }
 }

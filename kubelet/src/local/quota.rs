@@ -15,7 +15,7 @@ pub struct Quota;
 impl Keeper for Quota {
     fn make(&self, home: &Path, bytes: u64) -> Result<(), Refusal> {
         let disk = disk(home).ok_or_else(|| {
-            Refusal::NotHere("the disk is not mounted with quotas for projects".to_owned())
+            Refusal::NotHere("the filesystem is not mounted with project quotas".to_owned())
         })?;
         make_data(home).map_err(|error| Refusal::Failed(format!("{}: {error}", home.display())))?;
         let project = project(home);
@@ -49,7 +49,7 @@ impl Keeper for Quota {
 fn set_limit(home: &Path, bytes: u64) -> Result<(), String> {
     let disk = disk(home).ok_or_else(|| {
         format!(
-            "the disk of {} has no quotas any more; mount it with prjquota again",
+            "the filesystem of {} no longer has project quotas; remount it with prjquota",
             home.display()
         )
     })?;

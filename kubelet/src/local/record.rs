@@ -55,7 +55,7 @@ impl Record {
         let file = home.join(FILE);
         let damaged = |why: String| {
             format!(
-                "{} can't be used: {why}; put it back from a backup, or delete the claim",
+                "failed to read {}: {why}; restore it from a backup, or delete the claim",
                 file.display()
             )
         };
@@ -72,7 +72,9 @@ impl Record {
             VERSION | VERSION_OF_DEVICES => Ok(Some(record)),
             other => {
                 let known = VERSION_OF_DEVICES;
-                Err(damaged(format!("it is of version {other}, and this agent knows {known}")))
+                Err(damaged(format!(
+                    "unsupported format version {other}; this agent supports versions up to {known}"
+                )))
             }
         }
     }

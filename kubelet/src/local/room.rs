@@ -33,8 +33,8 @@ impl Room {
         }
         let mib = |bytes: u64| bytes >> 20;
         Err(VolumeError::NoRoom(format!(
-            "no room for volume {name}: it needs {} MiB, and {} MiB may still be promised ({} MiB \
-             are free on the disk, {} MiB of them are promised to other volumes, {} MiB stay free)",
+            "not enough space for volume {name}: it needs {} MiB, and {} MiB can still be allocated ({} MiB \
+             are free on the disk, {} MiB of them are allocated to other volumes, {} MiB are reserved)",
             more.div_ceil(1 << 20),
             mib(self.free()),
             mib(self.disk),
@@ -56,9 +56,9 @@ mod tests {
         assert_eq!(room.free(), 10 * GIB);
         assert!(room.check("v", 10 * GIB).is_ok());
         let told = room.check("v", 10 * GIB + 1).unwrap_err().to_string();
-        let expected = "no room for volume v: it needs 10241 MiB, and 10240 MiB may still be \
-            promised (20480 MiB are free on the disk, 6144 MiB of them are promised to other \
-            volumes, 4096 MiB stay free)";
+        let expected = "not enough space for volume v: it needs 10241 MiB, and 10240 MiB can still be allocated \
+             (20480 MiB are free on the disk, 6144 MiB of them are allocated to other volumes, 4096 MiB are \
+             reserved)";
         assert_eq!(told, expected);
         assert_eq!(Room::of(GIB, 2 * GIB, [].into_iter()).free(), 0);
         assert_eq!(Room::of(GIB, 0, [(u64::MAX, 0), (9, 0)].into_iter()).free(), 0);

@@ -44,7 +44,7 @@ fn data_outlives_agent_and_machine() {
         let volume = Volumes::new(config).put("pvc-1", 32 * MIB).unwrap();
         assert_eq!((volume.bytes, volume.enforced), (32 * MIB, true));
         assert_eq!(fs::metadata(&volume.path).unwrap().permissions().mode() & 0o7777, 0o777);
-        assert_eq!(names(&volume.path).count(), 0, "a database wants an empty folder");
+        assert_eq!(names(&volume.path).count(), 0, "databases require an empty directory");
         fs::write(volume.path.join("kept"), "1").unwrap();
         assert_eq!(Volumes::new(config).open("pvc-1").unwrap(), volume.path);
         // As after a boot.
@@ -53,7 +53,7 @@ fn data_outlives_agent_and_machine() {
         let volumes = Volumes::new(config);
         assert_eq!(volumes.open("pvc-1").unwrap(), volume.path);
         assert_eq!(fs::read_to_string(volume.path.join("kept")).unwrap(), "1");
-        assert_eq!(volumes.put("pvc-1", 16 * MIB).unwrap(), volume, "none shrinks");
+        assert_eq!(volumes.put("pvc-1", 16 * MIB).unwrap(), volume, "a volume never shrinks");
         assert_eq!(fs::read_to_string(volume.path.join("kept")).unwrap(), "1");
     });
 }
@@ -73,7 +73,7 @@ fn fill_as_user(file: &Path, mib: u64) -> String {
 }
 
 #[test]
-#[ignore = "needs a disk with quotas for projects: make vm"]
+#[ignore = "needs a filesystem with project quotas: make vm"]
 fn a_quota_holds_a_volume_to_its_size() {
     with_own_mounts(|config| {
         fs::set_permissions(&config.data_dir, fs::Permissions::from_mode(0o755)).unwrap();
@@ -159,7 +159,7 @@ fn a_volume_grows_while_it_is_used() {
             true => fill(&volume.path.join("b"), 32 * MIB).unwrap(),
             false => {
                 let told = grown.unwrap_err().to_string();
-                assert!(told.contains("it can grow once nothing uses it"), "{told}");
+                assert!(told.contains("can be expanded only when it is not in use"), "{told}");
                 drop(open);
                 assert_eq!(volumes.put("pvc-1", 64 * MIB).unwrap().bytes, 64 * MIB);
             }
@@ -169,7 +169,7 @@ fn a_volume_grows_while_it_is_used() {
 }
 
 #[test]
-#[ignore = "needs a root that may enlarge what is mounted: make vm"]
+#[ignore = "needs CAP_SYS_RESOURCE to resize a mounted filesystem: make vm"]
 fn a_file_system_grows_under_its_users() {
     with_own_mounts(|config| {
         assert!(may_resize_mounted());
@@ -221,11 +221,11 @@ fn lost_data_is_an_error_and_no_empty_folder() {
             volumes.open("pvc-1").unwrap_err(),
             volumes.put("pvc-1", 32 * MIB).unwrap_err().to_string(),
         ] {
-            assert!(told.contains("pvc-1/image is not there any more"), "{told}");
+            assert!(told.contains("pvc-1/image no longer exists"), "{told}");
         }
         fs::remove_file(home.join("volume.json")).unwrap();
         let told = volumes.put("pvc-1", 16 * MIB).unwrap_err().to_string();
-        assert!(told.contains("volume.json can't be used"), "{told}");
+        assert!(told.contains("volume.json: No such file or directory"), "{told}");
         volumes.remove("pvc-1").unwrap();
         assert!(!home.exists());
     });
@@ -324,7 +324,7 @@ fn a_volume_grows_at_the_latest_for_its_next_pod() {
         mount(Some(&volume.path), &of_pod, None::<&str>, bind, None::<&str>).unwrap();
         // Who may exceed quotas may enlarge what is in use.
         if let Err(error) = volumes.put("pvc-1", 64 * MIB) {
-            assert!(error.to_string().ends_with("it can grow once no pod uses it"), "{error}");
+            assert!(error.to_string().ends_with("only when no pod uses it"), "{error}");
         }
         tools::unmount(&of_pod).unwrap();
         volumes.open("pvc-1").unwrap();
@@ -360,7 +360,7 @@ fn a_device_is_attached_as_long_as_a_pod_has_it_and_grows_meanwhile() {
         let home = config.data_dir.join("volumes/pvc-1");
         let volume = volumes.put_device("pvc-1", 16 * MIB).unwrap();
         assert_eq!(volume, Volume { path: home.join("disk"), bytes: 16 * MIB, enforced: true });
-        assert!(volumes.device.used(&home) >= 16 * MIB, "its room is its own");
+        assert!(volumes.device.used(&home) >= 16 * MIB, "its space is preallocated");
         assert_eq!(device::attached(&home), None);
 
         let places = ["u1", "u2"].map(|uid| config.pod_dir(uid).join("devices/data"));
@@ -385,7 +385,7 @@ fn a_device_is_attached_as_long_as_a_pod_has_it_and_grows_meanwhile() {
         assert_eq!(detach_below(&config.data_dir).unwrap(), 1);
         unmount(&places[0]);
         let told = volumes.put("pvc-1", 16 * MIB).unwrap_err().to_string();
-        assert_eq!(told, "volume pvc-1 is there, and of the other volumeMode");
+        assert_eq!(told, "volume pvc-1 already exists with a different volumeMode");
         volumes.remove("pvc-1").unwrap();
         assert!(!home.exists());
     });

@@ -13,7 +13,7 @@ use thiserror::Error;
 #[derive(Debug, Error)]
 pub enum ToolError {
     /// It is not there, or can't be started.
-    #[error("cannot run {tool}: {source}; install the package that has it ({package})")]
+    #[error("cannot run {tool}: {source}; install the package that provides it ({package})")]
     Start { tool: &'static str, package: &'static str, source: io::Error },
     /// It refused.
     #[error("{tool}: {message}")]

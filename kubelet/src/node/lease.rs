@@ -24,7 +24,7 @@ pub async fn run(client: Client, config: KubeletConfig, owner_uid: String) {
     loop {
         ticks.tick().await;
         while let Err(error) = renew_in_time(&client, &config.node_name, &owner_uid).await {
-            tracing::warn!(error, "renew lease");
+            tracing::warn!(error, "failed to renew node lease, will retry");
             tokio::time::sleep(RETRY).await;
         }
     }
@@ -33,7 +33,7 @@ pub async fn run(client: Client, config: KubeletConfig, owner_uid: String) {
 async fn renew_in_time(client: &Client, name: &str, owner_uid: &str) -> Result<(), String> {
     match tokio::time::timeout(TIMEOUT, renew(client, name, owner_uid)).await {
         Ok(result) => result.map_err(|error| error.to_string()),
-        Err(_) => Err(format!("no answer within {} s", TIMEOUT.as_secs())),
+        Err(_) => Err(format!("no response within {} s", TIMEOUT.as_secs())),
     }
 }
 

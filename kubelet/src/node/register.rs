@@ -71,7 +71,9 @@ pub async fn register(client: &Client, config: &KubeletConfig, view: &View) -> N
     loop {
         match try_register(client, config, view).await {
             Ok(node) => return node,
-            Err(error) => tracing::warn!(%error, node = config.node_name, "register"),
+            Err(error) => {
+                tracing::warn!(%error, node = config.node_name, "failed to register node, will retry")
+            }
         }
         tokio::time::sleep(RETRY).await;
     }
@@ -246,7 +248,7 @@ impl Reporter {
             }
             Err(kube::Error::Api(status)) if status.code == 404 => self.gone = true,
             Err(error) => {
-                tracing::warn!(%error, "report node status");
+                tracing::warn!(%error, "failed to update node status, will retry");
                 tokio::time::sleep(RETRY).await;
             }
         }
@@ -278,7 +280,7 @@ impl Reporter {
             },
             Event::Deleted(_) => return self.gone = true,
             Event::Failed(error) => {
-                return tracing::warn!(%error, node = context.config.node_name, "watch node");
+                return tracing::warn!(%error, node = context.config.node_name, "failed to watch node");
             }
         };
         let attached = node.status.iter().flat_map(|s| s.volumes_attached.iter().flatten());

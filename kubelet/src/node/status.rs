@@ -298,7 +298,7 @@ mod tests {
         let refused = || Err("connection refused".to_owned());
         let answer = view.runtime.take().unwrap();
         view.on_runtime(refused(), at(0));
-        assert!(not_ready(&view).is_some(), "it has never answered");
+        assert!(not_ready(&view).is_some(), "the runtime has never responded");
         view.on_runtime(answer.clone(), at(1));
         view.on_runtime(refused(), at(30));
         assert_eq!((not_ready(&view), view.is_unanswered), (None, true));
@@ -308,7 +308,10 @@ mod tests {
         view.on_runtime(answer, at(32));
         assert_eq!((not_ready(&view), view.is_unanswered), (None, false));
         view.on_runtime(Ok(RuntimeStatus::default()), at(33));
-        assert!(not_ready(&view).is_some(), "its own word counts at once");
+        assert!(
+            not_ready(&view).is_some(),
+            "a not-ready status from the runtime takes effect at once"
+        );
     }
 
     #[test]
@@ -330,7 +333,7 @@ mod tests {
         let first = node_status(&config, &view, None, at(1));
         let second = node_status(&config, &view, Some(&first), at(2));
         assert!(says_the_same(&first, &second));
-        let why = "nodefs.available: 100 MiB are free, 1023 MiB are wanted".to_owned();
+        let why = "nodefs.available: 100 MiB available, 1023 MiB required".to_owned();
         let full = View { pressures: [(Pressure::Disk, why)].into(), ..view };
         let third = node_status(&config, &full, Some(&second), at(3));
         assert!(!says_the_same(&second, &third));
@@ -338,7 +341,7 @@ mod tests {
         assert_eq!(condition(&third, "Ready").last_transition_time, Some(Time(at(1))));
         let message = condition(&third, "DiskPressure").message.as_deref();
         let expected =
-            "kubelet has disk pressure: nodefs.available: 100 MiB are free, 1023 MiB are wanted";
+            "kubelet has disk pressure: nodefs.available: 100 MiB available, 1023 MiB required";
         assert_eq!(message, Some(expected));
     }
 }

@@ -150,7 +150,7 @@ impl Job {
     async fn prepare(&self) -> Result<(), String> {
         let dir = self.context.config.pod_dir(&self.uid());
         fs::create_dir_all(dir.join("volumes"))
-            .map_err(|e| format!("make {}: {e}", dir.display()))?;
+            .map_err(|e| format!("failed to create {}: {e}", dir.display()))?;
         self.track();
         let sources = volumes::Sources {
             pod: &self.pod,
@@ -216,7 +216,7 @@ impl Job {
             false => self.look_at_sandbox(&id).await,
         };
         let sandbox = sandbox.ok_or_else(|| format!("sandbox {id} is gone"))?;
-        self.write_hosts(&sandbox).map_err(|e| format!("write hosts file: {e}"))?;
+        self.write_hosts(&sandbox).map_err(|e| format!("failed to write hosts file: {e}"))?;
         self.set_network(&sandbox).await;
         if self.has_own_network() {
             context.network.guard(&uid).await?;
@@ -232,12 +232,14 @@ impl Job {
             time_cgroup("create", || cgroups.create(pod, &limits))
         })
         .await
-        .map_err(|e| format!("make cgroup of pod {uid}: {e}"))?;
-        self.limit_pids().await.map_err(|e| format!("limit processes of pod {uid}: {e}"))?;
+        .map_err(|e| format!("failed to create cgroup of pod {uid}: {e}"))?;
+        self.limit_pids()
+            .await
+            .map_err(|e| format!("failed to set the PID limit of pod {uid}: {e}"))?;
         let resolv = fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
         let config = sandbox_config(&self.pod, attempt, &context.config, &resolv)?;
         fs::create_dir_all(&config.log_directory)
-            .map_err(|e| format!("make {}: {e}", config.log_directory))?;
+            .map_err(|e| format!("failed to create {}: {e}", config.log_directory))?;
         context.runtime.run_sandbox(&config, handler).await.map_err(|error| error.message)
     }
 
@@ -256,13 +258,13 @@ impl Job {
                 time_cgroup("update", || cgroups.limit(pod, &limits))
             })
             .await;
-        set.map_err(|error| format!("set limits of pod {}: {error}", self.uid()))
+        set.map_err(|error| format!("failed to set cgroup limits of pod {}: {error}", self.uid()))
     }
 
     async fn share(&self) -> Result<(), String> {
         let shares = resources::pod_limits(&self.pod).shares;
         let set = self.change_cgroup(move |cgroups, pod| cgroups.share(pod, shares)).await;
-        set.map_err(|error| format!("set CPU shares of pod {}: {error}", self.uid()))
+        set.map_err(|error| format!("failed to set CPU shares of pod {}: {error}", self.uid()))
     }
 
     /// A limit that nobody asked for keeps no pod from running where it can't be set.
@@ -303,12 +305,12 @@ impl Job {
 
     async fn stop_sandbox(self, id: String) -> Outcome {
         if let Err(error) = self.context.network.clear(&self.uid()).await {
-            tracing::warn!(%error, uid = self.uid(), "clear the pod's network");
+            tracing::warn!(%error, uid = self.uid(), "failed to clear the pod's network rules");
         }
         let result = self.context.runtime.stop_sandbox(&id).await.map_err(|e| e.to_string());
         if let Err(error) = &result {
             // Also here: the pod's object may be gone, and its events with its namespace.
-            tracing::warn!(%error, uid = self.uid(), "stop sandbox");
+            tracing::warn!(%error, uid = self.uid(), "failed to stop pod sandbox");
             let message = format!("Failed to stop pod sandbox: {error}");
             self.warn("FailedKillPod", message);
         }
@@ -600,7 +602,7 @@ impl Job {
         loop {
             let grace = i64::try_from(left(deadline).as_secs_f64().ceil() as u64).unwrap_or(0);
             if let Err(error) = self.context.runtime.stop_container(id, signal, grace).await {
-                tracing::warn!(%error, container = spec.name, "stop container");
+                tracing::warn!(%error, container = spec.name, "failed to stop container");
             }
             match self.look(id, spec).await {
                 Some(found) if found.state != ContainerState::Exited => pauses.next().await,
@@ -618,7 +620,7 @@ impl Job {
     async fn remove(self, id: String, container: &str, attempt: u32) -> Outcome {
         let removed = self.context.runtime.remove_container(&id).await;
         if let Err(error) = &removed {
-            tracing::warn!(%error, "remove container");
+            tracing::warn!(%error, "failed to remove container");
             pause_if_failed(&removed).await;
             return Outcome::Nothing;
         }
@@ -628,7 +630,7 @@ impl Job {
         for file in crate::log_files::files(&log).into_iter().chain([message]) {
             match fs::remove_file(&file) {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                    tracing::warn!(%error, file = %file.display(), "remove file");
+                    tracing::warn!(%error, file = %file.display(), "failed to remove file");
                 }
                 _ => {}
             }
@@ -699,7 +701,8 @@ impl Job {
 async fn release(context: &Context, uid: &str) -> Result<(), String> {
     context.devices.release(uid)?;
     let dir = context.config.pod_dir(uid);
-    let unmount = move || unmount_below(&dir).map_err(|e| format!("unmount volumes: {e}"));
+    let unmount =
+        move || unmount_below(&dir).map_err(|e| format!("failed to unmount volumes: {e}"));
     tokio::task::spawn_blocking(unmount).await.map_err(|e| e.to_string())??;
     context.csi.release(uid).await?;
     volumes::exclusive::release(&context.config.pod_dir(uid))
@@ -720,15 +723,17 @@ pub async fn clean(
     volumes::image::let_go(context.runtime.as_ref(), &context.config.pod_dir(&uid), &uid).await?;
     let remove = move || -> Result<(), String> {
         let config = &context.config;
-        volumes::remove(&config.pod_dir(&uid)).map_err(|e| format!("remove volumes: {e}"))?;
+        volumes::remove(&config.pod_dir(&uid))
+            .map_err(|e| format!("failed to remove volumes: {e}"))?;
         context.volumes.take_back_devices()?;
         if let Some((namespace, name)) = name {
             let logs = config.log_dir(&namespace, &name, &uid);
-            remove_dir_if_there(&logs).map_err(|e| format!("remove {}: {e}", logs.display()))?;
+            remove_dir_if_there(&logs)
+                .map_err(|e| format!("failed to remove {}: {e}", logs.display()))?;
         }
         let cgroup = config.cgroup_of(&uid);
         time_cgroup("destroy", || context.cgroups.remove(&cgroup))
-            .map_err(|e| format!("remove cgroup {cgroup}: {e}"))
+            .map_err(|e| format!("failed to remove cgroup {cgroup}: {e}"))
     };
     tokio::task::spawn_blocking(remove).await.map_err(|e| e.to_string())?
 }
@@ -745,7 +750,7 @@ async fn mend_if_failed(sandbox: &str, result: &Result<(), String>) {
     if result.is_err()
         && let Err(error) = cni_results::forget_torn(Path::new(cni_results::DIR), sandbox)
     {
-        tracing::warn!(%error, sandbox, "remove a network's torn result");
+        tracing::warn!(%error, sandbox, "failed to remove a corrupt cached CNI result");
     }
     pause_if_failed(result).await;
 }

@@ -67,12 +67,12 @@ impl Abilities {
         let (met, why) = match need {
             Need::SeLinux => (
                 self.runtime.selinux || !self.selinux,
-                "this node has SELinux and its container runtime does not use it (--selinux)",
+                "SELinux is enabled on this node but not in its container runtime (--selinux)",
             ),
             Need::AppArmor => (self.apparmor, "AppArmor is not enabled on this node"),
             Need::RecursiveReadOnly => (
                 self.runtime.recursive_read_only,
-                "this node's container runtime or kernel has no recursive read-only mounts",
+                "this node's container runtime or kernel does not support recursive read-only mounts",
             ),
             Need::RecursiveReadOnlyIfPossible => (true, ""),
             Need::StrictGroups => (
@@ -118,7 +118,7 @@ pub fn without_effect(demands: &[Demand], abilities: &Abilities) -> Vec<String> 
 
 fn unmet(demands: &[Demand], abilities: &Abilities) -> Option<String> {
     demands.iter().find_map(|Demand { field, need }| {
-        abilities.lacks(*need).map(|why| format!("{field} can't be carried out: {why}"))
+        abilities.lacks(*need).map(|why| format!("{field} cannot be applied: {why}"))
     })
 }
 
@@ -157,7 +157,7 @@ fn of_spec(spec: &PodSpec, found: &mut Found) {
     let users = spec.host_users == Some(false);
     never(users, "hostUsers", "user namespaces are not supported");
     let group = spec.scheduling_group.is_some();
-    never(group, "schedulingGroup", "pods are not scheduled in groups");
+    never(group, "schedulingGroup", "scheduling groups are not supported");
     let Some(security) = &spec.security_context else { return };
     let field = |name: &str| format!("spec.securityContext.{name}");
     let strict = security.supplemental_groups_policy.as_deref() == Some("Strict");
@@ -253,10 +253,7 @@ mod tests {
             let spec = with(field, value);
             let told = refusal(spec.clone(), &weak).unwrap_or_default();
             let name = field.rsplit('.').next().unwrap();
-            assert!(
-                told.contains(name) && told.contains("can't be carried out"),
-                "{field}: {told}"
-            );
+            assert!(told.contains(name) && told.contains("cannot be applied"), "{field}: {told}");
             assert_eq!(refusal(spec, &strong).is_none(), possible, "{field}");
         }
     }

@@ -253,7 +253,7 @@ pub fn resource_value(
         "requests.ephemeral-storage" => (storage(container).1.unwrap_or(0), whole(divisor)),
         other => return Err(format!("unsupported container resource: {other}")),
     };
-    let unit = unit.filter(|u| *u > 0).ok_or_else(|| format!("bad divisor {divisor}"))?;
+    let unit = unit.filter(|u| *u > 0).ok_or_else(|| format!("invalid divisor {divisor}"))?;
     Ok((value / unit + i64::from(value % unit != 0)).to_string())
 }
 

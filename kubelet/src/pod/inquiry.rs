@@ -44,7 +44,7 @@ where
             Err(error) if error.is_not_found() => return None,
             Err(error) if last.as_ref() == Some(&error) => {}
             Err(error) => {
-                tracing::warn!(%error, "asking again until the runtime answers");
+                tracing::warn!(%error, "failed to query the container runtime, will retry until it responds");
                 last = Some(error);
             }
         }

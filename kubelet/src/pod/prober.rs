@@ -234,7 +234,7 @@ where
 async fn grpc_check(stream: TcpStream, authority: &str, service: &str) -> Result<Bytes, String> {
     let text = |error: hyper::Error| {
         let cause = std::error::Error::source(&error);
-        format!("no gRPC answer: {}", cause.map_or(error.to_string(), ToString::to_string))
+        format!("no gRPC response: {}", cause.map_or(error.to_string(), ToString::to_string))
     };
     let executor = hyper_util::rt::TokioExecutor::new();
     let (mut sender, connection) =
@@ -251,11 +251,11 @@ async fn grpc_check(stream: TcpStream, authority: &str, service: &str) -> Result
     let ask = async {
         let answer = sender.send_request(request).await.map_err(text)?;
         let body = Limited::new(answer.into_body(), MAX_BODY_BYTES).collect().await;
-        body.map(|b| b.to_bytes()).map_err(|error| format!("no gRPC answer: {error}"))
+        body.map(|b| b.to_bytes()).map_err(|error| format!("no gRPC response: {error}"))
     };
     tokio::select! {
         answer = ask => answer,
-        result = connection => Err(result.map_or_else(text, |()| "no gRPC answer: connection closed".to_owned())),
+        result = connection => Err(result.map_or_else(text, |()| "no gRPC response: connection closed".to_owned())),
     }
 }
 
@@ -405,7 +405,7 @@ mod tests {
         }
         let plain = answers("HTTP/1.1 200 OK\r\n\r\n").await;
         let failed = prober.grpc_health("127.0.0.1", plain, "").await.unwrap_err();
-        assert!(failed.starts_with("no gRPC answer: "), "{failed}");
+        assert!(failed.starts_with("no gRPC response: "), "{failed}");
     }
 
     #[test]

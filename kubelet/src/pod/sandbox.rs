@@ -102,7 +102,10 @@ fn own_hostname(
             let full = format!("{short}.{domain}");
             let length = full.len();
             (length <= MAX_HOSTNAME).then_some(full).ok_or_else(|| {
-                format!("spec.setHostnameAsFQDN can't be carried out: {short}.{domain} is too long ({MAX_HOSTNAME} characters is the max, {length} characters requested)")
+                format!(
+                    "spec.setHostnameAsFQDN cannot be applied: {short}.{domain} is too long \
+                     ({MAX_HOSTNAME} characters is the max, {length} characters requested)"
+                )
             })
         }
     }

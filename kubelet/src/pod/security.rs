@@ -124,7 +124,7 @@ pub fn annotated_apparmor(
         "runtime/default" => "RuntimeDefault",
         "unconfined" => "Unconfined",
         _ if localhost_profile.as_ref().is_some_and(|name| !name.is_empty()) => "Localhost",
-        _ => return Some(Err("a profile is runtime/default, localhost/NAME or unconfined")),
+        _ => return Some(Err("the profile must be runtime/default, localhost/NAME or unconfined")),
     };
     Some(Ok(AppArmorProfile { type_: kind.to_owned(), localhost_profile }))
 }

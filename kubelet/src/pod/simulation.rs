@@ -108,7 +108,7 @@ fn what_changes_while_volumes_are_made_is_not_lost() {
     state.on_volumes_made(Err("no such thing".into()), at(4));
     assert!(keys(&state, 4).is_empty());
     state.on_volumes_changed(at(5));
-    assert_eq!(keys(&state, 5), ["prepare"], "it may be there now");
+    assert_eq!(keys(&state, 5), ["prepare"], "the missing object may exist now");
     state.on_volumes_made(Ok(()), at(6));
     assert!(keys(&state, 6).is_empty());
 }
@@ -204,7 +204,7 @@ fn what_is_not_ours_or_only_written_otherwise_is_left_alone() {
     // An API with defaults of its own.
     answer.status = Some(PodStatus { resize: Some("Proposed".into()), ..said.clone() });
     state.on_reported(said, Some(&answer), at(0));
-    assert_eq!(report(&state, 9), None, "the watch has not shown it yet");
+    assert_eq!(report(&state, 9), None, "the watch has not delivered it yet");
     state.on_pod(Arc::new(answer), at(9));
     assert_eq!(report(&state, 9), None);
     meddle(&mut state, 10, |status| {
@@ -445,7 +445,7 @@ fn a_volume_is_free_for_others_before_its_pod_is_gone() {
     let last = report(&state, 1).unwrap();
     accept(&mut state, &last, at(1));
     state.in_flight = ["prepare"].map(String::from).into();
-    assert!(keys(&state, 1).is_empty(), "a volume may be on its way");
+    assert!(keys(&state, 1).is_empty(), "a volume may still be being prepared");
     state.in_flight.clear();
     assert_eq!(keys(&state, 1), ["release"]);
     state.released = true;
@@ -497,7 +497,7 @@ impl Life {
         let state = &self.state;
         match action {
             Action::Start { container, .. } => {
-                assert!(state.ending.is_none(), "a start of an ending pod");
+                assert!(state.ending.is_none(), "a container was started in a terminating pod");
                 assert!(
                     state.sandbox.as_ref().is_some_and(|s| s.ready),
                     "a start without a sandbox"
@@ -636,7 +636,7 @@ impl Life {
             }
             self.land(step * 7 + 1);
         }
-        panic!("never {what}: {:#?}\nflying {:?}", self.state, self.flying);
+        panic!("never {what}: {:#?}\nin flight {:?}", self.state, self.flying);
     }
 }
 

@@ -30,7 +30,8 @@ pub fn mounts(
     let message = container.termination_message_path.as_deref().unwrap_or(TERMINATION_LOG);
     if !message.is_empty() && !is_taken(&mounts, message) {
         let file = message_file(pod_dir, &container.name, attempt);
-        make_message_file(&file).map_err(|e| format!("failed to make {}: {e}", file.display()))?;
+        make_message_file(&file)
+            .map_err(|e| format!("failed to create {}: {e}", file.display()))?;
         mounts.push(file_mount(&file, message));
     }
     Ok(mounts)

@@ -157,7 +157,7 @@ pub fn spawn(context: Arc<Context>, begin: Begin, ended: mpsc::Sender<End>) -> H
                 tracing::error!(
                     uid,
                     last_words,
-                    "a pod's worker fell; the next look starts it again"
+                    "pod worker panicked; it will be restarted at the next relist"
                 );
                 End::Fell(uid)
             }
@@ -542,20 +542,20 @@ impl Worker {
                 // The watch says the rest.
                 Err(ReportError::Gone) => self.state.on_reported(*status, None, now),
                 Err(ReportError::Failed(error)) => {
-                    tracing::warn!(%error, pod = self.state.pod.name_any(), "report status");
+                    tracing::warn!(%error, pod = self.state.pod.name_any(), "failed to update pod status, will retry");
                     self.state.report_due = Some(after(now, RETRY_SECONDS));
                 }
             },
             Outcome::Finalized(Ok(())) => self.state.finalized = true,
             Outcome::Finalized(Err(error)) => {
-                tracing::warn!(%error, pod = self.state.pod.name_any(), "remove pod from the API");
+                tracing::warn!(%error, pod = self.state.pod.name_any(), "failed to delete pod from the API server");
                 self.state.finalize_due = Some(after(now, RETRY_SECONDS));
             }
             Outcome::Released(result) => self.state.released = result.is_ok(),
             Outcome::Cleaned(result) => {
                 if let Err(error) = result {
                     // Housekeeping looks for leftovers and tries again.
-                    tracing::warn!(%error, uid = self.state.uid(), "clean up after pod");
+                    tracing::warn!(%error, uid = self.state.uid(), "failed to clean up pod");
                 }
                 self.state.cleaned = true;
             }
@@ -687,7 +687,7 @@ impl Worker {
 
     fn on_sandbox_removed(&mut self, id: &str, result: Result<(), String>) {
         if let Err(error) = result {
-            tracing::warn!(%error, "remove sandbox");
+            tracing::warn!(%error, "failed to remove pod sandbox");
             return;
         }
         self.state.old_sandboxes.remove(id);

@@ -128,7 +128,7 @@ async fn serve(stream: TcpStream, trust: Trust, shared: Shared, visit: &Visit) {
     let builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
     if let Err(error) = builder.serve_connection_with_upgrades(TokioIo::new(stream), service).await
     {
-        tracing::debug!(error, "connection");
+        tracing::debug!(error, "failed to serve connection");
     }
 }
 

@@ -133,8 +133,8 @@ async fn connect_to_pod(
     let found = find(shared, namespace, pod)?;
     let ip = found.status.as_ref().and_then(|s| s.pod_ip.as_ref()?.parse::<IpAddr>().ok());
     let ip =
-        ip.ok_or_else(|| text(StatusCode::NOT_FOUND, format!("pod {pod} has no address\n")))?;
-    let port = port.parse().map_err(|_| text(StatusCode::BAD_REQUEST, "bad port\n"))?;
+        ip.ok_or_else(|| text(StatusCode::NOT_FOUND, format!("pod {pod} has no IP address\n")))?;
+    let port = port.parse().map_err(|_| text(StatusCode::BAD_REQUEST, "invalid port\n"))?;
     let address = SocketAddr::new(ip, port);
     let failed =
         |why: String| text(StatusCode::BAD_GATEWAY, format!("dial tcp {address}: {why}\n"));
@@ -191,9 +191,10 @@ async fn pass_on(url: &str, mut request: Request<Incoming>) -> Response<Body> {
     let client = hyper::upgrade::on(&mut request);
     match ask(url, &request).await {
         Ok(answer) => switch(answer, client),
-        Err(error) => {
-            text(StatusCode::BAD_GATEWAY, format!("streaming server of the runtime: {error}\n"))
-        }
+        Err(error) => text(
+            StatusCode::BAD_GATEWAY,
+            format!("failed to reach the container runtime's streaming server: {error}\n"),
+        ),
     }
 }
 
@@ -208,7 +209,7 @@ async fn ask(url: &str, request: &Request<Incoming>) -> Result<Response<Incoming
     // Ends with the stream that it carries.
     tokio::spawn(async move {
         if let Err(error) = connection.with_upgrades().await {
-            tracing::debug!(%error, "stream of the runtime");
+            tracing::debug!(%error, "connection to the container runtime's streaming server failed");
         }
     });
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
@@ -218,7 +219,7 @@ async fn ask(url: &str, request: &Request<Incoming>) -> Result<Response<Incoming
         .body(Empty::<bytes::Bytes>::new())
         .map_err(|error| error.to_string())?;
     *replayed.headers_mut() = request.headers().clone();
-    let host = authority.as_str().parse().map_err(|_| format!("{url} has a bad address"))?;
+    let host = authority.as_str().parse().map_err(|_| format!("{url} has an invalid address"))?;
     replayed.headers_mut().insert(HOST, host);
     sender.send_request(replayed).await.map_err(|error| error.to_string())
 }

@@ -55,7 +55,7 @@ impl FromFiles {
         if last.0 != now {
             match trust(&self.paths) {
                 Ok(next) => *last = (now, last.1.pass_on(next)),
-                Err(error) => tracing::warn!("{error}"),
+                Err(error) => tracing::warn!("failed to reload TLS certificates: {error}"),
             }
         }
         last.1.clone()
@@ -69,7 +69,7 @@ impl FromFiles {
                 self.current();
                 notices.wait().await;
             },
-            Err(error) => tracing::warn!(%error, "{} can't be watched", ca.display()),
+            Err(error) => tracing::warn!(%error, "cannot watch {}", ca.display()),
         }
     }
 }

@@ -41,7 +41,9 @@ pub async fn serve(shared: &Shared, name: &str, request: Request<Incoming>) -> R
             tokio::task::spawn_blocking(put).await
         }
         Method::DELETE => tokio::task::spawn_blocking(move || remove(&shared, &name)).await,
-        _ => return text(StatusCode::METHOD_NOT_ALLOWED, "ask with PUT or DELETE\n"),
+        _ => {
+            return text(StatusCode::METHOD_NOT_ALLOWED, "method not allowed; use PUT or DELETE\n");
+        }
     };
     done.unwrap_or_else(|error| text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
 }

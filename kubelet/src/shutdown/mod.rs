@@ -64,21 +64,22 @@ async fn is_under_way(config: &KubeletConfig) -> bool {
     let mut shell = Command::new("sh");
     shell.args(["-c", check]).stdin(Stdio::null()).kill_on_drop(true);
     let ended = timeout(CHECK, shell.status()).await.unwrap_or_else(|late| Err(late.into()));
-    let ended = ended
-        .inspect_err(|error| tracing::warn!(%error, check, "ask whether the machine shuts down"));
+    let ended = ended.inspect_err(
+        |error| tracing::warn!(%error, check, "failed to check whether the host is shutting down"),
+    );
     // A shell succeeds at doing nothing.
     ended.is_ok_and(|status| status.success()) && !check.trim().is_empty()
 }
 
 /// Before any pod ends, so that its replacement goes elsewhere.
 async fn announce(context: &Context) {
-    tracing::info!("the machine shuts down: its pods are ended");
-    let message = "The machine shuts down: its pods are ended.";
+    tracing::info!("the node is shutting down; terminating its pods");
+    let message = "The node is shutting down; terminating its pods.";
     context.recorder.node(&context.config.node_name, EventType::Normal, "Shutdown", message);
     context.leaving.send_replace(Leaving::Untold);
     let mut leaving = context.leaving.subscribe();
     if timeout(TELL, leaving.wait_for(|state| *state == Leaving::Told)).await.is_err() {
-        tracing::warn!("the API has not heard that this node shuts down");
+        tracing::warn!("timed out reporting the node shutdown to the API server");
     }
 }
 
@@ -99,12 +100,14 @@ async fn end_pods(context: &Context, known: &Known, orders: &mpsc::Sender<Order>
             context.csi.unstage_all().await;
         };
         if timeout(stage_limit(stage.seconds), all_ended).await.is_err() {
-            tracing::warn!(priority, "not all pods have ended in their time");
+            tracing::warn!(priority, "not all pods terminated within the shutdown grace period");
         }
     }
     // A volume that is said to be in use here is attached nowhere else.
     if timeout(TELL, join(join_all(reports), context.csi.until_told())).await.is_err() {
-        tracing::warn!("the API has not heard of the end of all pods");
+        tracing::warn!(
+            "timed out reporting terminated pods and released volumes to the API server"
+        );
     }
 }
 

@@ -17,9 +17,17 @@ pub fn cadvisor(measured: &Measured, cgroups: &Cgroups) -> String {
     block_io(&mut out, &groups);
     network(&mut out, measured);
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    out.gauge("machine_cpu_cores", "CPUs of the machine.", [("", number(cores as u64), None)]);
+    out.gauge(
+        "machine_cpu_cores",
+        "Number of logical CPU cores.",
+        [("", number(cores as u64), None)],
+    );
     let memory = number(meminfo("MemTotal"));
-    out.gauge("machine_memory_bytes", "Memory of the machine.", [("", memory, None)]);
+    out.gauge(
+        "machine_memory_bytes",
+        "Total memory of the machine, in bytes.",
+        [("", memory, None)],
+    );
     out.0
 }
 
@@ -94,9 +102,11 @@ fn usage(out: &mut Exposition, groups: &[Group<'_>]) {
         groups.iter().map(|g| (&*g.labels_of_cpu, seconds(g.usage.cpu_nanoseconds), Some(g.at)));
     out.counter("container_cpu_usage_seconds_total", "CPU time used, in core-seconds.", cpu);
     let memory: [Family<Usage, u64>; 3] = [
-        ("usage_bytes", "All memory in use.", |usage| usage.memory),
-        ("working_set_bytes", "Memory that can't be dropped at once.", |usage| usage.working_set),
-        ("rss", "Memory that belongs to no file, in bytes.", |usage| usage.rss),
+        ("usage_bytes", "Current memory usage including page cache, in bytes.", |usage| {
+            usage.memory
+        }),
+        ("working_set_bytes", "Current working set, in bytes.", |usage| usage.working_set),
+        ("rss", "Size of RSS (anonymous memory), in bytes.", |usage| usage.rss),
     ];
     for (name, help, value) in memory {
         let all = groups.iter().map(|g| (&*g.labels, number(value(g.usage)), Some(g.at)));
@@ -104,11 +114,11 @@ fn usage(out: &mut Exposition, groups: &[Group<'_>]) {
     }
     let written =
         groups.iter().filter_map(|g| Some((&*g.labels, number(g.writable_bytes?), Some(g.at))));
-    out.gauge("container_fs_usage_bytes", "Bytes of the writable layer.", written);
+    out.gauge("container_fs_usage_bytes", "Bytes used by the container's writable layer.", written);
     let starts = groups.iter().filter_map(|g| {
         Some((&*g.labels, number(g.started_at?.as_second().try_into().ok()?), None))
     });
-    let help = "When it was started, in seconds since 1970.";
+    let help = "Start time of the container, in seconds since the Unix epoch.";
     out.gauge("container_start_time_seconds", help, starts);
 }
 
@@ -116,9 +126,9 @@ fn limits(out: &mut Exposition, groups: &[Group<'_>]) {
     // No limit of memory is 0 here, no quota of the CPU no sample at all: as upstream.
     let limits: [Family<Limits, Option<u64>>; 4] = [
         ("cpu_period", "Period of the CPU quota in microseconds.", |l| Some(l.period)),
-        ("cpu_quota", "CPU time of a period in microseconds.", |l| l.quota),
-        ("cpu_shares", "Weight when the CPU is short.", |l| Some(l.shares)),
-        ("memory_limit_bytes", "Most memory.", |l| Some(l.memory.unwrap_or(0))),
+        ("cpu_quota", "CPU quota per period, in microseconds.", |l| l.quota),
+        ("cpu_shares", "CPU shares (relative weight under contention).", |l| Some(l.shares)),
+        ("memory_limit_bytes", "Memory limit, in bytes.", |l| Some(l.memory.unwrap_or(0))),
     ];
     for (name, help, value) in limits {
         let all = groups.iter().filter_map(|group| {
@@ -146,12 +156,16 @@ fn statistics(out: &mut Exposition, groups: &[Group<'_>]) {
     };
     out.gauge("container_memory_cache", "Page cache, in bytes.", samples(|s| s.cache));
     out.gauge("container_memory_swap", "Swap in use, in bytes.", samples(|s| s.swap));
-    out.gauge("container_threads", "Threads of all processes.", samples(|s| s.threads));
+    out.gauge("container_threads", "Number of threads in the container.", samples(|s| s.threads));
     let help = "Processes killed by the OOM killer.";
     out.counter("container_oom_events_total", help, samples(|s| s.oom_kills));
     let seen =
         groups.iter().map(|g| (&*g.labels, g.at.as_duration().as_secs_f64().floor(), Some(g.at)));
-    out.gauge("container_last_seen", "When it was last measured, in seconds since 1970.", seen);
+    out.gauge(
+        "container_last_seen",
+        "Last time the container was seen, in seconds since the Unix epoch.",
+        seen,
+    );
 }
 
 fn block_io(out: &mut Exposition, groups: &[Group<'_>]) {
@@ -214,7 +228,7 @@ fn network(out: &mut Exposition, measured: &Measured) {
     }
     for (name, samples) in families {
         let all = samples.iter().map(|(labels, value)| (&**labels, *value, Some(measured.at)));
-        out.counter(&name, "What went through the pod's devices.", all);
+        out.counter(&name, "Cumulative counter of the pod's network interfaces.", all);
     }
 }
 

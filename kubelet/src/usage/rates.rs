@@ -53,6 +53,6 @@ mod tests {
         assert_eq!(ask(104, 7000), Some(500_000_000), "two seconds of CPU in four");
         assert_eq!(ask(110, 7500), Some(250_000_000));
         assert_eq!(ask(112, 8500), Some(291_666_666), "still since the first");
-        assert_eq!(ask(113, 0), None, "it was made anew");
+        assert_eq!(ask(113, 0), None, "the cgroup was recreated");
     }
 }

@@ -11,7 +11,7 @@ pub fn resource(measured: Option<&Measured>) -> String {
     }
     // The first is the older name of the second; both are in use.
     for name in ["scrape_error", "resource_scrape_error"] {
-        let help = "1 if the container runtime did not say what is used, 0 otherwise.";
+        let help = "1 if getting stats from the container runtime failed, 0 otherwise.";
         out.gauge(name, help, [("", f64::from(u8::from(measured.is_none())), None)]);
     }
     out.0
@@ -53,6 +53,6 @@ fn write(out: &mut Exposition, measured: &Measured) {
     let starts = containers
         .iter()
         .map(|(names, one)| (&**names, one.started_at.as_duration().as_secs_f64(), None));
-    let help = "When the container was started, in seconds since 1970.";
+    let help = "Start time of the container, in seconds since the Unix epoch.";
     out.gauge("container_start_time_seconds", help, starts);
 }

@@ -136,7 +136,7 @@ impl Drop for Machine {
 }
 
 #[tokio::test]
-#[ignore = "needs cgroup v2 and a machine of its own: make vm"]
+#[ignore = "needs cgroup v2 and a dedicated machine: make vm"]
 async fn the_kernel_holds_pods_to_what_the_api_says() {
     let mut machine = Machine::start().await;
     limits(&machine).await;
@@ -222,13 +222,13 @@ async fn server(machine: &Machine) {
     let volumes = json!([{"name": "data", "nfs": {"server": "127.0.0.1", "path": "/"}}]);
     let path = machine.pod("writer", script, mounts, volumes);
     let pod = machine.running(&path).await;
-    eventually("the server has it", || folder.join("part/now").exists()).await;
+    eventually("the server has the file", || folder.join("part/now").exists()).await;
     sh("nft 'add table ip gone; add chain ip gone asked { type filter hook input priority 0; }; \
         add rule ip gone asked tcp dport 2049 drop'");
     machine.remove(&path).await;
     let uid = pod["metadata"]["uid"].as_str().unwrap();
     let home = machine.dir.path().join("agent/pods").join(uid);
-    eventually("its folder is removed", || !home.exists()).await;
+    eventually("the pod's directory is removed", || !home.exists()).await;
     // Else the machine would wait for it at its end.
     sh("nft delete table ip gone");
 }

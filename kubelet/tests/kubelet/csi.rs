@@ -96,7 +96,7 @@ impl Scene {
         let is_in_use = |node: Option<&Value>| {
             node.is_some_and(|node| node["status"]["volumesInUse"] == json!([unique]))
         };
-        self.api().until(NODE, "said to use the volume", is_in_use).await;
+        self.api().until(NODE, "reporting the volume as in use", is_in_use).await;
         let mode = AccessMode { mode: Mode::SingleNodeWriter.into() };
         let request = ControllerPublishVolumeRequest {
             volume_id: VOLUME.into(),
@@ -164,7 +164,7 @@ impl Scene {
     /// An event has these words.
     async fn until_told(&self, words: &str) {
         let has = |event: &Value| event["message"].as_str().is_some_and(|m| m.contains(words));
-        self.until(&format!("told {words:?}"), || self.api().writes("/events").iter().any(has))
+        self.until(&format!("reported {words:?}"), || self.api().writes("/events").iter().any(has))
             .await;
     }
 
@@ -172,7 +172,7 @@ impl Scene {
     async fn until_let_go(&self) {
         let notes = self.node.dir.join("csi/volumes");
         let is_gone = || fs::read_dir(&notes).is_ok_and(|mut files| files.next().is_none());
-        self.until("let go", is_gone).await;
+        self.until("released", is_gone).await;
         let mounts = fs::read_to_string("/proc/thread-self/mountinfo").unwrap();
         let folder = self.folder().display().to_string();
         let below = |line: &&str| {
@@ -182,7 +182,7 @@ impl Scene {
         assert!(fs::read_dir(self.folder().join("pods")).unwrap().next().is_none());
         assert!(!self.folder().join("plugins/kubernetes.io").exists());
         let is_free = |node: Option<&Value>| node.unwrap()["status"].get("volumesInUse").is_none();
-        self.api().until(NODE, "said to use no volume", is_free).await;
+        self.api().until(NODE, "reporting no volume in use", is_free).await;
     }
 
     fn done(&self) -> Vec<String> {
@@ -314,7 +314,7 @@ async fn a_pod_stays_until_its_driver_lets_go_of_its_volume() {
     drop(scene.serving.take());
     scene.api().delete(&pod, 30);
     let is_told = || scene.api().reasons().contains(&"FailedUnmount".to_owned());
-    scene.until("said to be stuck", is_told).await;
+    scene.until("reported as FailedUnmount", is_told).await;
     let uid = running["metadata"]["uid"].as_str().unwrap();
     assert!(scene.api().get(&pod).is_some() && scene.node.dir.join("pods").join(uid).exists());
     scene.start_driver();
@@ -460,5 +460,5 @@ async fn a_volume_grows_under_its_pod() {
     scene.driver.pool.change(VOLUME, wear).unwrap();
     scene.touch(&pod);
     let is_told = || scene.api().reasons().contains(&"VolumeConditionAbnormal".to_owned());
-    scene.until("said to be worn out", is_told).await;
+    scene.until("reported as abnormal", is_told).await;
 }

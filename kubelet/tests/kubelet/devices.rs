@@ -109,7 +109,7 @@ async fn a_plugin_may_wait_to_be_found_and_give_its_devices_by_cdi() {
     let node = Node::start().await;
     let _serving = plug(&node, &Widgets::default(), "plugins_registry", &["a"]).await;
     let pod = with_one(&node, "p");
-    waits(&node, &pod, "is given by CDI").await;
+    waits(&node, &pod, "requires CDI").await;
     node.runtime.script(|script| script.features.cdi = true);
     assert_eq!(node.made(&pod).await.cdi_devices[0].name, format!("{RESOURCE}=a"));
 }
@@ -121,9 +121,9 @@ async fn a_plugin_is_told_what_is_wrong_with_it() {
     eventually("the agent listens", || socket.exists()).await;
     let mut kubelet = RegistrationClient::new(rkube_cri::channel(socket));
     for (fields, why) in [
-        (["v1alpha", "w.sock", RESOURCE], "are not supported: v1beta1 is"),
-        (["v1beta1", "../w.sock", RESOURCE], "names no socket in"),
-        (["v1beta1", "w.sock", "memory"], "is no name of an extended resource"),
+        (["v1alpha", "w.sock", RESOURCE], "only v1beta1 is supported"),
+        (["v1beta1", "../w.sock", RESOURCE], "is not a socket path inside"),
+        (["v1beta1", "w.sock", "memory"], "is not a valid extended resource name"),
     ] {
         let [version, endpoint, resource_name] = fields.map(String::from);
         let told = kubelet.register(RegisterRequest { version, endpoint, resource_name }).await;

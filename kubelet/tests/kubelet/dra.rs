@@ -109,7 +109,7 @@ async fn the_next_agent_undoes_a_call_that_was_never_answered() {
     gadgets.set(Mode::Hangs);
     let _serving = plug(&node, &gadgets);
     let pod = claiming(&node, "first");
-    eventually("the driver is asked", || !gadgets.calls().is_empty()).await;
+    eventually("the driver is called", || !gadgets.calls().is_empty()).await;
     node.stop().await;
     gadgets.set(Mode::Works);
     node.api.delete(CLAIM, 0);
@@ -131,7 +131,7 @@ async fn no_container_is_left_to_a_runtime_that_would_drop_its_device() {
     let (node, gadgets) = start().await;
     node.runtime.script(|script| script.features.cdi = false);
     let _serving = plug(&node, &gadgets);
-    waits(&node, &claiming(&node, "first"), "does not use CDI, and no spec in").await;
+    waits(&node, &claiming(&node, "first"), "container runtime, and no CDI spec in").await;
 }
 
 #[tokio::test]

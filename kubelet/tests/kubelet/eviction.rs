@@ -76,7 +76,11 @@ async fn a_pod_that_writes_more_than_it_may_goes() {
         (&evicted["status"]["reason"], &evicted["status"]["message"]),
         (&json!("Evicted"), &json!(expected))
     );
-    assert_eq!(condition(Some(&evicted), "DisruptionTarget"), "", "it is its own fault");
+    assert_eq!(
+        condition(Some(&evicted), "DisruptionTarget"),
+        "",
+        "exceeding its own limit is not a disruption"
+    );
 }
 
 #[tokio::test]
@@ -105,9 +109,9 @@ async fn a_full_disk_gets_back_what_an_evicted_pod_had() {
     };
     tokio::time::timeout(Duration::from_secs(20), is_free).await.expect("its volumes are removed");
     let is_removal = |call: &Call| matches!(call, Call::RemoveImage(_));
-    assert!(node.runtime.calls().iter().any(is_removal), "images go first");
+    assert!(node.runtime.calls().iter().any(is_removal), "images are removed first");
     let late = node.pod("late", spec(0));
-    let refused = node.api.until(&late, "refused", |pod| phase(pod) == "Failed").await;
+    let refused = node.api.until(&late, "rejected", |pod| phase(pod) == "Failed").await;
     let expected = "Pod was rejected: The node had condition: [DiskPressure]. ";
     assert_eq!(refused["status"]["message"], expected);
 }

@@ -43,7 +43,7 @@ async fn an_images_files_are_let_go_though_nobody_saw_its_pod_go() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, is_clean).await.expect("its folder is removed");
+    tokio::time::timeout(PATIENCE, is_clean).await.expect("the pod's directory is removed");
     let key = format!("rkube-volume/{uid}/tools");
     let is_view = |call: &Call| matches!(call, Call::View(..) | Call::RemoveView(_));
     let calls: Vec<Call> = node.runtime.calls().into_iter().filter(is_view).collect();

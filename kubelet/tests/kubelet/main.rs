@@ -166,7 +166,7 @@ async fn a_pod_runs_with_one_write_and_goes_when_deleted() {
     node.api.until(&path, "gone", |pod| pod.is_none()).await;
     let reports = node.api.writes("pods/web/status");
     let last = reports.last().unwrap();
-    assert_eq!(last["status"]["phase"], "Failed", "143 is no success: {last}");
+    assert_eq!(last["status"]["phase"], "Failed", "exit code 143 is a failure: {last}");
     let uid = pod["metadata"]["uid"].as_str().unwrap().to_owned();
     let left = node.dir.join("pods").join(uid);
     tokio::time::timeout(Duration::from_secs(10), async {
@@ -245,7 +245,7 @@ async fn a_restarted_kubelet_adopts_and_changes_nothing() {
     let other = node.pod("other", json!({"containers": [{"name": "app", "image": "web:1"}]}));
     node.api.until(&other, "running", |pod| phase(pod) == "Running").await;
     assert_eq!(changing(node.runtime.calls()), before + 3);
-    assert_eq!(node.api.writes("pods/web/status").len(), reports, "there is nothing new to tell");
+    assert_eq!(node.api.writes("pods/web/status").len(), reports, "there is nothing new to report");
 }
 
 #[tokio::test]
@@ -418,7 +418,7 @@ async fn a_pod_never_runs_with_less_than_it_asks_for() {
             "runtimeclass.node.k8s.io \"none\" not found",
         ),
         ("unknown", json!({"runtimeClassName": "safe"}), "no runtime for \"gvisor\" is configured"),
-        ("users", json!({"hostUsers": false}), "spec.hostUsers can't be carried out"),
+        ("users", json!({"hostUsers": false}), "spec.hostUsers cannot be applied"),
     ];
     for (name, mut spec, words) in cases {
         spec["containers"] = json!([{"name": "app", "image": "web:1"}]);

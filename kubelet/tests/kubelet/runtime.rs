@@ -57,7 +57,8 @@ async fn a_container_that_is_being_stopped_is_not_dead_because_nobody_answers() 
     eventually("it is stopped", || changes(&node).contains(&"stop")).await;
     let looks = node.runtime.asked("ContainerStatus");
     node.runtime.leave();
-    eventually("somebody asks", || node.runtime.asked("ContainerStatus") > looks).await;
+    eventually("the kubelet queries the status", || node.runtime.asked("ContainerStatus") > looks)
+        .await;
     node.runtime.script(|script| {
         script.exec_codes.clear();
         script.delays.clear();
@@ -76,7 +77,7 @@ async fn a_container_that_ends_while_the_kubelet_starts_is_not_missed() {
     node.api.answer_lists(false);
     let before = ["Subscribe", "ContainerStatus"].map(|name| (name, node.runtime.asked(name)));
     node.restart().await;
-    eventually("it has looked around", || {
+    eventually("the kubelet has listed the containers", || {
         before.iter().all(|(name, count)| node.runtime.asked(name) > *count)
     })
     .await;
@@ -91,10 +92,10 @@ async fn the_end_of_a_container_is_awaited_for_as_long_as_the_runtime_takes() {
     node.runtime.tell_exit(&id);
     let told = Instant::now();
     let looks = || node.runtime.asked("ContainerStatus");
-    eventually("it asks", || told.elapsed() > Duration::from_millis(1200)).await;
+    eventually("the kubelet polls", || told.elapsed() > Duration::from_millis(1200)).await;
     let so_far = looks();
-    eventually("it goes on asking", || looks() > so_far).await;
-    assert!(so_far < 40, "{so_far} questions in a second");
+    eventually("the kubelet keeps polling", || looks() > so_far).await;
+    assert!(so_far < 40, "{so_far} status calls in a second");
     assert!(node.runtime.exit_unheard(&id, 7, "Error"));
     let pod = node.api.until(APP, "restarted", |pod| restarts(pod) == 1).await;
     let last = &pod["status"]["containerStatuses"][0]["lastState"]["terminated"];
@@ -111,7 +112,7 @@ async fn a_probe_that_could_not_be_run_restarts_nothing() {
         script.failures.insert("ExecSync", vec![refusal; 4]);
     });
     let is_left = |script: &mut rkube_cri::Script| !script.failures["ExecSync"].is_empty();
-    eventually("all refused", || {
+    eventually("all scripted errors are returned", || {
         let mut left = true;
         node.runtime.script(|script| left = is_left(script));
         !left
@@ -119,7 +120,7 @@ async fn a_probe_that_could_not_be_run_restarts_nothing() {
     .await;
     // The next answers come a second later, so that all refusals are folded in.
     let execs = node.runtime.asked("ExecSync");
-    eventually("asked again", || node.runtime.asked("ExecSync") > execs).await;
+    eventually("the probes run again", || node.runtime.asked("ExecSync") > execs).await;
     assert_eq!(condition(node.api.get(APP).as_ref(), "Ready"), "True");
     assert_eq!(changes(&node), ["create", "start"]);
     assert!(node.api.reasons().iter().any(|reason| reason == "Unhealthy"));
@@ -137,7 +138,8 @@ async fn a_container_made_by_a_call_without_an_answer_is_used() {
     node.runtime.leave();
     node.runtime.script(|script| script.delays.clear());
     let looks = node.runtime.asked("ContainerStatus");
-    eventually("somebody asks", || node.runtime.asked("ContainerStatus") > looks).await;
+    eventually("the kubelet queries the status", || node.runtime.asked("ContainerStatus") > looks)
+        .await;
     node.runtime.come_back();
     let pod = node.api.until(APP, "running", |pod| phase(pod) == "Running").await;
     assert_eq!(restarts(Some(&pod)), 0);
@@ -173,7 +175,7 @@ async fn a_sandbox_that_comes_back_after_its_pod_is_ended() {
         }
     })
     .await
-    .expect("the sandbox goes");
+    .expect("the sandbox is removed");
 }
 
 #[tokio::test]
@@ -187,7 +189,7 @@ async fn a_rotation_that_was_cut_short_is_finished() {
     std::fs::write(renamed, "t stdout F hello\n").unwrap();
     assert_eq!(node.runtime.asked("ReopenContainerLog"), 0);
     node.run();
-    eventually("the log is opened anew", || node.runtime.asked("ReopenContainerLog") > 0).await;
+    eventually("the log is reopened", || node.runtime.asked("ReopenContainerLog") > 0).await;
 }
 
 #[tokio::test]

@@ -42,16 +42,16 @@ async fn pods_outlive_the_agent_and_end_with_the_machine_by_priority() {
     let lingering = node.running(&deleted).await;
     node.runtime.script(|script| script.slow_to_stop = ["low".into(), "deleted".into()].into());
     node.api.delete(&deleted, 900);
-    eventually("the deleted pod is told", || stops(&node) == ["deleted 900"]).await;
+    eventually("the deleted pod is being stopped", || stops(&node) == ["deleted 900"]).await;
 
     std::fs::write(node.dir.join("down"), "").unwrap();
     node.stop.cancel();
     let says_why = |node: &serde_json::Value| node.to_string().contains("node is shutting down");
     node.api.until("/api/v1/nodes/n1", "shutting down", |node| node.is_some_and(says_why)).await;
     let ending = node.api.until(&low, "not ready", |pod| condition(pod, "Ready") == "False").await;
-    assert_eq!(phase(Some(&ending)), "Running", "nobody may take it for gone while it runs");
+    assert_eq!(phase(Some(&ending)), "Running", "the phase is not terminal while a container runs");
     let late = pod(&node, "late", 1000);
-    let refused = node.api.until(&late, "refused", |pod| phase(pod) == "Failed").await;
+    let refused = node.api.until(&late, "rejected", |pod| phase(pod) == "Failed").await;
     assert_eq!(refused["status"]["reason"], "NodeShutdown");
     assert_eq!(stops(&node), ["deleted 900", "low 300"]);
 

@@ -193,7 +193,7 @@ async fn only_masters_of_the_own_ca_may_ask() {
         ("monitor", "/stats/summary", " 403 "),
         ("monitor", "/pods", " 403 "),
         ("monitor", "/metricsx", " 403 "),
-        ("somebody", "/metrics", " 403 "),
+        ("other-user", "/metrics", " 403 "),
         ("nobody", "/metrics", " 401 "),
     ] {
         let answer = get_with(port, &pki, None, path, token).await;

@@ -44,14 +44,23 @@ async fn a_provisioner_has_volumes_made_and_removed() {
     assert_eq!((&volume["bytes"], &volume["enforced"]), (&json!(67_108_864), &json!(true)));
     let path = Path::new(volume["path"].as_str().unwrap());
     assert!(path.starts_with(&dir) && path.is_dir());
-    api.until(node, "told of it", |node| promised(node).is_some_and(|now| now != before)).await;
+    api.until(node, "reporting the new free capacity", |node| {
+        promised(node).is_some_and(|now| now != before)
+    })
+    .await;
 
     for (who, line, body, code, why) in [
         ("system:nodes", "PUT /volumes/pvc-2", r#"{"bytes": 1}"#, " 403 ", "only system:masters"),
         (masters, "PUT /volumes/pvc-2", r#"{"size": 1}"#, " 400 ", r#"must be {"bytes": N}"#),
-        (masters, "PUT /volumes/pvc-2", r#"{"bytes": 0}"#, " 400 ", "must be more than 0"),
-        (masters, "PUT /volumes/..%2Fpods", r#"{"bytes": 1}"#, " 400 ", "is no name of a volume"),
-        (masters, "PUT /volumes/pvc-2", r#"{"bytes": 1152921504606846976}"#, " 507 ", "no room"),
+        (masters, "PUT /volumes/pvc-2", r#"{"bytes": 0}"#, " 400 ", "must be greater than 0"),
+        (masters, "PUT /volumes/..%2Fpods", r#"{"bytes": 1}"#, " 400 ", "invalid volume name"),
+        (
+            masters,
+            "PUT /volumes/pvc-2",
+            r#"{"bytes": 1152921504606846976}"#,
+            " 507 ",
+            "not enough space",
+        ),
         (masters, "GET /volumes/pvc-1", "", " 405 ", "PUT or DELETE"),
     ] {
         let told = asked(who, line, body).await;

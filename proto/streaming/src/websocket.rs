@@ -93,7 +93,7 @@ fn told(status: Value) -> Value {
     }
     json!({
         "metadata": {}, "status": "Failure", "reason": "InternalError", "code": 500,
-        "message": "the container runtime broke the connection off",
+        "message": "the container runtime closed the connection unexpectedly",
     })
 }
 

@@ -78,7 +78,7 @@ pub(super) fn read(
         other if plugin::listed().iter().any(|plugin| plugin.name == other) => {
             known(&[]).map_err(|_| args.forbidden(format!("{other} takes no arguments")))
         }
-        _ => Err(name.invalid("there is no such plugin, and none can be added")),
+        _ => Err(name.invalid("unknown plugin (custom plugins are not supported)")),
     }
 }
 
@@ -105,10 +105,10 @@ fn fit(args: &Field<'_>, profile: &mut Profile) -> Read<()> {
             Shape::RequestedToCapacityRatio(points(&ratio)?)
         }
         ("LeastAllocated" | "MostAllocated", Some(ratio)) => {
-            return Err(ratio.forbidden("goes with type RequestedToCapacityRatio"));
+            return Err(ratio.forbidden("may only be set with type RequestedToCapacityRatio"));
         }
         _ => {
-            let known = "there are LeastAllocated, MostAllocated and RequestedToCapacityRatio";
+            let known = "must be LeastAllocated, MostAllocated or RequestedToCapacityRatio";
             return Err(kind.invalid(known));
         }
     };
@@ -136,7 +136,7 @@ fn resources(
             _ => item.number("weight", weights.clone())?,
         };
         if all.iter().any(|(other, _)| *other == resource) {
-            return Err(name.invalid("named twice"));
+            return Err(name.invalid("duplicate resource"));
         }
         all.push((resource, weight.unwrap_or(1)));
     }
@@ -153,14 +153,15 @@ fn points(ratio: &Field<'_>) -> Read<Vec<(i64, i64)>> {
         let taken = point.number("utilization", 0..=100)?.unwrap_or(0);
         let score = point.number("score", 0..=SHAPE_SCORE)?.unwrap_or(0);
         if points.last().is_some_and(|(before, _)| *before >= taken * BEST / 100) {
-            return Err(point.invalid("utilization must rise from point to point"));
+            return Err(point.invalid("utilization values must be strictly increasing"));
         }
         points.push((taken * BEST / 100, score * BEST / SHAPE_SCORE));
     }
     match points.is_empty() {
-        true => {
-            Err(ratio.required("shape").err().unwrap_or_else(|| ratio.invalid("has no points")))
-        }
+        true => Err(ratio
+            .required("shape")
+            .err()
+            .unwrap_or_else(|| ratio.invalid("must have at least one point"))),
         false => Ok(points),
     }
 }
@@ -188,7 +189,7 @@ fn spread(args: &Field<'_>, profile: &mut Profile) -> Read<()> {
         Some("List") => {}
         None | Some("System") if constraints.is_empty() => return Ok(()),
         None | Some("System") => {
-            let detail = "must be List where there are defaultConstraints";
+            let detail = "must be List when defaultConstraints is set";
             let path = format!("{}.defaultingType", args.path);
             return Err(FieldError::Forbidden { path, detail: detail.into() });
         }
@@ -196,7 +197,7 @@ fn spread(args: &Field<'_>, profile: &mut Profile) -> Read<()> {
     }
     for constraint in &constraints {
         if let Some(selector) = constraint.get("labelSelector") {
-            return Err(selector.forbidden("it follows from each pod"));
+            return Err(selector.forbidden("the selector is derived from each pod"));
         }
         let read: TopologySpreadConstraint = typed(constraint, "core.v1.TopologySpreadConstraint")?;
         profile.default_constraints.push(read);

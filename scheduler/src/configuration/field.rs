@@ -33,7 +33,7 @@ impl<'v> Field<'v> {
     pub fn only(&self, known: &[&str]) -> Read<()> {
         match self.map()?.keys().find(|name| !known.contains(&name.as_str())) {
             Some(name) => {
-                let detail = format!("unknown field; there are {}", known.join(", "));
+                let detail = format!("unknown field; supported fields: {}", known.join(", "));
                 Err(FieldError::Forbidden { path: self.path_of(name), detail })
             }
             None => Ok(()),
@@ -63,7 +63,7 @@ impl<'v> Field<'v> {
     /// A text that says something.
     pub fn text(&self) -> Read<&'v str> {
         let text = self.value.as_str().filter(|text| !text.is_empty());
-        text.ok_or_else(|| self.invalid("must be a text"))
+        text.ok_or_else(|| self.invalid("must be a non-empty string"))
     }
 
     /// The whole number of that name, if it is there.
@@ -72,7 +72,7 @@ impl<'v> Field<'v> {
         let number = field.value.as_i64().filter(|number| range.contains(number));
         let wrong = || {
             let (first, last) = (range.start(), range.end());
-            field.invalid(format!("must be a whole number from {first} to {last}"))
+            field.invalid(format!("must be an integer from {first} to {last}"))
         };
         number.ok_or_else(wrong).map(Some)
     }

@@ -74,7 +74,9 @@ pub fn read(text: &str) -> Result<Configuration, Refused> {
     let documents = yaml::parse_documents(text)?;
     let document = match documents.as_slice() {
         [one] => one,
-        [] => return Err(Refused { line: 1, why: format!("it is empty; a {KIND} is expected") }),
+        [] => {
+            return Err(Refused { line: 1, why: format!("the file is empty; expected a {KIND}") });
+        }
         [_, second, ..] => {
             return Err(Refused { line: second.line, why: "only one document is expected".into() });
         }
@@ -108,8 +110,7 @@ fn whole(root: &Field<'_>) -> Result<Configuration, FieldError> {
     ];
     root.only(&[&known[..], &WITHOUT_EFFECT].concat())?;
     if !root.items("extenders")?.is_empty() {
-        let detail =
-            "extenders are not called; what they do must be said with plugins, labels or taints";
+        let detail = "extenders are not supported; use plugins, labels or taints instead";
         return Err(root.required("extenders")?.forbidden(detail));
     }
     let mut without_effect: Vec<String> =

@@ -80,15 +80,21 @@ fn check(name: &Field<'_>, point: &str) -> Result<(), FieldError> {
     };
     if same.peek().is_some() {
         let fits = same.any(does);
-        return if fits { Ok(()) } else { Err(name.invalid(format!("it has no {point}"))) };
+        return if fits {
+            Ok(())
+        } else {
+            Err(name.invalid(format!("the plugin does not implement {point}")))
+        };
     }
     if is_known(wanted) {
         return Ok(());
     }
     let names: BTreeSet<&str> = ours.iter().map(|plugin| plugin.name).chain([PREEMPTION]).collect();
     let names: Vec<&str> = names.into_iter().collect();
-    let detail =
-        format!("there is no such plugin, and none can be added; there are {}", names.join(", "));
+    let detail = format!(
+        "unknown plugin (custom plugins are not supported); available plugins: {}",
+        names.join(", ")
+    );
     Err(name.invalid(detail))
 }
 

@@ -180,20 +180,20 @@ fn arguments_of_plugins() {
 #[test]
 fn refusals_name_the_line_the_field_and_what_is_possible() {
     for (text, line, parts) in [
-        ("extenders: [{urlPrefix: x}]", 3, ["extenders", "not called"]),
-        ("profile: []", 3, ["profile", "there are apiVersion"]),
+        ("extenders: [{urlPrefix: x}]", 3, ["extenders", "not supported"]),
+        ("profile: []", 3, ["profile", "supported fields: apiVersion"]),
         (
             "profiles:\n- plugins:\n    score:\n      enabled:\n      - name: Mine",
             7,
             [
                 "profiles[0].plugins.score.enabled[0].name",
-                "there are DefaultPreemption, DynamicResources, ImageLocality, InterPodAffinity",
+                "available plugins: DefaultPreemption, DynamicResources, ImageLocality, InterPodAffinity",
             ],
         ),
         (
             "profiles:\n- plugins: {score: {enabled: [{name: NodePorts}]}}",
             4,
-            ["\"NodePorts\"", "no score"],
+            ["\"NodePorts\"", "does not implement score"],
         ),
         ("profiles:\n- plugins: {scores: {}}", 4, ["plugins.scores", "multiPoint"]),
         (
@@ -233,7 +233,7 @@ fn refusals_name_the_line_the_field_and_what_is_possible() {
     let old = HEAD.replace("/v1", "/v1beta3");
     let why = read(&old).unwrap_err().to_string();
     assert!(why.contains("must be kubescheduler.config.k8s.io/v1"), "{why}");
-    assert!(read("").unwrap_err().to_string().contains("KubeSchedulerConfiguration is expected"));
+    assert!(read("").unwrap_err().to_string().contains("expected a KubeSchedulerConfiguration"));
 }
 
 #[test]

@@ -66,7 +66,7 @@ impl Needs {
         for claim in &pod.resource_claims {
             let (name, added) = match claim {
                 ClaimRef::Pending(entry) => {
-                    (entry, Err("is not made from its template yet".into()))
+                    (entry, Err("has not been created from its template yet".into()))
                 }
                 _ if !seen.insert(claim.key()) => continue,
                 ClaimRef::Named(key) => (&key.name, needs.add(pod, key, false)),
@@ -82,7 +82,7 @@ impl Needs {
         let claim = self.devices.claims.get(key).ok_or("not found")?;
         let mut owners = claim.metadata.owner_references.iter().flatten();
         if is_own && !owners.any(|owner| owner.controller == Some(true) && *owner.uid == *pod.uid) {
-            return Err("was not made for this pod".into());
+            return Err("was not created for this pod".into());
         }
         admits(claim, &pod.uid)?;
         if let Some(allocation) = self.devices.allocation(claim) {
@@ -197,7 +197,9 @@ impl Needs {
             return Err(format!("needs all devices, but {fault}"));
         }
         if count > MAX_PER_CLAIM {
-            return Err(format!("needs {count} devices, but a claim holds {MAX_PER_CLAIM}"));
+            return Err(format!(
+                "needs {count} devices, but the limit per claim is {MAX_PER_CLAIM}"
+            ));
         }
         let (mut free, mut hindered) = (Vec::new(), BTreeMap::<String, usize>::new());
         for &device in &selected {

@@ -33,7 +33,7 @@ pub(crate) fn reserve(pod: &PodInfo, promised: &Reservation, claim: &ResourceCla
     match allocation(claim) {
         // Other devices than the promised ones will do, if the same nodes reach them.
         Some(has) if has.node_selector != promised.allocation.node_selector => {
-            return Step::Broken("was allocated for other nodes meanwhile".into());
+            return Step::Broken("was concurrently allocated for other nodes".into());
         }
         Some(_) if is_reserved_for(claim, &pod.uid) => return Step::Done,
         Some(_) => {}

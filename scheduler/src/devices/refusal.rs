@@ -18,7 +18,7 @@ impl fmt::Display for NoDevices {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             NoDevices::Claim(why) | NoDevices::Unallocatable(why) => f.write_str(why),
-            NoDevices::Elsewhere(claim) => write!(f, "claim {claim} has its devices elsewhere"),
+            NoDevices::Elsewhere(claim) => write!(f, "claim {claim} is allocated on other nodes"),
         }
     }
 }

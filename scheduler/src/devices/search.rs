@@ -59,8 +59,8 @@ pub(super) fn search<'a>(
     let met = search.met.iter().map(|obstacle| match obstacle {
         Obstacle::Constraint(attribute) => format!("constraint on {attribute}"),
         Obstacle::Counters => "shared counters".into(),
-        Obstacle::Picked => "requests compete".into(),
-        Obstacle::Limit => format!("at most {MAX_PER_CLAIM} a claim and {MAX_PER_POD} a pod"),
+        Obstacle::Picked => "requests compete for the same devices".into(),
+        Obstacle::Limit => format!("at most {MAX_PER_CLAIM} per claim and {MAX_PER_POD} per pod"),
     });
     Err(format!("{outcome} ({})", met.collect::<Vec<_>>().join(", ")))
 }

@@ -253,7 +253,10 @@ fn a_hopeless_search_ends() {
     let many = |n| json!({"requests": (0..n).map(|i| request(&format!("r{i}"), json!({}))).collect::<Value>()});
     c.refuses(many(25), "all requests together need 25 devices, 24 available");
     let aligned = with(many(13), json!({"constraints": [{"matchAttribute": "a.io/numa"}]}));
-    c.refuses(aligned, "found in 100000 steps (constraint on a.io/numa, requests compete)");
+    c.refuses(
+        aligned,
+        "found in 100000 steps (constraint on a.io/numa, requests compete for the same devices)",
+    );
 }
 
 #[test]
@@ -263,7 +266,7 @@ fn what_is_wrong_or_not_carried_out_is_named() {
         (json!({}), "1 with unsupported bindingConditions)"),
         (json!({"capacity": {"requests": {"memory": "1"}}}), "r: capacity is not supported."),
         (json!({"deviceClassName": "tpu"}), "request r: device class tpu does not exist."),
-        (json!({"count": 33}), "needs 33 devices, but a claim holds 32"),
+        (json!({"count": 33}), "needs 33 devices, but the limit per claim is 32"),
         (
             selecting("device.attributes['a.io'].big"),
             "of r fails on a.io/n/d: CEL runtime error: no such key: big.",
@@ -296,7 +299,7 @@ fn a_claim_from_a_template_must_be_there_and_the_pods_own() {
     let owners = json!([{"uid": "p", "controller": true}]);
     let own = with(claim("c", one(json!({}))), json!({"metadata": {"ownerReferences": owners}}));
     for (change, told) in [
-        (json!({"metadata": {"ownerReferences": null}}), "was not made for this pod."),
+        (json!({"metadata": {"ownerReferences": null}}), "was not created for this pod."),
         (json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}), "is being deleted."),
         (json!({"status": {"reservedFor": vec![json!({"uid": "o"}); 256]}}), "which is the limit."),
         (json!({}), "n r=d0"),

@@ -48,7 +48,7 @@ impl Writer {
         loop {
             let turn = lane.lock().await;
             let claim = self.claims.get(key).filter(|c| c.metadata.uid.as_ref() == Some(uid));
-            let claim = claim.ok_or_else(|| broken("is gone"))?;
+            let claim = claim.ok_or_else(|| broken("no longer exists"))?;
             let written: Result<ResourceClaim, _> = match next(&claim) {
                 Step::Done => return Ok(()),
                 Step::Broken(why) => return Err(broken(&why)),
@@ -65,7 +65,7 @@ impl Writer {
                     if new.status == claim.status
                         && new.metadata.finalizers == claim.metadata.finalizers =>
                 {
-                    return Err(broken("does not keep what is written to it"));
+                    return Err(broken("was updated, but the API server did not store the change"));
                 }
                 Ok(_) => continue,
                 Err(error) => error,

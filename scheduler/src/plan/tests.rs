@@ -284,7 +284,7 @@ fn domains_are_kept_even() {
     wish["topologySpreadConstraints"][0]["nodeAffinityPolicy"] = "Ignore".into();
     let placed = run(&mut s, vec![labelled("q", "web", wish.clone()), labelled("r", "web", wish)]);
     assert!(placed[0].starts_with('a'), "{placed:?}");
-    assert!(placed[1].contains("a1: skew by zone would be 2, may be 1"), "{placed:?}");
+    assert!(placed[1].contains("a1: skew by zone would be 2, maxSkew is 1"), "{placed:?}");
     let lacking = run(&mut s, vec![labelled("t", "web", even("web", "rack", "DoNotSchedule"))]);
     assert!(lacking[0].contains("(missing required label)"), "{lacking:?}");
     let anyway = run(&mut s, vec![labelled("u", "web", even("web", "rack", "ScheduleAnyway"))]);
@@ -298,7 +298,9 @@ fn what_can_not_be_placed_says_so() {
     let refused = run(&mut s, vec![labelled("p", "x", device)]);
     assert_eq!(
         refused,
-        ["0/1 nodes are available: resourceclaim \"gpu\" is not made from its template yet."]
+        [
+            "0/1 nodes are available: resourceclaim \"gpu\" has not been created from its template yet."
+        ]
     );
 }
 

@@ -140,12 +140,14 @@ impl Explain for Unmet {
 impl fmt::Display for Unmet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Unmet::Affinity { topology_key } => write!(f, "no pod to be near to by {topology_key}"),
+            Unmet::Affinity { topology_key } => {
+                write!(f, "no pod satisfies pod affinity by {topology_key}")
+            }
             Unmet::AntiAffinity { topology_key } => {
-                write!(f, "a pod to keep away from by {topology_key}")
+                write!(f, "pod anti-affinity conflict by {topology_key}")
             }
             Unmet::ExistingAntiAffinity { topology_key } => {
-                write!(f, "a pod there keeps away from this one by {topology_key}")
+                write!(f, "conflict with an existing pod's anti-affinity by {topology_key}")
             }
         }
     }

@@ -57,7 +57,7 @@ impl fmt::Display for NoMatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             NoMatch::Pod => "node selector or affinity does not match",
-            NoMatch::Profile => "the scheduler's own node affinity does not match",
+            NoMatch::Profile => "scheduler-enforced node affinity does not match",
         })
     }
 }

@@ -90,7 +90,7 @@ impl fmt::Display for NoRoom {
                 }
                 Ok(())
             }
-            NoRoom::TooManyPods { max } => write!(f, "runs {max} pods, its most"),
+            NoRoom::TooManyPods { max } => write!(f, "at its limit of {max} pods"),
         }
     }
 }

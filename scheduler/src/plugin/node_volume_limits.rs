@@ -97,7 +97,7 @@ impl Explain for TooMany {
 impl fmt::Display for TooMany {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let TooMany { driver, would_be, limit } = self;
-        write!(f, "volumes of {driver} would be {would_be}, may be {limit}")
+        write!(f, "would have {would_be} volumes of {driver}, limit is {limit}")
     }
 }
 
@@ -135,7 +135,7 @@ mod tests {
         s.place(info(using("a", &["c0", "c1"])), "n");
         assert_eq!(fits(&s, &["c0", "c1"]), Ok(()), "they are attached already");
         let refused = fits(&s, &["new"]).unwrap_err();
-        assert_eq!(refused.to_string(), "volumes of csi.example.com would be 3, may be 2");
+        assert_eq!(refused.to_string(), "would have 3 volumes of csi.example.com, limit is 2");
         s.remove_pod("a");
         assert_eq!(fits(&s, &["new"]), Ok(()));
     }

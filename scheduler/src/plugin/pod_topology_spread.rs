@@ -104,7 +104,7 @@ impl fmt::Display for Uneven {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Uneven::Skew { topology_key, skew, max } => {
-                write!(f, "skew by {topology_key} would be {skew}, may be {max}")
+                write!(f, "skew by {topology_key} would be {skew}, maxSkew is {max}")
             }
             Uneven::MissingTopologyKey { topology_key } => write!(f, "lacks label {topology_key}"),
         }

@@ -131,6 +131,6 @@ mod tests {
             assert_eq!(fits(good), Ok(()), "{good}");
         }
         assert_eq!(fits("c").unwrap_err().to_string(), "volume v is in a and b");
-        assert!(fits("r").is_err(), "it tells of its region alone");
+        assert!(fits("r").is_err(), "it has only a region label");
     }
 }

@@ -175,12 +175,12 @@ fn the_message_says_who_goes() {
     };
     assert_eq!(
         told(),
-        "0/1 nodes are available: 1 Insufficient cpu. Preempts default/low on n. n: cpu short by 1"
+        "0/1 nodes are available: 1 Insufficient cpu. Preempting default/low on n. n: cpu short by 1"
     );
     assert_eq!(
         told(),
-        "0/1 nodes are available: 1 Insufficient cpu. Waits for pods of lower priority to end on n. \
-         n: cpu short by 1"
+        "0/1 nodes are available: 1 Insufficient cpu. Waiting for lower-priority pods to terminate on n. n: \
+         cpu short by 1"
     );
 }
 

@@ -93,7 +93,7 @@ fn nobody_is_forgotten() {
     assert_eq!((q.pending(), q.next_wake()), (Pending::default(), None));
     q.failed("a", now);
     q.refused("a", ClusterEvents::ALL, now);
-    assert_eq!(q.pending(), Pending::default(), "the dead stay dead");
+    assert_eq!(q.pending(), Pending::default(), "a removed pod is not requeued");
 }
 
 #[test]

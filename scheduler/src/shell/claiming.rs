@@ -82,7 +82,7 @@ impl Shell {
         let Some(seen) = seen.filter(is_free) else { return };
         let promised = self.snapshot.volumes().promised(&pod.uid).iter();
         let claims: Vec<&str> = promised.map(|choice| choice.claim.name.as_str()).collect();
-        let message = format!("waits on node {node} for volumes of PVC {}", claims.join(", "));
+        let message = format!("waiting on node {node} for volumes of PVC {}", claims.join(", "));
         let mut patch = condition(pod, "WaitingForVolumes", &message, Timestamp::now());
         patch["metadata"]["resourceVersion"] = seen.metadata.resource_version.clone().into();
         self.write_status(pod.clone(), patch, None);
@@ -136,7 +136,7 @@ impl Shell {
             return ClusterEvents::default();
         }
         let Some(state) = self.snapshot.node(&node).filter(|node| node.known) else {
-            return self.give_back(&pod, &format!("node {node} is gone"), now);
+            return self.give_back(&pod, &format!("node {node} no longer exists"), now);
         };
         let is_node = |name: &str| self.snapshot.node(name).is_some_and(|node| node.known);
         let (mut waits_for, mut notes) = (Vec::new(), Vec::new());
@@ -158,7 +158,11 @@ impl Shell {
         }
         if waits_for.is_empty() {
             if !Plugins::node_allows(&pod, state, &self.snapshot) {
-                return self.give_back(&pod, &format!("node {node} takes the pod no more"), now);
+                return self.give_back(
+                    &pod,
+                    &format!("node {node} is no longer feasible for the pod"),
+                    now,
+                );
             }
             self.bind(Attempt::new(pod, node, false));
             return ClusterEvents::default();
@@ -205,7 +209,7 @@ impl Shell {
             self.claiming.remove(&pod.uid);
             return events.or(self.give_back(&pod, &error.to_string(), now));
         }
-        tracing::debug!(pod = %pod.key, %error, "still unknown whether a volume is claimed");
+        tracing::debug!(pod = %pod.key, %error, "failed to claim volume and the outcome is unknown, will retry");
         *told = Told::Nothing(times);
         events
     }

@@ -57,7 +57,7 @@ impl Shell {
                 self.settle(pod, node, now);
                 return events;
             }
-            Ok(()) => format!("node {node} takes the pod no more"),
+            Ok(()) => format!("node {node} is no longer feasible for the pod"),
             Err(why) => why,
         };
         events.or(self.start_over(&pod, format!("reserving devices: {why}"), now))
@@ -85,7 +85,7 @@ impl Shell {
                 Ok::<_, String>(())
             };
             if let Err(error) = release.await {
-                tracing::warn!(pod = %pod.key, error, "resource claims not released");
+                tracing::warn!(pod = %pod.key, error, "failed to release resource claims");
             }
             Outcome::Released(pod)
         });
@@ -110,7 +110,7 @@ impl Shell {
     fn warner(&self, pod: &Arc<PodInfo>) -> impl Fn(&ClientError) + use<> {
         let (recorder, pod) = (self.scheduler.recorder.named(&pod.profile.name), pod.clone());
         move |error| {
-            let message = format!("{error}; trying again");
+            let message = format!("{error}; will retry");
             recorder.event_about(reference(&pod), EventType::Warning, "FailedScheduling", &message);
         }
     }

@@ -253,10 +253,10 @@ fn unbound(claim: &PersistentVolumeClaim, volumes: &Volumes) -> String {
     match (volume_name(claim), class_of_claim(claim)) {
         ("", None | Some("")) => format!("{name} has no storage class"),
         ("", Some(class)) if volumes.class(claim).is_none() => {
-            format!("{name}: there is no storage class {class}")
+            format!("{name}: storage class {class} not found")
         }
         ("", Some(_)) => name.to_owned(),
-        (volume, _) => format!("{name} waits for volume {volume}"),
+        (volume, _) => format!("{name} is waiting for volume {volume}"),
     }
 }
 

@@ -73,18 +73,18 @@ pub(crate) fn next(
 fn take(claim: &PersistentVolumeClaim, name: &str, told: bool, volumes: &Volumes) -> Step {
     let wanted = claim.metadata.name.as_deref().unwrap_or("");
     let Some(volume) = volumes.volume(name) else {
-        return Step::Broken(format!("volume {name} for PVC {wanted:?} is gone"));
+        return Step::Broken(format!("volume {name} for PVC {wanted:?} no longer exists"));
     };
     let referred = volume.claim();
     match referred {
         Some(other) if !refers_to(other, claim) => {
             let text = |text: &Option<String>| text.clone().unwrap_or_default();
             let other = ObjectKey::new(text(&other.namespace), text(&other.name));
-            return Step::Broken(format!("volume {name} went to another PVC, {other}"));
+            return Step::Broken(format!("volume {name} was bound to another PVC, {other}"));
         }
         Some(reference) if reference.uid == claim.metadata.uid => return Step::Wait,
         None if told => {
-            return Step::Broken(format!("volume {name} was taken back from PVC {wanted:?}"));
+            return Step::Broken(format!("volume {name} is no longer reserved for PVC {wanted:?}"));
         }
         _ => {}
     }
@@ -119,12 +119,14 @@ fn make(
         selected if selected == &*node.name => return Step::Wait,
         "" if told => {
             return Step::Broken(format!(
-                "provisioning failed for PVC {wanted:?} on node {}; its events say why",
+                "provisioning failed for PVC {wanted:?} on node {}; see the PVC's events",
                 node.name
             ));
         }
         other if is_node(other) => {
-            return Step::Broken(format!("the volume of PVC {wanted:?} is being made on {other}"));
+            return Step::Broken(format!(
+                "the volume of PVC {wanted:?} is being provisioned on {other}"
+            ));
         }
         _ => {}
     }
@@ -167,7 +169,7 @@ mod tests {
         match next(&choice, told, s.node("n").unwrap(), s.volumes(), is_node) {
             Step::Done => "done".into(),
             Step::Wait => "wait".into(),
-            Step::Tell(note) => format!("tell {}", note.key),
+            Step::Tell(note) => format!("write {}", note.key),
             Step::Broken(why) => why,
         }
     }
@@ -175,12 +177,12 @@ mod tests {
     #[test]
     fn a_claim_names_the_node_until_its_provisioner_refuses() {
         let mut s = cluster();
-        assert_eq!(judged(&s, None, false), "tell default/data");
+        assert_eq!(judged(&s, None, false), "write default/data");
         assert!(judged(&s, None, true).starts_with("provisioning failed for PVC \"data\""));
         for (node, expected) in [
             ("n", "wait"),
-            ("m", "the volume of PVC \"data\" is being made on m"),
-            ("gone", "tell default/data"),
+            ("m", "the volume of PVC \"data\" is being provisioned on m"),
+            ("gone", "write default/data"),
         ] {
             let mut asked = claim("data", "1Gi", "local");
             asked["metadata"]["annotations"] = json!({SELECTED_NODE: node});
@@ -193,16 +195,16 @@ mod tests {
     fn a_volume_refers_to_the_claim_by_its_uid() {
         let mut s = cluster();
         let take = |s: &Snapshot, told: bool| judged(s, Some("v"), told);
-        assert_eq!(take(&s, false), "volume v for PVC \"data\" is gone");
+        assert_eq!(take(&s, false), "volume v for PVC \"data\" no longer exists");
         set_volume(&mut s, volume("v", "1Gi", "local"));
-        assert_eq!(take(&s, false), "tell v");
-        assert_eq!(take(&s, true), "volume v was taken back from PVC \"data\"");
+        assert_eq!(take(&s, false), "write v");
+        assert_eq!(take(&s, true), "volume v is no longer reserved for PVC \"data\"");
         for (reference, expected) in [
-            (json!({"namespace": "default", "name": "data"}), "tell v"),
+            (json!({"namespace": "default", "name": "data"}), "write v"),
             (json!({"namespace": "default", "name": "data", "uid": "data-uid"}), "wait"),
             (
                 json!({"namespace": "default", "name": "data", "uid": "earlier"}),
-                "volume v went to another PVC, default/data",
+                "volume v was bound to another PVC, default/data",
             ),
         ] {
             let mut taken = volume("v", "1Gi", "local");

@@ -85,27 +85,30 @@ impl fmt::Display for NoVolume {
         match self {
             NoVolume::Nowhere(why) => f.write_str(why),
             NoVolume::OutOfReach { claim, volume } => {
-                write!(f, "volume {volume} of claim {claim} can't be used there")
+                write!(f, "volume {volume} of claim {claim} is not accessible from this node")
             }
             NoVolume::Gone { claim, volume } => {
                 write!(f, "volume {volume} of claim {claim} does not exist")
             }
             NoVolume::Elsewhere { claim, node } => {
-                write!(f, "the volume of claim {claim} is being made on {node}")
+                write!(f, "the volume of claim {claim} is being provisioned on {node}")
             }
             NoVolume::NothingSuits { claim, class } => {
-                write!(f, "no free volume suits claim {claim}, and class {class} makes none")
+                write!(
+                    f,
+                    "no available volume matches claim {claim}, and class {class} has no provisioner"
+                )
             }
             NoVolume::ClassElsewhere { claim, class } => {
-                write!(f, "class {class} of claim {claim} makes no volumes there")
+                write!(f, "class {class} of claim {claim} cannot provision volumes on this node")
             }
             NoVolume::NoRoom { claim, wants, free: Some(free) } => {
                 let (free, wants) = (Bytes(*free), Bytes(*wants));
-                write!(f, "{free} free for volumes, claim {claim} wants {wants}")
+                write!(f, "{free} free for volumes, claim {claim} requests {wants}")
             }
             NoVolume::NoRoom { claim, wants, free: None } => {
                 let wants = Bytes(*wants);
-                write!(f, "tells of no room for volumes, claim {claim} wants {wants}")
+                write!(f, "reports no storage capacity, claim {claim} requests {wants}")
             }
         }
     }

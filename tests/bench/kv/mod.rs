@@ -77,8 +77,8 @@ fn value(index: usize) -> Bytes {
 fn block_on(work: impl Future<Output = Result<Vec<Row>, Fault>>) {
     let members = server::MEMBERS;
     println!(
-        "three members of {}, {members} of rkube; values of 1 KiB; TLS 1.3, AES-128-GCM; \
-         a connection a client",
+        "three members of {}, {members} of rkube; values of 1 KiB; TLS 1.3, AES-128-GCM; one connection per \
+         client",
         etcd_version()
     );
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -166,7 +166,7 @@ fn load_rows(load: &Load, mut result: Turns) -> Vec<Row> {
     let cheap = aimed.then(|| Target::Below(etcd.cpu_each() / TIMES));
     let p50 = |puts: &Puts| percentile(&puts.latencies, 50);
     let p99 = |puts: &Puts| percentile(&puts.latencies, 99);
-    let mut cpu = row("  CPU a put, all members".into(), "µs", None, &Puts::cpu_each, cheap);
+    let mut cpu = row("  CPU per put, all members".into(), "µs", None, &Puts::cpu_each, cheap);
     cpu.note =
         format!("the clients' own: {:.0} and {:.0}", etcd.own_cpu_each(), rkube.own_cpu_each());
     vec![

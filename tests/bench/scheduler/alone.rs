@@ -66,7 +66,7 @@ fn measure(case: &Case, nodes: &[Node]) -> Figure {
         value: 1e6 / each,
         unit: "/s",
         target: Target::Above(5000.0),
-        note: format!("{each:.0} µs a pod"),
+        note: format!("{each:.0} µs per pod"),
     }
 }
 
@@ -94,7 +94,7 @@ fn limit(snapshot: &mut Snapshot, node: &Node) {
     let name = node.metadata.name.as_deref().unwrap_or_default();
     let driver = json!({"name": DRIVER, "nodeID": name, "allocatable": {"count": 39}});
     let csi = json!({"metadata": {"name": name}, "spec": {"drivers": [driver]}});
-    let csi = serde_json::from_value(csi).expect("what the drivers say");
+    let csi = serde_json::from_value(csi).expect("a CSINode");
     snapshot.volumes_mut().set_csi_node(name, Some(Arc::new(csi)));
 }
 

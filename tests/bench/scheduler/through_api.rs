@@ -21,7 +21,7 @@ pub fn bound() -> Vec<Figure> {
 }
 
 fn measure(case: &Case, floor: f64) -> Figure {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let (server, _) = Server::start_with(dir, &["--node-monitor-grace-period", "3600"]);
     let credentials = Credentials::read(&server.kubeconfig()).expect("a kubeconfig");
     let [running, new, churning] = NAMESPACES.map(|name| format!("/api/v1/namespaces/{name}/pods"));
@@ -47,7 +47,7 @@ fn measure(case: &Case, floor: f64) -> Figure {
     });
     let value = count as f64 / began.elapsed().as_secs_f64();
     let note =
-        format!("server CPU a pod {:.0} µs", (cpu_all_us(server.pid()) - before) / count as f64);
+        format!("server CPU per pod {:.0} µs", (cpu_all_us(server.pid()) - before) / count as f64);
     server.stop();
     Figure { name: case.name, value, unit: "/s", target: Target::Above(floor), note }
 }

@@ -107,7 +107,8 @@ fn parameter<'a>(request: &'a Request<Bytes>, name: &str) -> &'a str {
 /// What a page says.
 pub async fn ask(url: &str) -> Result<String> {
     let client = Client::builder(TokioExecutor::new()).build_http::<Full<Bytes>>();
-    let answer = client.get(url.parse()?).await.with_context(|| format!("asking {url}"))?;
+    let answer =
+        client.get(url.parse()?).await.with_context(|| format!("failed to fetch {url}"))?;
     let status = answer.status();
     let body = answer.into_body().collect().await?.to_bytes();
     anyhow::ensure!(status.is_success(), "{url}: {status}");

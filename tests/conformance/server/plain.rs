@@ -100,6 +100,6 @@ async fn dial(query: &str) -> Result<String> {
     socket.connect((host, port)).await?;
     socket.send(b"hostname").await?;
     let mut buffer = [0; 1024];
-    let length = timeout(PATIENCE, socket.recv(&mut buffer)).await.context("no answer")??;
+    let length = timeout(PATIENCE, socket.recv(&mut buffer)).await.context("no response")??;
     Ok(String::from_utf8_lossy(&buffer[..length]).into_owned())
 }

@@ -264,7 +264,7 @@ fn check_capability(volume: &Volume, capability: Option<&VolumeCapability>) -> R
     let access = capability.and_then(|c| c.access_type.as_ref());
     let access = access.ok_or_else(|| Status::invalid_argument("volume_capability is missing"))?;
     if matches!(access, AccessType::Block(_)) != volume.is_block {
-        let is = if volume.is_block { "a device" } else { "a folder" };
+        let is = if volume.is_block { "a device" } else { "a directory" };
         return Err(Status::invalid_argument(format!("{} is {is}", volume.id)));
     }
     Ok(())

@@ -209,7 +209,9 @@ impl Pool {
     /// The folder of something; an id never leads out of the pool.
     fn folder(&self, kind: &str, field: &str, id: &str) -> Result<PathBuf, Status> {
         if required(field, id)?.starts_with('.') || id.contains('/') {
-            return Err(Status::invalid_argument(format!("{field} {id:?} is no name of a folder")));
+            return Err(Status::invalid_argument(format!(
+                "{field} {id:?} is not a valid directory name"
+            )));
         }
         Ok(self.root.join(kind).join(id))
     }

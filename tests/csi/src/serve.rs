@@ -36,7 +36,7 @@ impl Serving {
     /// The agent refused it, for this reason.
     pub async fn registered(&mut self) -> Result<(), String> {
         let answer = self.registered.wait_for(Option::is_some).await;
-        let answer = answer.map_err(|_| "this half does not register".to_owned())?;
+        let answer = answer.map_err(|_| "this plugin does not register".to_owned())?;
         answer.clone().unwrap_or(Ok(()))
     }
 }

@@ -15,7 +15,7 @@ impl Law for Claims {
                 faults.extend(without_volume(now, &event.object));
                 let goes = old.is_some_and(|old| !is_going(old)) && is_going(&event.object);
                 if goes && (now.is_calm || now.is_drain) {
-                    faults.push("deleted though nobody asked for it".into());
+                    faults.push("deleted without a user request".into());
                 }
             }
             "PersistentVolume" => {

@@ -35,7 +35,7 @@ impl Law for Daemons {
             let too_many =
                 others.filter(|p| !surge || is_active(p) && hash(p) == hash(pod)).count();
             if too_many > 0 {
-                faults.push(format!("made for {}, which has {too_many}", node_of(pod)));
+                faults.push(format!("created for {}, which has {too_many}", node_of(pod)));
             }
         }
         if now.is_calm {

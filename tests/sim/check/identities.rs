@@ -38,7 +38,7 @@ impl Law for Identities {
             let away =
                 if is_on_delete(set) { 0 } else { rolling["maxUnavailable"].as_i64().unwrap_or(1) };
             if (serve as i64) < wanted - away {
-                faults.push(format!("{serve} of {wanted} serve, though {away} may be away"));
+                faults.push(format!("{serve} of {wanted} serve, though {away} may be unavailable"));
             }
         }
     }
@@ -79,6 +79,6 @@ impl Identities {
                 && (!now.is_calm || there.is_some_and(|pod| is_active(pod) && is_ready(pod)))
         };
         let idle = (0..ordinal.parse().ok()?).find(|n| !serves(n))?;
-        Some(format!("made before {set_name}-{idle} served"))
+        Some(format!("created before {set_name}-{idle} served"))
     }
 }

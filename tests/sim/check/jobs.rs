@@ -116,7 +116,10 @@ impl Jobs {
             let own = now.owned("Pod", uid(new));
             let held = own.filter(|p| is_tracked(p) && before.contains(uid(p)));
             for pod in held.filter(|p| !after.contains(uid(p))) {
-                faults.push(format!("{end}: {} was counted before it was let go", uid(pod)));
+                faults.push(format!(
+                    "{end}: {} was counted before its finalizer was removed",
+                    uid(pod)
+                ));
             }
         }
         if is_indexed(new) {

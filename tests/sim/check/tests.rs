@@ -149,8 +149,10 @@ fn a_calm_set_loses_no_more_pods_than_its_strategy_allows() {
         ])
     };
     assert_eq!(fault(json!({"rollingUpdate": {"maxUnavailable": 2}})), "");
-    assert!(fault(json!({"rollingUpdate": {"maxUnavailable": 1}})).contains("1 may be away"));
-    assert!(fault(json!({"type": "OnDelete"})).contains("0 may be away"));
+    assert!(
+        fault(json!({"rollingUpdate": {"maxUnavailable": 1}})).contains("1 may be unavailable")
+    );
+    assert!(fault(json!({"type": "OnDelete"})).contains("0 may be unavailable"));
 }
 
 #[test]
@@ -160,7 +162,7 @@ fn no_claim_goes_in_calm() {
     going["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
     let made = event(1, "PersistentVolumeClaim", Change::Added, claim);
     let goes = |at| event(at, "PersistentVolumeClaim", Change::Modified, going.clone());
-    assert!(first(vec![made.clone(), goes(2)]).contains("nobody asked"));
+    assert!(first(vec![made.clone(), goes(2)]).contains("without a user request"));
     assert_eq!(first(vec![made, goes(101)]), "");
 }
 
@@ -210,7 +212,9 @@ fn ends_are_counted_once() {
     let lets_go = pod(5, Modified, "Succeeded", false);
     let counts = job(6, Modified, 1, json!([]), true);
     assert_eq!(after(vec![lists.clone(), lets_go.clone(), counts.clone()]), "");
-    assert!(after(vec![lists.clone(), counts.clone()]).contains("before it was let go"));
+    assert!(
+        after(vec![lists.clone(), counts.clone()]).contains("before its finalizer was removed")
+    );
     let mut orphan = object("p", json!({}));
     orphan["metadata"]["finalizers"] = json!(["batch.kubernetes.io/job-tracking"]);
     let orphaned = event(5, "Pod", Modified, orphan);

@@ -151,6 +151,8 @@ pub(super) fn budget(state: &State, budget: &Value) -> Option<String> {
         && are(status, &["disruptionsAllowed"], allowed)
         && status["disruptedPods"].as_object().is_none_or(|pods| pods.is_empty())
         && observed(budget);
-    let told = || format!("{healthy} of {expected} healthy, {allowed} may go: {spec} {status}");
+    let told = || {
+        format!("{healthy} of {expected} healthy, {allowed} disruptions allowed: {spec} {status}")
+    };
     going(budget).or_else(|| (!right).then(told))
 }

@@ -111,7 +111,7 @@ fn take<K: Resource<DynamicType = ()>, T>(
         }
         Event::Undecodable(_) => return,
         Event::Failed(error) => {
-            tracing::debug!(%error, "watching what is to be found at localhost");
+            tracing::debug!(%error, "failed to watch the objects to publish on localhost");
             return;
         }
     };
@@ -255,7 +255,7 @@ impl Doors {
                     println!("{}", told(port, door.at, &goal));
                     self.0.insert(key, door);
                 }
-                Err(error) => println!("{} can't be had at localhost: {error}", goal.what),
+                Err(error) => println!("cannot publish {} on localhost: {error}", goal.what),
             }
         }
     }
@@ -322,9 +322,9 @@ fn told(port: u16, at: u16, Goal { what, transport, scheme, .. }: &Goal) -> Stri
     };
     let why = match at == port {
         true => String::new(),
-        false => format!(" (port {port} of this machine is taken)"),
+        false => format!(" (port {port} is already in use on this machine)"),
     };
-    format!("{place} leads to {what}{why}")
+    format!("{place} forwards to {what}{why}")
 }
 
 /// Passes connections on until it is dropped, and those that are open with it.
@@ -450,7 +450,10 @@ mod tests {
         .unwrap();
         assert_ne!(door.at, port);
         let line = told(port, door.at, &door.goal.borrow());
-        assert!(line.ends_with(&format!("(port {port} of this machine is taken)")), "{line}");
+        assert!(
+            line.ends_with(&format!("(port {port} is already in use on this machine)")),
+            "{line}"
+        );
         let mut client = TcpStream::connect(("127.0.0.1", door.at)).await.unwrap();
         let (mut served, _) = node.accept().await.unwrap();
         served.write_all(b"hello").await.unwrap();

@@ -164,7 +164,7 @@ fn what_others_own_stays() {
     let five = applied(Some(&four), nothing, writer("c", 4), false).unwrap();
     assert_eq!(
         five["spec"], three["spec"],
-        "an empty structure once applied takes nothing with it"
+        "omitting a previously applied empty struct removes nothing"
     );
 }
 

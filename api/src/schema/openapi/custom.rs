@@ -44,7 +44,7 @@ pub(super) fn list(kind: &Kind, custom: &Custom, form: Form, common: &Common<'_>
         "properties": {
             "items": {"type": "array", "items": item, "description": format!(
                 "List of {}. More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md", kind.plural)},
-            "metadata": place(form, metadata, "The state of the list and where it goes on."),
+            "metadata": place(form, metadata, "Standard list metadata."),
         },
     });
     type_names(&mut out, common);

@@ -276,14 +276,14 @@ fn extensions(field: &Field, out: &mut Map<String, Value>) {
 
 fn special_definition(name: &str, form: Form) -> Value {
     let text = match name {
-        TIME => "A moment, to the second, in RFC 3339 form.",
-        MICRO_TIME => "A moment, to the microsecond, in RFC 3339 form.",
-        DURATION => "A span of time, as in 1h30m.",
+        TIME => "An RFC 3339 timestamp with second precision.",
+        MICRO_TIME => "An RFC 3339 timestamp with microsecond precision.",
+        DURATION => "A duration, such as 1h30m.",
         QUANTITY => {
             "An exact amount: a decimal number with an SI or binary suffix, as in 500m or 1Gi."
         }
-        INT_OR_STRING => "A number or a text.",
-        _ => "The changes that a patch makes; their form follows from the content type.",
+        INT_OR_STRING => "An integer or a string.",
+        _ => "The body of a PATCH request. Its format depends on the content type.",
     };
     let mut out = match (name, form) {
         (TIME | MICRO_TIME, _) => json!({"type": "string", "format": "date-time"}),

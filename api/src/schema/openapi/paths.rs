@@ -158,7 +158,7 @@ impl Builder<'_, '_> {
             "query",
             "pretty",
             "string",
-            "indents the answer if \"true\"",
+            "pretty-prints the response if \"true\"",
         ));
         item.insert("parameters".into(), parameters.into());
         out.insert(path.to_string(), item.into());
@@ -288,36 +288,41 @@ impl Builder<'_, '_> {
 type Query = (&'static str, &'static str, &'static str);
 
 const WRITE: [Query; 3] = [
-    ("dryRun", "string", "\"All\" runs every stage of the request but keeps nothing"),
-    ("fieldManager", "string", "the name of who or what makes the change"),
+    ("dryRun", "string", "\"All\" runs every stage of the request but persists nothing"),
+    ("fieldManager", "string", "the name of the actor that makes the change"),
     (
         "fieldValidation",
         "string",
-        "what happens with unknown and duplicate fields: Ignore, Warn or Strict",
+        "how to handle unknown and duplicate fields: Ignore, Warn or Strict",
     ),
 ];
-const FORCE: [Query; 1] = [("force", "boolean", "an apply takes fields over from other managers")];
+const FORCE: [Query; 1] =
+    [("force", "boolean", "makes an apply take ownership of conflicting fields")];
 const DELETE: [Query; 4] = [
-    ("dryRun", "string", "\"All\" runs every stage of the request but keeps nothing"),
-    ("gracePeriodSeconds", "integer", "how long the object may take to end; 0 ends it at once"),
-    ("orphanDependents", "boolean", "old form of propagationPolicy"),
+    ("dryRun", "string", "\"All\" runs every stage of the request but persists nothing"),
+    (
+        "gracePeriodSeconds",
+        "integer",
+        "seconds before the object is deleted; 0 deletes it immediately",
+    ),
+    ("orphanDependents", "boolean", "deprecated; use propagationPolicy"),
     (
         "propagationPolicy",
         "string",
-        "what happens with dependents: Orphan, Background or Foreground",
+        "how dependents are garbage collected: Orphan, Background or Foreground",
     ),
 ];
 const LIST: [Query; 10] = [
     ("allowWatchBookmarks", "boolean", "the watch may send bookmarks"),
-    ("continue", "string", "where the last part of the list ended"),
+    ("continue", "string", "the continue token of the previous page"),
     ("fieldSelector", "string", "restricts the list by fields"),
     ("labelSelector", "string", "restricts the list by labels"),
-    ("limit", "integer", "the largest number of items in one answer"),
-    ("resourceVersion", "string", "which state of the data to read, or where a watch begins"),
-    ("resourceVersionMatch", "string", "how resourceVersion is meant"),
-    ("sendInitialEvents", "boolean", "a watch begins with the present state"),
-    ("timeoutSeconds", "integer", "how long the call may last"),
-    ("watch", "boolean", "follow the changes instead of listing"),
+    ("limit", "integer", "the maximum number of items in one response"),
+    ("resourceVersion", "string", "the resource version to read at, or to start a watch from"),
+    ("resourceVersionMatch", "string", "how resourceVersion is applied"),
+    ("sendInitialEvents", "boolean", "starts a watch with events for the current state"),
+    ("timeoutSeconds", "integer", "the timeout of the call, in seconds"),
+    ("watch", "boolean", "watch for changes instead of listing"),
 ];
 
 fn query(verb: &str) -> impl Iterator<Item = &'static Query> {

@@ -79,8 +79,7 @@ fn documents_for_a_try() {
     let v2 = v2(builtin(), kinds());
     let pb = gnostic::v2::encode(&v2);
     assert!(pb.len() > 10_000);
-    let Some(folder) = std::env::var_os("RKUBE_OPENAPI_FOLDER").map(std::path::PathBuf::from)
-    else {
+    let Some(folder) = std::env::var_os("RKUBE_OPENAPI_DIR").map(std::path::PathBuf::from) else {
         return;
     };
     std::fs::write(folder.join("v2.pb"), pb).unwrap();

@@ -243,7 +243,7 @@ fn refuses_broken_and_hostile_bodies() {
         ("core.v1.Pod", b"{}".to_vec(), "does not appear to be a protobuf message"),
         ("core.v1.Pod", envelope(&gvk, &[0x0a, 9]).to_vec(), "unexpected EOF"),
         ("core.v1.Pod", envelope(&gvk, &[0x08, 1]).to_vec(), "wrong wire type"),
-        ("core.v1.Pod", envelope(&gvk, &[0x0a, 3, 0x0a, 1, 0xff]).to_vec(), "no UTF-8"),
+        ("core.v1.Pod", envelope(&gvk, &[0x0a, 3, 0x0a, 1, 0xff]).to_vec(), "not valid UTF-8"),
         ("core.v1.Pod", envelope(&gvk, &mass.finish()).to_vec(), "too many objects"),
         ("meta.v1.WatchEvent", any, "exceeded max depth"),
     ] {

@@ -33,7 +33,7 @@ async fn frames_arrive_in_order_both_ways() {
 async fn frames_wait_for_the_first_link() {
     let ca = Ca::new();
     let (mut one, mut two) = (Node::start(&ca, 1).await, Node::start(&ca, 2).await);
-    one.send(2, "nobody to send to");
+    one.send(2, "no such member yet");
     one.knows(&[(2, &two.address)]);
     until(|| one.peers.metrics().contains_key(&2)).await;
     loop {
@@ -117,7 +117,7 @@ async fn a_newer_link_takes_over() {
     one.fake.gate.add_permits(10);
     assert_eq!(one.frame(2).await, "new");
 
-    let stale = Raw::dial(&tls, &one.address, hello(2, 5, 1)).await.err().expect("a refusal");
+    let stale = Raw::dial(&tls, &one.address, hello(2, 5, 1)).await.err().expect("a rejection");
     assert_eq!(stale.code(), Code::Aborted);
     newer.send(b"still there");
     assert_eq!(one.frame(2).await, "still there");

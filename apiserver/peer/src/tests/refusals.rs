@@ -8,7 +8,7 @@ use tonic::Code;
 /// How member 1 answers a link of someone with these certificates.
 async fn answer(one: &Node, tls: &PeerTls, hello: Hello) -> Status {
     let raw = tokio::time::timeout(LIMIT, Raw::dial(tls, &one.address, hello)).await;
-    raw.expect("an answer").err().expect("a refusal")
+    raw.expect("a response").err().expect("a rejection")
 }
 
 /// What a dialler gets that looks for a member at an address.
@@ -77,7 +77,7 @@ async fn certificates_of_nodes_and_users_are_refused() {
     let node = ca.named("system:node:n1", std::slice::from_ref(&two));
     let node = Node::with(member(2), node, |_| {}).await;
     let why = dialled(&ca.member(member(1)), member(2), &node.address).await;
-    assert_eq!(why, "its certificate is not a member's");
+    assert_eq!(why, "the server's certificate is not that of the expected member");
 }
 
 #[tokio::test]
@@ -155,8 +155,8 @@ async fn releases_too_far_apart_are_refused() {
     assert_eq!(status.code(), Code::FailedPrecondition);
     assert_eq!(
         status.message(),
-        "rkube 9.9.9 speaks frame versions 2 to 3 and rkube 1.2.3 speaks frame versions 1 to 1: \
-         they are too far apart"
+        "rkube 9.9.9 supports frame versions 2 to 3 and rkube 1.2.3 supports frame versions 1 to 1: no \
+         common version"
     );
     assert_eq!(Refusal::of(&status), None, "nothing that membership has to do with");
 }
@@ -169,7 +169,7 @@ async fn a_link_begins_with_a_hello_and_has_no_second() {
     let mut connection = connect(&tls, member(1), &one.address).await.unwrap();
     let first = LinkRequest { hello: None, frames: vec![Bytes::from_static(b"rude")] };
     let answer = connection.client.link(futures::stream::iter([first])).await;
-    assert_eq!(answer.expect_err("a refusal").code(), Code::InvalidArgument);
+    assert_eq!(answer.expect_err("a rejection").code(), Code::InvalidArgument);
     let raw = Raw::dial(&tls, &one.address, hello(2, 1, 1)).await.unwrap();
     let again = LinkRequest { hello: Some(hello(2, 1, 2)), frames: Vec::new() };
     raw.requests.send(again).unwrap();

@@ -36,5 +36,5 @@ async fn strangers_learn_nothing() {
     let members = [listed(1, &one.address)];
     let answers = asker.peers.statuses(&members, LIMIT).await;
     let Err(PeerError::Call { why, .. }) = &answers[0].1 else { panic!("{answers:?}") };
-    assert_eq!(why, "the certificate is that of a user of the API and not a member's");
+    assert_eq!(why, "the certificate belongs to an API user, not to a member");
 }

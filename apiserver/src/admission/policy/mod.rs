@@ -226,7 +226,12 @@ fn act(
                 "validationActions": binding.actions,
             }));
             let (policy, binding) = (&policy.name, &binding.name);
-            tracing::info!(policy, binding, message = denial.message, "a policy was not met");
+            tracing::info!(
+                policy,
+                binding,
+                message = denial.message,
+                "request violates admission policy"
+            );
         }
         if acts("Warn") {
             a.cx.warn([format!(
@@ -294,7 +299,11 @@ async fn change(
     match result {
         Ok(()) => Ok(a.object != before),
         Err(why) if expressions.fails_open => {
-            tracing::warn!(policy = policy.name, why, "a mutation failed, failing open");
+            tracing::warn!(
+                policy = policy.name,
+                why,
+                "failed to apply mutating admission policy, failing open"
+            );
             a.object = before;
             Ok(false)
         }

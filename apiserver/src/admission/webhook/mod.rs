@@ -97,7 +97,11 @@ impl Webhooks {
         match self.conditions.hold(context, &hook.conditions, a).await {
             Ok(holds) => Ok(holds.then_some(kind)),
             Err(why) if hook.ignores_failure => {
-                tracing::warn!(webhook = hook.name, why, "conditions failed, failing open");
+                tracing::warn!(
+                    webhook = hook.name,
+                    why,
+                    "failed to evaluate webhook match conditions, failing open"
+                );
                 Ok(None)
             }
             Err(why) => Err(a.forbidden(why)),
@@ -283,11 +287,11 @@ async fn call(
             }
         }
         Err(why) if hook.ignores_failure => {
-            tracing::warn!(webhook = hook.name, why, "calling a webhook failed, failing open");
+            tracing::warn!(webhook = hook.name, why, "failed to call webhook, failing open");
             Ok(None)
         }
         Err(why) => {
-            tracing::warn!(webhook = hook.name, why, "calling a webhook failed, failing closed");
+            tracing::warn!(webhook = hook.name, why, "failed to call webhook, failing closed");
             Err(failed(&hook.name, &why))
         }
     }

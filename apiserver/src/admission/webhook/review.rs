@@ -86,7 +86,7 @@ pub fn verdict(
     let text = |value: &Value| value.as_str().unwrap_or("").to_owned();
     let patch = STANDARD
         .decode(text(&response["patch"]))
-        .map_err(|e| format!("webhook returned response.patch that is no base64: {e}"))?;
+        .map_err(|e| format!("webhook returned response.patch that is not valid base64: {e}"))?;
     if version == "v1" {
         let (api_version, kind) = (text(&review["apiVersion"]), text(&review["kind"]));
         if (api_version.as_str(), kind.as_str()) != ("admission.k8s.io/v1", "AdmissionReview") {

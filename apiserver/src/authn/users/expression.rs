@@ -56,7 +56,9 @@ impl Expression {
         let value = self.program.evaluate(&activation, &mut Budget::new(rkube_cel::PER_CALL_LIMIT));
         let source = &self.program.source;
         let value = value.map_err(|error| format!("{source}: {error}"))?;
-        value.to_json().ok_or_else(|| format!("{source}: gives a {}", value.type_of()))
+        value
+            .to_json()
+            .ok_or_else(|| format!("{source}: unsupported result type {}", value.type_of()))
     }
 }
 

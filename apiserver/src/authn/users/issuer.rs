@@ -46,11 +46,12 @@ impl Issuer {
         let file: Configuration = file::of_kind(text, KIND, &VERSIONS)?;
         require(
             file.anonymous.is_none(),
-            "anonymous: not supported; strangers get health, version and the CA's certificate, and nothing else",
+            "anonymous: not supported; anonymous requests can read only the health endpoints, the version \
+             and the CA certificate",
         )?;
         let mut urls = BTreeSet::new();
         each("jwt", &file.jwt, |spec| {
-            require(urls.insert(&spec.issuer.url), "issuer.url: stands twice")?;
+            require(urls.insert(&spec.issuer.url), "issuer.url: duplicate value")?;
             Issuer::new(spec)
         })
     }
@@ -66,7 +67,7 @@ impl Issuer {
         tls_config(ca_pem.as_bytes(), None)
             .map_err(|why| format!("issuer.certificateAuthority: {why}"))?;
         https(url, ca_pem).map_err(|why| format!("issuer.url: {why}"))?;
-        require(!url.contains(['?', '#']), "issuer.url: may have no query and no fragment")?;
+        require(!url.contains(['?', '#']), "issuer.url: must not contain a query or a fragment")?;
         require(
             !audiences.is_empty() && !audiences.contains(&String::new()),
             "issuer.audiences: at least one is required, and none may be empty",
@@ -76,7 +77,7 @@ impl Issuer {
                 (issuer.audience_match_policy.as_str(), audiences.len()),
                 ("MatchAny", _) | ("", 1)
             ),
-            "issuer.audienceMatchPolicy: must be MatchAny, or left out with one audience",
+            "issuer.audienceMatchPolicy: must be MatchAny, or omitted if there is only one audience",
         )?;
         let discovery = match issuer.discovery_url.as_str() {
             "" => format!("{}/.well-known/openid-configuration", url.trim_end_matches('/')),
@@ -110,7 +111,10 @@ impl Issuer {
             let is_settled = |keys: &Keys| keys.looked > Some(came) || is_signed(keys);
             let _ = timeout(DEADLINE, self.keys.subscribe().wait_for(is_settled)).await;
             let keys = self.keys.borrow();
-            let why = keys.fault.as_deref().unwrap_or("no key of the issuer has signed the token");
+            let why = keys
+                .fault
+                .as_deref()
+                .unwrap_or("the token is not signed by any of the issuer's keys");
             require(is_signed(&keys), why)?;
         }
         self.mapping.identity(&jwt.claims)
@@ -123,7 +127,11 @@ impl Issuer {
             match self.fetch_keys(client).await {
                 Ok(known) => drop(self.keys.send_replace(Keys { known, looked, fault: None })),
                 Err(why) => {
-                    tracing::warn!(issuer = self.url, why, "fetching an issuer's keys failed");
+                    tracing::warn!(
+                        issuer = self.url,
+                        why,
+                        "failed to fetch the signing keys of OIDC issuer"
+                    );
                     self.keys.send_modify(|keys| (keys.looked, keys.fault) = (looked, Some(why)));
                 }
             }
@@ -136,24 +144,30 @@ impl Issuer {
         let found =
             get(client, &self.discovery).await.map_err(|why| format!("discovery: {why}"))?;
         if found["issuer"] != self.url {
-            return Err(format!("discovery: it is of the issuer {}", found["issuer"]));
+            return Err(format!(
+                "discovery: the document names a different issuer, {}",
+                found["issuer"]
+            ));
         }
         let of_keys = |why| format!("jwks_uri: {why}");
         let place =
             https(found["jwks_uri"].as_str().unwrap_or(""), &self.ca_pem).map_err(of_keys)?;
         let set = get(client, &place).await.map_err(of_keys)?;
-        set["keys"].as_array().cloned().ok_or_else(|| of_keys("there are no keys".into()))
+        set["keys"]
+            .as_array()
+            .cloned()
+            .ok_or_else(|| of_keys("the response contains no keys".into()))
     }
 }
 
 fn https(url: &str, ca_pem: &str) -> Result<Target, String> {
-    require(url.starts_with("https://"), "a URL of https is required")?;
+    require(url.starts_with("https://"), "the URL scheme must be https")?;
     Target::at(url, ca_pem, Credentials::default())
 }
 
 async fn get(client: &WebhookClient, target: &Target) -> Result<Value, String> {
     let bytes = client.fetch(target, None, DEADLINE).await.map_err(|e| e.to_string())?;
-    serde_json::from_slice(&bytes).map_err(|_| "the answer is no JSON".into())
+    serde_json::from_slice(&bytes).map_err(|_| "the response is not valid JSON".into())
 }
 
 #[cfg(test)]
@@ -179,13 +193,13 @@ mod tests {
         assert_eq!(fault(&format!("{email}\n{verified}")), None);
         for (change, why) in [
             (email, "must read claims.email_verified"),
-            ("issuer: {url: 'http://localhost'}", "issuer.url: a URL of https"),
+            ("issuer: {url: 'http://localhost'}", "issuer.url: the URL scheme must be https"),
             ("issuer: {audiences: []}", "issuer.audiences"),
             ("issuer: {audiences: [a, b]}", "issuer.audienceMatchPolicy"),
             ("issuer: {certificateAuthority: x}", "issuer.certificateAuthority"),
             ("issuer: {egressSelectorType: cluster}", "issuer.egressSelectorType"),
             ("claimMappings: null", "username: required"),
-            ("claimMappings: {groups: {claim: g}}", "groups: claim needs a prefix"),
+            ("claimMappings: {groups: {claim: g}}", "groups: prefix is required"),
             ("claimMappings: {uid: {expression: '1'}}", "uid: must evaluate to string"),
             ("claimMappings: {extra: [{key: a.k8s.io/b}]}", "extra[0].key: the domain"),
             ("claimValidationRule: []", "unknown field `claimValidationRule`"),

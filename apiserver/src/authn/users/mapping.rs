@@ -50,7 +50,7 @@ impl Mapping {
             &mappings.extra,
             |ExtraMapping { key, value_expression }| {
                 check_key(key)?;
-                require(keys.insert(key), "key: stands twice")?;
+                require(keys.insert(key), "key: duplicate value")?;
                 let value = Expression::of_claims(value_expression, &several);
                 let value = value.map_err(|why| format!("valueExpression: {why}"))?;
                 Ok((key.clone(), Source::Expression(value.into())))
@@ -117,7 +117,7 @@ fn check_key(key: &str) -> Result<(), String> {
     let is_plain = key.bytes().all(|b| b.is_ascii_graphic() && !b.is_ascii_uppercase());
     require(
         is_plain && !domain.is_empty() && !path.is_empty(),
-        "key: a domain and a path in lower case are expected, as in example.org/team",
+        "key: must be a lowercase domain-prefixed path, such as example.org/team",
     )?;
     let is_within = |reserved: &&str| format!(".{domain}").ends_with(reserved);
     require(![".k8s.io", ".kubernetes.io"].iter().any(is_within), "key: the domain is reserved")
@@ -127,16 +127,16 @@ impl Rule {
     fn of_claims(rule: &ClaimRule) -> Result<Self, String> {
         require(
             rule.claim.is_empty() != rule.expression.is_empty(),
-            "claim: either this or expression is required",
+            "claim: exactly one of claim and expression is required",
         )?;
         if rule.expression.is_empty() {
-            require(rule.message.is_empty(), "message: only with expression")?;
+            require(rule.message.is_empty(), "message: may be set only with expression")?;
             return Ok(Rule::Equals {
                 claim: rule.claim.clone(),
                 value: rule.required_value.clone(),
             });
         }
-        require(rule.required_value.is_empty(), "requiredValue: only with claim")?;
+        require(rule.required_value.is_empty(), "requiredValue: may be set only with claim")?;
         Rule::holds(
             |source| Expression::of_claims(source, &[Type::Bool]),
             &rule.expression,
@@ -169,17 +169,19 @@ impl Rule {
 impl Source {
     fn new(mapping: &ClaimMapping, is_prefixed: bool, results: &[Type]) -> Result<Self, String> {
         match (mapping.claim.as_str(), mapping.expression.as_str(), &mapping.prefix) {
-            (_, _, Some(_)) if !is_prefixed => Err("takes no prefix".into()),
-            ("", _, Some(_)) => Err("prefix goes only with claim".into()),
+            (_, _, Some(_)) if !is_prefixed => Err("prefix is not supported".into()),
+            ("", _, Some(_)) => Err("prefix may be set only with claim".into()),
             ("", "", None) => Ok(Source::Nothing),
             ("", source, None) => {
                 Ok(Source::Expression(Expression::of_claims(source, results)?.into()))
             }
-            (_, "", None) if is_prefixed => Err("claim needs a prefix, which may be \"\"".into()),
+            (_, "", None) if is_prefixed => {
+                Err("prefix is required when claim is set, but may be \"\"".into())
+            }
             (name, "", prefix) => {
                 Ok(Source::Claim { name: name.into(), prefix: prefix.clone().unwrap_or_default() })
             }
-            _ => Err("claim and expression exclude each other".into()),
+            _ => Err("claim and expression are mutually exclusive".into()),
         }
     }
 
@@ -214,6 +216,6 @@ fn prefixed(prefix: &str, value: &Value) -> Result<String, String> {
     match value.as_str() {
         Some("") => Ok(String::new()),
         Some(text) => Ok(format!("{prefix}{text}")),
-        None => Err(format!("a string is expected, not {value}")),
+        None => Err(format!("expected a string, got {value}")),
     }
 }

@@ -74,7 +74,7 @@ impl Users {
         }
         good_for.retain(|audience| audiences.contains(audience));
         require(!good_for.is_empty(), "the token is for other audiences")?;
-        require(!identity.user.is_empty(), "the user has no name")?;
+        require(!identity.user.is_empty(), "the username is empty")?;
         if !identity.is_authenticated() && !identity.is_in(UNAUTHENTICATED) {
             identity.groups.push(AUTHENTICATED.into());
         }

@@ -39,7 +39,7 @@ pub struct TokenWebhook {
 
 impl TokenWebhook {
     pub fn new(target: Target, config: TokenWebhookConfig) -> Result<Self, String> {
-        require(target.has_tls(), "tokens are sent only by https")?;
+        require(target.has_tls(), "the server URL must use https, because tokens are sent to it")?;
         Ok(TokenWebhook {
             target,
             config,
@@ -64,10 +64,13 @@ impl TokenWebhook {
         let question = self.question(Sha256::digest(review.to_string()).into());
         let answer = question.verdict.get_or_try_init(|| self.ask(client, &review));
         let answer = tokio::time::timeout(DEADLINE, answer).await;
-        match answer.unwrap_or_else(|_| Err("no answer in time".into())).map_err(hide) {
+        match answer
+            .unwrap_or_else(|_| Err("timed out waiting for a response".into()))
+            .map_err(hide)
+        {
             Ok(verdict) => verdict.clone().map_err(hide),
             Err(why) => {
-                tracing::warn!(why, "calling the token webhook failed");
+                tracing::warn!(why, "failed to call the token webhook");
                 Err(why)
             }
         }
@@ -95,13 +98,15 @@ impl TokenWebhook {
         let answer =
             client.call(&self.target, review, DEADLINE).await.map_err(|e| e.to_string())?;
         let status = TokenReviewStatus::deserialize(&answer["status"]);
-        status.map(verdict).map_err(|error| format!("the answer's status: {error}"))
+        status.map(verdict).map_err(|error| format!("invalid status in the response: {error}"))
     }
 }
 
 fn verdict(status: TokenReviewStatus) -> Verdict {
     if status.authenticated != Some(true) {
-        return Err(status.error.unwrap_or_else(|| "the webhook does not know the token".into()));
+        return Err(status
+            .error
+            .unwrap_or_else(|| "the webhook did not authenticate the token".into()));
     }
     let user = status.user.unwrap_or_default();
     let identity = Identity {

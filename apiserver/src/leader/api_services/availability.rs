@@ -43,7 +43,7 @@ async fn follow(api: &Arc<Core>, term: u64, watches: &mut [Watch]) {
         let pause = match look(api, term).await {
             Ok(pause) => pause,
             Err(error) => {
-                tracing::warn!(%error, "writing the state of an APIService failed");
+                tracing::warn!(%error, "failed to update APIService status");
                 Some(RETRY)
             }
         };

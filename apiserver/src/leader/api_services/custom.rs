@@ -32,7 +32,7 @@ pub(super) async fn run(api: &Arc<Core>, term: u64) {
         let view = api.storage.view();
         let done = settle(api, term, &view).await;
         if let Err(error) = &done {
-            tracing::warn!(%error, "keeping the APIServices of custom kinds failed");
+            tracing::warn!(%error, "failed to sync the APIServices of custom resources");
         }
         let watch = |resource: &str| api.storage.watch(Scope::all(resource), view.revision());
         let (Ok(mut definitions), Ok(mut services)) = (watch(DEFINITIONS), watch(STORED)) else {

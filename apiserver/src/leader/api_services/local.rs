@@ -85,7 +85,9 @@ pub async fn publish(api: &Arc<Core>, term: u64) -> Result<(), ApiError> {
     }
     match api.storage.propose(Some(term), preconditions, writes).await? {
         Settled::Applied(_) => Ok(()),
-        Settled::Refused { .. } => Err(ApiError::internal("somebody else makes APIServices")),
+        Settled::Refused { .. } => Err(ApiError::internal(
+            "failed to create the built-in APIServices: they were modified concurrently",
+        )),
     }
 }
 

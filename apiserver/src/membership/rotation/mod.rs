@@ -73,7 +73,9 @@ pub(crate) async fn answer(api: &Core, request: Request<RequestBody>) -> Respons
             }
             Method::POST => {
                 let step = serde_json::from_slice(&body::read(request.into_body()).await?)
-                    .map_err(|e| ApiError::bad_request(format!("decoding the step: {e}")))?;
+                    .map_err(|e| {
+                        ApiError::bad_request(format!("failed to decode the rotation step: {e}"))
+                    })?;
                 Ok(json!({"generation": take(api, &step).await?}))
             }
             _ => Err(response::method_not_allowed()),
@@ -100,13 +102,15 @@ fn status(api: &Core, view: &View, keys: &SharedKeys) -> Result<Status, ApiError
 /// Takes a step and gives the generation that it makes.
 async fn take(api: &Core, step: &Step) -> Result<u64, ApiError> {
     let conflict = |why: &str| Err(ApiError::new(Reason::Conflict, why));
-    let changed = "the keys were changed meanwhile";
+    let changed = "the keys were changed concurrently";
     let view = api.storage.fresh_view().await?;
     let keys = api.pki().shared_keys();
     let status = status(api, &view, &keys)?;
     if !status.members_behind.is_empty() {
         let names = status.members_behind.join(", ");
-        return conflict(&format!("these members lack the last step: {names}"));
+        return conflict(&format!(
+            "these members have not applied the previous rotation step: {names}"
+        ));
     }
     if status.generation != step.generation {
         return conflict(changed);
@@ -158,7 +162,7 @@ pub(crate) async fn follow(api: &Core) {
         match catch_up(api).await {
             Ok(()) => api.storage.changed(records(), revision).await,
             Err(error) => {
-                tracing::warn!(%error, "taking the cluster's new keys failed");
+                tracing::warn!(%error, "failed to adopt the rotated cluster keys");
                 tokio::time::sleep(RETRY).await;
             }
         }
@@ -171,13 +175,14 @@ async fn catch_up(api: &Core) -> Result<(), ApiError> {
     if api.keys.now().generation < newest.generation {
         let next = newest.open(&api.pki().shared_keys()).ok_or_else(|| {
             ApiError::internal(
-                "this member's keys are not the last ones; copy server/pki from another",
+                "cannot decrypt the new keys: this member's keys are out of date; copy server/pki from \
+                 another member",
             )
         })?;
         let (keys, config) = (api.keys.clone(), api.config.clone());
         let adopted = tokio::task::spawn_blocking(move || keys.adopt(&config, &next)).await;
         adopted.map_err(ApiError::internal)?.map_err(ApiError::internal)?;
-        tracing::info!(generation = newest.generation, "the cluster's keys have changed");
+        tracing::info!(generation = newest.generation, "adopted the rotated cluster keys");
     }
     if record::held_by(&view, own) < newest.generation {
         api.storage.propose(None, Vec::new(), vec![record::hold(own, newest.generation)?]).await?;

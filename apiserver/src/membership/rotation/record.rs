@@ -85,7 +85,8 @@ pub(super) fn replace_newest(
         Some(object) => Precondition::RevisionIs(key, object.revision),
         None => Precondition::Absent(key),
     };
-    let record = Record::seal(keys).ok_or_else(|| ApiError::internal("sealing the keys failed"))?;
+    let record = Record::seal(keys)
+        .ok_or_else(|| ApiError::internal("failed to encrypt the rotated keys"))?;
     Ok((unchanged, record.put(NEWEST)?))
 }
 

@@ -160,7 +160,7 @@ async fn handshake(stream: Stream) -> Result<Sender, String> {
     // Ends when the sender and the body are dropped.
     tokio::spawn(async move {
         if let Err(error) = connection.with_upgrades().await {
-            tracing::debug!(%error, "a proxied connection ended");
+            tracing::debug!(%error, "proxied connection closed with an error");
         }
     });
     Ok(sender)
@@ -196,7 +196,7 @@ fn outgoing(
         .method(parts.method.clone())
         .uri(format!("{root}{query}"))
         .body(body)
-        .map_err(|e| ApiError::bad_request(format!("the request can't be handed on: {e}")))?;
+        .map_err(|e| ApiError::bad_request(format!("cannot proxy the request: {e}")))?;
     *request.headers_mut() = headers(parts, upgrades);
     Ok(request)
 }

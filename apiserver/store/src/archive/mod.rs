@@ -120,7 +120,7 @@ impl Archive {
                     worker.run(&received, &on_idle);
                     Ok(())
                 }) {
-                    tracing::error!(%error, "the archive of old revisions begins anew");
+                    tracing::error!(%error, "revision archive failed, recreating it");
                     std::thread::sleep(OVERLOAD_PAUSE);
                     worker.reset();
                 }
@@ -181,7 +181,7 @@ impl ArchiveReader {
         let read = move || match read_root((&database, &cipher), &view, revision, &resource) {
             Ok(root) => root,
             Err(error) => {
-                tracing::warn!(%error, "read archive");
+                tracing::warn!(%error, "failed to read the revision archive");
                 None
             }
         };
@@ -268,7 +268,7 @@ impl Worker {
                 }
             };
             if let Err(error) = written {
-                tracing::warn!(%error, "write archive; it begins anew");
+                tracing::warn!(%error, "failed to write the revision archive, recreating it");
                 self.reset();
             }
         }
@@ -342,7 +342,7 @@ impl Worker {
         // sled would bring back the directory of a store that was removed.
         std::fs::metadata(&self.store_dir)?;
         let database = self.open_database().or_else(|error| {
-            tracing::warn!(%error, "open archive; it begins anew");
+            tracing::warn!(%error, "failed to open the revision archive, recreating it");
             let _ = std::fs::remove_dir_all(&self.dir);
             self.open_database()
         })?;
@@ -357,7 +357,11 @@ impl Worker {
         match database.get(b"k")? {
             Some(check) if self.cipher.is_same_key(&check) => {}
             None if database.is_empty() => drop(database.insert(b"k", self.cipher.check())?),
-            _ => return Err(sled::Error::Unsupported("it has another key".into())),
+            _ => {
+                return Err(sled::Error::Unsupported(
+                    "the archive was encrypted with another key".into(),
+                ));
+            }
         }
         Ok(database)
     }
@@ -371,7 +375,7 @@ impl Worker {
                 false => std::fs::remove_file(&path),
             };
             if let Err(error) = removed {
-                tracing::warn!(path = %path.display(), %error, "remove old archive");
+                tracing::warn!(path = %path.display(), %error, "failed to remove an outdated revision archive");
             }
         }
     }
@@ -380,7 +384,7 @@ impl Worker {
         drop(self.database.write().take());
         self.span = Span::default();
         if let Err(error) = std::fs::remove_dir_all(&self.dir) {
-            tracing::warn!(%error, "remove archive");
+            tracing::warn!(%error, "failed to remove the revision archive");
         }
     }
 }

@@ -57,7 +57,7 @@ fn open_dir(dir: &Path) -> Result<File> {
     loop {
         match File::open(dir) {
             Err(error) if is_short_of_descriptors(&error) => {
-                tracing::warn!(%error, dir = %dir.display(), "a directory can't be opened to sync it");
+                tracing::warn!(%error, dir = %dir.display(), "failed to open directory for sync, will retry");
                 std::thread::sleep(RETRY_INTERVAL);
             }
             opened => return opened,

@@ -118,7 +118,7 @@ impl Worker {
                 Err(error @ StoreError::DiskFull { .. }) => {
                     self.waiting.push_front(write);
                     if !std::mem::replace(&mut self.full, true) {
-                        tracing::warn!(%error, "the log waits for room");
+                        tracing::warn!(%error, "cannot append to the Raft log, waiting for free disk space");
                         self.report(Input::LogFull);
                     }
                     return Ok(());
@@ -152,7 +152,7 @@ impl Worker {
     fn compact(&mut self, index: u64) {
         if let Err(error) = self.wal.compact(index) {
             // Old files only take room; the next compaction retries.
-            tracing::warn!(%error, "cut log");
+            tracing::warn!(%error, "failed to compact the Raft log");
         }
     }
 

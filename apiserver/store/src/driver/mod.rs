@@ -326,7 +326,7 @@ impl Driver {
         let thread = std::thread::Builder::new().name("store-snapshot".into()).spawn(work);
         match thread {
             Ok(thread) => self.snapshot = Some(thread),
-            Err(error) => tracing::warn!(%error, "start snapshot thread"),
+            Err(error) => tracing::warn!(%error, "failed to start the snapshot thread"),
         }
     }
 
@@ -345,7 +345,7 @@ impl Driver {
             }
             Err(error) => {
                 add(&self.shared.metrics.snapshot_failures, 1);
-                tracing::warn!(%error, "snapshot failed");
+                tracing::warn!(%error, "failed to write a store snapshot");
             }
         }
         Ok(())

@@ -59,7 +59,9 @@ impl ReceiveThread {
         };
         match std::thread::Builder::new().name("store-receive".into()).spawn(work) {
             Ok(_) => self.chunks = Some(sender),
-            Err(error) => tracing::error!(%error, "start the thread that receives snapshots"),
+            Err(error) => {
+                tracing::error!(%error, "failed to start the thread that receives snapshots")
+            }
         }
     }
 }
@@ -80,7 +82,10 @@ impl Receiving {
             self.receiver = Some(Receiver::begin(disk, &dir, identity, cipher));
         }
         // After a failure there is no receiver until the next snapshot.
-        let gone = || StoreError::Raft { operation: "receive", reason: "no snapshot".into() };
+        let gone = || StoreError::Raft {
+            operation: "receive",
+            reason: "no snapshot transfer is in progress".into(),
+        };
         let mut receiver = self.receiver.take().ok_or_else(gone)?;
         receiver.write(&chunk.bytes)?;
         if chunk.last {

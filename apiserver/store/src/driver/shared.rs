@@ -60,7 +60,7 @@ impl Shared {
 
     /// Records why the store stops. The first reason counts.
     pub(crate) fn fail(&self, error: StoreError) {
-        tracing::error!(%error, "store stopped");
+        tracing::error!(%error, "store failed and has stopped");
         let _ = self.failure.set(error);
         self.local_reads.store(false, Ordering::SeqCst);
         self.failed.notify_waiters();

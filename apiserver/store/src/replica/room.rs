@@ -43,7 +43,7 @@ impl<T> Replica<T> {
     /// A write waits until the disk has room.
     pub(crate) fn log_full(&mut self) {
         if !std::mem::replace(&mut self.disk.full, true) {
-            tracing::warn!("the disk has no room for the log");
+            tracing::warn!("cannot write the Raft log: the disk is full");
         }
     }
 
@@ -52,7 +52,7 @@ impl<T> Replica<T> {
         self.config.room = room;
         if self.disk.full && room.fits(self.config.entry_bytes) {
             self.disk.full = false;
-            tracing::info!("the disk has room for the log again");
+            tracing::info!("the disk has free space for the Raft log again");
         }
     }
 

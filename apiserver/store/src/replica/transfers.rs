@@ -123,7 +123,7 @@ impl<T> Replica<T> {
                 }
             }
             Err(error) => {
-                tracing::warn!(%error, "a snapshot could not be received");
+                tracing::warn!(%error, "failed to receive a snapshot");
                 self.fail_receiving();
             }
         }

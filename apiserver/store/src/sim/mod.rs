@@ -254,7 +254,7 @@ impl World {
                 self.machines.insert(id, Machine { disk, ..Machine::new(id, Bootstrap::Existing) });
                 self.at(0, SimEvent::Boot(id));
             }
-            Err(error) => self.fail(0, &format!("a cluster can't be made: {error}")),
+            Err(error) => self.fail(0, &format!("failed to create a cluster: {error}")),
         }
         self.operator.grow = self.options.members - 1;
         self.at(10 * MS, SimEvent::Operate);
@@ -328,8 +328,8 @@ impl World {
         let seconds = Duration::from_micros(self.now).as_secs_f64();
         let last = self.trace.last(if who == 0 { &[] } else { std::slice::from_ref(&who) });
         panic!(
-            "seed {} with {} members, after {seconds:.6} s, member {who:x}: {reason}\n\
-             RKUBE_SIM_SEED={} RKUBE_SIM_MEMBERS={} runs it again, with a log; the last of it:\n{last}",
+            "seed {} with {} members, after {seconds:.6} s, member {who:x}: {reason}\nRKUBE_SIM_SEED={} \
+             RKUBE_SIM_MEMBERS={} replays it with a log; last events:\n{last}",
             self.seed, self.options.members, self.seed, self.options.members
         );
     }
@@ -354,7 +354,7 @@ impl Drop for World {
         if std::thread::panicking() && !self.reported.get() {
             let seconds = Duration::from_micros(self.now).as_secs_f64();
             let (seed, members, last) = (self.seed, self.options.members, self.trace.last(&[]));
-            eprintln!("seed {seed} with {members} members, after {seconds:.6} s; the last of it:");
+            eprintln!("seed {seed} with {members} members, after {seconds:.6} s; last events:");
             eprintln!("{last}");
         }
     }

@@ -106,7 +106,7 @@ impl World {
             Response::Written(Ok(_)) => true,
             Response::Written(Err(StoreError::Members(reason))) => {
                 // Asked for before, and done, though nobody said so.
-                reason.contains("is there already") || reason.contains("there is no member")
+                reason.contains("already exists") || reason.contains("there is no member")
             }
             _ => false,
         };

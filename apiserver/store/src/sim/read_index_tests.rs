@@ -131,7 +131,7 @@ fn raft_answers_an_older_read_when_a_context_comes_back() {
             settle(&mut nodes, sent, &mut |message| touches(message, 1));
         }
         tries += 1;
-        assert!(tries < 1000, "nobody is elected");
+        assert!(tries < 1000, "no leader was elected");
     }
     let third = nodes.get_mut(&3).unwrap();
     third.raw.propose(vec![], b"new".to_vec()).unwrap();
@@ -260,6 +260,6 @@ fn a_member_does_not() {
     settle(&mut nodes, sent, &mut |message| touches(message, 1));
     let old = questions.into_iter().chain(delayed).collect();
     settle(&mut nodes, old, &mut |message| message.from == 1);
-    assert!(nodes[&1].reads.is_empty(), "the old leader has answered a read");
-    assert!(nodes[&2].reads.contains(&20), "under the new leader the read was answered");
+    assert!(nodes[&1].reads.is_empty(), "the old leader has served a read");
+    assert!(nodes[&2].reads.contains(&20), "under the new leader the read was served");
 }

@@ -64,7 +64,7 @@ pub(crate) fn decode(bytes: &[u8], file: &Path) -> Result<Snapshot, StoreError> 
     }
     match decoder.ended {
         Some(snapshot) if at == bytes.len() => Ok(snapshot),
-        _ => Err(damaged(at, "the file goes on behind its end")),
+        _ => Err(damaged(at, "the file has trailing data")),
     }
 }
 
@@ -138,7 +138,7 @@ impl Receiver {
             return Err(self.damaged("a record is encrypted"));
         };
         if record.version == 1 || self.decoder.ended.is_some() {
-            return Err(self.damaged("the record has no place here"));
+            return Err(self.damaged("unexpected record"));
         }
         let mut payload = payload.into_owned();
         let read = self.decoder.record(record.header(), &payload, &mut self.names);

@@ -76,9 +76,13 @@ async fn a_full_disk_refuses_writes_until_there_is_room() {
     assert!(matches!(error, StoreError::DiskFull { .. }), "{error}");
     assert!(acknowledged > 10);
     assert!(matches!(put(&store, 0).await, Err(StoreError::DiskFull { .. })));
-    assert_eq!(store.read_barrier().await.unwrap(), acknowledged, "reads go on");
+    assert_eq!(store.read_barrier().await.unwrap(), acknowledged, "reads still work");
     disk.limit(None);
-    assert_eq!(put(&store, 1000).await.unwrap(), acknowledged + 1, "no refused write took one");
+    assert_eq!(
+        put(&store, 1000).await.unwrap(),
+        acknowledged + 1,
+        "rejected writes take no revision"
+    );
     drop(store);
 }
 
@@ -122,10 +126,10 @@ async fn a_followers_log_waits_for_room() {
             }
             Input::Prepared(prepared) => drop(prepared.unwrap()),
             Input::LogFailed(error) => panic!("{error}"),
-            _ => panic!("nobody else reports"),
+            _ => panic!("unexpected input"),
         }
     }
-    assert_eq!((full, refused), (1, 2), "it is told once");
+    assert_eq!((full, refused), (1, 2), "the full disk is reported once");
     log.close().unwrap();
 }
 

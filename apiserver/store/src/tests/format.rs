@@ -129,7 +129,7 @@ async fn a_directory_of_version_1_opens_and_gets_a_cluster() {
         }
         let found = store.identity();
         assert!(found.cluster_id != 0 && found.member_id == 1, "{found}");
-        assert_eq!(*identity.get_or_insert(found), found, "it is drawn once");
+        assert_eq!(*identity.get_or_insert(found), found, "the id is generated once");
         assert_eq!(files::existing(&RealDisk, dir.path()).unwrap(), Some(found));
         store.propose(put(900)).await.unwrap();
         store.shutdown().await.unwrap();
@@ -244,7 +244,7 @@ fn a_log_that_begins_behind_the_newest_snapshot_is_refused() {
     let cipher = source(7).find(&disk, Path::new(DIR)).unwrap().cipher.unwrap();
     snapshot::save(&disk, &snap_dir(), &cipher, &older).unwrap();
     let error = open(&disk, Bootstrap::Existing).err().unwrap();
-    assert!(error.to_string().contains("begins behind entry 50"), "{error}");
+    assert!(error.to_string().contains("begins after entry 50"), "{error}");
 }
 
 #[test]

@@ -270,23 +270,23 @@ async fn a_follower_on_a_full_disk_waits_and_the_others_go_on() {
     let Cluster { leader, healthy, starved, revision, .. } = &cluster;
     catches_up(healthy, leader, *revision).await;
     // Its driver still takes questions.
-    let has = in_time("an answer", starved.snapshot()).await.unwrap().info.revision;
+    let has = in_time("a response", starved.snapshot()).await.unwrap().info.revision;
     assert!(has < 100, "{has}");
     assert!(starved.failure().is_none());
     // Nobody has to wait to be told to go elsewhere.
     let mut refuses_clients = starved.refuses_clients();
-    in_time("a word for clients", refuses_clients.wait_for(|away| *away)).await.unwrap();
+    in_time("clients are rejected", refuses_clients.wait_for(|away| *away)).await.unwrap();
     assert!(starved.status().disk_full && !healthy.status().disk_full);
-    let refused = in_time("a refusal", try_put(starved, 1)).await.unwrap_err();
+    let refused = in_time("a rejection", try_put(starved, 1)).await.unwrap_err();
     assert!(refused.is_disk_full(), "{refused}");
-    let refused = in_time("a refusal", starved.read_barrier()).await.unwrap_err();
+    let refused = in_time("a rejection", starved.read_barrier()).await.unwrap_err();
     assert!(refused.is_disk_full(), "{refused}");
     let term = leader.leadership().borrow().term;
     cluster.disk.limit(None);
     catches_up(starved, leader, *revision).await;
-    in_time("a word for clients", refuses_clients.wait_for(|away| !away)).await.unwrap();
+    in_time("clients are accepted", refuses_clients.wait_for(|away| !away)).await.unwrap();
     assert_eq!(put(starved, 1000).await, revision + 1);
-    assert_eq!(leader.leadership().borrow().term, term, "nobody had to be elected");
+    assert_eq!(leader.leadership().borrow().term, term, "there was no election");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -304,11 +304,11 @@ async fn a_leader_on_a_full_disk_gives_way_and_no_write_is_lost() {
         };
     }
     assert!(!first.leadership().borrow().leads);
-    in_time("a word for clients", first.refuses_clients().wait_for(|away| *away)).await.unwrap();
+    in_time("clients are rejected", first.refuses_clients().wait_for(|away| *away)).await.unwrap();
     catches_up(&third, &second, revision).await;
     disk.limit(None);
     catches_up(&first, &second, revision).await;
-    in_time("a word for clients", first.refuses_clients().wait_for(|away| !away)).await.unwrap();
+    in_time("clients are accepted", first.refuses_clients().wait_for(|away| !away)).await.unwrap();
     assert_eq!(put(&first, 0).await, revision + 1);
 }
 
@@ -319,7 +319,7 @@ async fn a_member_alone_on_a_full_disk_answers_reads_and_finds_room_by_itself() 
     disk.limit(Some(disk.used()));
     let mut last = 0;
     let refused = loop {
-        match in_time("an answer", try_put(&store, 0)).await {
+        match in_time("a response", try_put(&store, 0)).await {
             Ok(revision) => last = revision,
             Err(error) => break error,
         }
@@ -333,7 +333,7 @@ async fn a_member_alone_on_a_full_disk_answers_reads_and_finds_room_by_itself() 
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    in_time("room, without a write", set_room).await;
+    in_time("recovery without a write", set_room).await;
     assert_eq!(put(&store, 1).await, last + 1);
 }
 

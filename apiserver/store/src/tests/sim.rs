@@ -86,7 +86,7 @@ impl Member {
                 },
                 Effect::Written(caller, result) => answered.push((caller, result)),
                 Effect::Publish { .. } | Effect::Members => {}
-                _ => panic!("nobody else is there, and nobody reads"),
+                _ => panic!("unexpected effect: there are no peers and no reads"),
             }
         }
         Ok(answered)
@@ -102,7 +102,7 @@ impl Member {
         }
         let answered = self.settle()?;
         let callers: Vec<_> = answered.iter().map(|(caller, _)| *caller).collect();
-        assert_eq!(callers, in_order(commands), "all answered, in order");
+        assert_eq!(callers, in_order(commands), "all callers get a response, in order");
         let full = |result: &Result<WriteOutcome, StoreError>| match result {
             Ok(WriteOutcome::Command(_)) => false,
             Err(StoreError::DiskFull { .. }) => true,
@@ -372,7 +372,7 @@ fn a_full_disk_refuses_and_recovers() {
     }
     assert!(refused > 20, "{refused} refused");
     assert_eq!(member.replica.state().hash, reference.state.hash);
-    assert!(member.snapshot().is_err(), "there is no room for a snapshot either");
+    assert!(member.snapshot().is_err(), "there is no space for a snapshot either");
     disk.limit(None);
     work(&mut member, &mut reference, &mut random, 10).unwrap();
     drop(member);

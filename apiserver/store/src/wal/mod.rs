@@ -357,7 +357,7 @@ fn create_segment(
         }
         // Like a full disk, this passes once other files are closed.
         _ if is_short_of_descriptors(&source) => {
-            tracing::warn!(%source, "a new file of the log can't be opened");
+            tracing::warn!(%source, "failed to open a new Raft log file");
             let _ = disk.remove(&path);
             StoreError::DiskFull { dir: dir.to_owned() }
         }

@@ -142,7 +142,7 @@ pub(crate) fn record_length(envelope: &[u8]) -> u64 {
 
 /// The record at the beginning of `bytes` and its whole length.
 pub(crate) fn read_record(bytes: &[u8]) -> Result<(Record<'_>, usize), RecordError> {
-    let short = |_| RecordError::Invalid("the record is cut off");
+    let short = |_| RecordError::Invalid("the record is truncated");
     let mut reader = Reader::new(bytes);
     let head = reader.take(CRC_AT).map_err(short)?;
     let crc = reader.u32().map_err(short)?;

@@ -183,7 +183,7 @@ fn open_segments(disk: &dyn Disk, dir: &Path) -> Result<Vec<Segment>, StoreError
         return Err(StoreError::Corrupt {
             file: segment_path(dir, gap[0] + 1),
             offset: 0,
-            reason: "the file is missing between two others of the log".into(),
+            reason: "this file is missing from the middle of the log".into(),
         });
     }
     ids.into_iter().map(|id| open_segment(disk, dir, id)).collect()
@@ -214,7 +214,7 @@ fn check_tail(segment: &Segment, dir: &Path, offset: u64) -> Result<(), StoreErr
         return Ok(());
     }
     let file = segment_path(dir, segment.id);
-    let reason = "a record is damaged that had been synced".to_owned();
+    let reason = "a synced record is damaged".to_owned();
     Err(StoreError::Corrupt { file, offset, reason })
 }
 
@@ -291,7 +291,7 @@ impl Scanner<'_> {
             };
             let corrupt = |log: &Self, reason| log.corrupt(segment.id, at as u64, reason);
             if record.file != segment.id || !place.fits(&record, at) {
-                return Err(corrupt(self, "the record belongs elsewhere".into()));
+                return Err(corrupt(self, "the record belongs to another file or offset".into()));
             }
             match self.recovered.record(&record, self.key.cipher.as_deref()) {
                 Ok(None) => {}
@@ -300,7 +300,7 @@ impl Scanner<'_> {
                 Err(Refusal::NoKey) => return Err(self.key.error()),
             }
             if record.kind == KIND_ENTRY && !place.follows(self.last().index) {
-                return Err(corrupt(self, "the write stands here once more".into()));
+                return Err(corrupt(self, "the write is a duplicate of an earlier one".into()));
             }
             at += length;
         }
@@ -334,7 +334,9 @@ impl Scanner<'_> {
             self.recovered.base = Some(begin);
         } else if self.last() != begin {
             let (ends, begins) = (self.last(), begin);
-            let reason = format!("the file goes on behind {begins:?}, the log before at {ends:?}");
+            let reason = format!(
+                "the file continues after {begins:?}, but the preceding log ends at {ends:?}"
+            );
             return Err(self.corrupt(record.file, 0, reason));
         }
         Ok(())
@@ -423,7 +425,7 @@ impl Recovered {
             }
             KIND_CLOSED => {}
             kind => {
-                let reason = format!("the kind {kind} of the record is unknown");
+                let reason = format!("unknown record kind {kind}");
                 return Err(Refusal::Reason(reason));
             }
         }

@@ -90,7 +90,7 @@ async fn goes_on(
     let next = apply(store, create(&pod("x", "new"), "1")).await;
     assert_eq!(next, revision + REVISIONS_SKIPPED + 1);
     apply(store, delete(&pod("x", "new"))).await;
-    assert!(store.watch(Scope::all("pods"), revision).is_err(), "watches begin anew");
+    assert!(store.watch(Scope::all("pods"), revision).is_err(), "watches must start over");
     let again = Command { request_id: REQUEST, ..put(&pod("x", "p1"), "again") };
     let Outcome::Applied { revision: applied, .. } = store.propose(again).await.unwrap() else {
         panic!("not applied");
@@ -223,7 +223,7 @@ async fn who_runs_or_is_not_there_is_left_alone() {
     assert_eq!(existing(&empty).unwrap(), None);
     assert!(matches!(log_end(&empty, None), Err(StoreError::Io { .. })));
     assert!(matches!(recover(&empty, None), Err(StoreError::Io { .. })));
-    assert_eq!(existing(&empty).unwrap(), None, "nobody was made by asking");
+    assert_eq!(existing(&empty).unwrap(), None, "no member was created");
 
     let store = member(&dir).await;
     assert_eq!(existing(&dir).unwrap(), Some(store.identity()));
@@ -340,7 +340,7 @@ async fn a_recovery_cut_short_is_finished_by_whoever_comes_next() {
             assert_eq!(log_end(aside, None).unwrap(), end, "{done}");
         };
         let (dir, aside) = half("open");
-        assert!(existing(&dir).unwrap().is_some(), "{done}: nobody restores over it");
+        assert!(existing(&dir).unwrap().is_some(), "{done}: a restore must not overwrite it");
         let store = open(&dir);
         goes_on(&store, &expected, revision, identity).await;
         finished(&dir, &aside);

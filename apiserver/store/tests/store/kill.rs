@@ -76,7 +76,7 @@ async fn killed_writers_lose_nothing() {
             }
         }
         child.wait().unwrap();
-        assert!(seen > 0, "the writer said nothing");
+        assert!(seen > 0, "the writer printed nothing");
     }
     let store = Store::open(config(dir.path())).unwrap();
     assert!(store.status().revision >= highest, "the revision went back");

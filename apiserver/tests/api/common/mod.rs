@@ -283,7 +283,7 @@ impl Events {
 
 /// What must come; a test fails rather than hangs.
 pub async fn soon<T>(work: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(60), work).await.expect("it within a minute")
+    tokio::time::timeout(Duration::from_secs(60), work).await.expect("completion within a minute")
 }
 
 /// A ConfigMap.

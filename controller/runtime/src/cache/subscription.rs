@@ -116,6 +116,6 @@ mod tests {
         assert_eq!((version(&a.old), version(&a.new)), (Some("2"), Some("5")));
         store.apply(node("c", 6));
         store.delete(&node("c", 6));
-        assert!(changes.try_next().is_none(), "came and went unseen");
+        assert!(changes.try_next().is_none(), "created and deleted between reads");
     }
 }

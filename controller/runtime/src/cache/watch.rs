@@ -22,7 +22,7 @@ where
             Event::Applied(object) => store.keep(object),
             Event::Deleted(object) => store.delete(&object.0),
             Event::Failed(error) => {
-                tracing::warn!(resource, %error, "watch broke; taking it up again");
+                tracing::warn!(resource, %error, "watch failed, will retry");
             }
         }
     }

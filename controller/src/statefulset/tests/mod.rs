@@ -87,7 +87,7 @@ impl World {
                 return;
             }
         }
-        panic!("it never ends: {:?}", self.look());
+        panic!("does not converge: {:?}", self.look());
     }
 
     fn set_image(&mut self, image: &str) {

@@ -108,8 +108,8 @@ fn pods_are_adopted_by_name_and_let_go_by_label() {
     world.settle();
     world.change("web-0", |pod| pod.metadata.labels = None);
     assert_eq!(world.look(), ["release web-0"]);
-    let taken = "FailedCreate: create Pod web-0 in StatefulSet web failed error: a pod that is not \
-                 the set's has this name";
+    let taken = "FailedCreate: create Pod web-0 in StatefulSet web failed error: a pod with this name exists \
+         and is not owned by the StatefulSet";
     assert_eq!(world.look(), ["status", taken]);
     world.pods.remove("web-0");
     assert_eq!(world.look(), ["create web-0 of nginx:1"]);

@@ -150,7 +150,9 @@ impl Run<'_> {
         };
         self.depth += 1;
         if self.depth > MAX_DEPTH {
-            return Err(format!("template: output: template {name:?} includes itself without end"));
+            return Err(format!(
+                "template: output: template {name:?} exceeds the maximum template depth"
+            ));
         }
         let outer = std::mem::replace(&mut self.variables, vec![(String::new(), value.clone())]);
         let result = self.nodes(body, &value);

@@ -208,9 +208,10 @@ fn slice(arguments: &[Value]) -> Result<Value, String> {
         return Err(format!("index out of range: {to}"));
     }
     match &arguments[0] {
-        Value::String(s) => {
-            s.get(from..to).map(Into::into).ok_or_else(|| "not at a character's bound".into())
-        }
+        Value::String(s) => s
+            .get(from..to)
+            .map(Into::into)
+            .ok_or_else(|| "slice index is not at a character boundary".into()),
         Value::Array(items) => Ok(items[from..to].to_vec().into()),
         _ => Err("can't slice item of type map".into()),
     }
@@ -237,7 +238,7 @@ fn exists(value: &Value, path: &[Value]) -> bool {
 fn decoded(value: &Value) -> Result<String, String> {
     let text = value.as_str().unwrap_or("");
     let bytes = BASE64.decode(text.trim()).map_err(|e| format!("base64 decode failed: {e}"))?;
-    String::from_utf8(bytes).map_err(|_| "the content is no text".into())
+    String::from_utf8(bytes).map_err(|_| "the decoded content is not valid UTF-8".into())
 }
 
 fn printf(format: &str, arguments: &[Value]) -> String {

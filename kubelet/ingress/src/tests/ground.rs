@@ -151,7 +151,7 @@ pub async fn say(to: SocketAddr, text: &str) -> String {
         let _ = stream.read_to_end(&mut said).await;
         String::from_utf8_lossy(&said).into_owned()
     };
-    tokio::time::timeout(PATIENCE, talk).await.expect("an end")
+    tokio::time::timeout(PATIENCE, talk).await.expect("the connection closes")
 }
 
 /// A request's text, after which the connection is closed.

@@ -79,9 +79,9 @@ fn a_secret_that_is_no_certificate_says_why() {
     let (certificate, key) = (made[0].cert.pem(), made[1].signing_key.serialize_pem());
     for (secret, why) in [
         (Secret::default(), "it has no tls.crt"),
-        (secret("x", "y"), "its tls.crt has no certificate"),
-        (secret(&certificate, "y"), "its tls.key can't be read: no items found"),
-        (secret(&certificate, &key), "its tls.key is not the key of its tls.crt"),
+        (secret("x", "y"), "tls.crt contains no certificate"),
+        (secret(&certificate, "y"), "cannot parse tls.key: no items found"),
+        (secret(&certificate, &key), "tls.key does not match tls.crt"),
     ] {
         assert_eq!(Certificate::new(&secret).unwrap_err(), why);
     }

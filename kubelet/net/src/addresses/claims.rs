@@ -45,13 +45,13 @@ pub enum News {
 impl std::fmt::Display for News {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            News::Took(ip) => write!(f, "{ip} is this machine's from now on"),
+            News::Took(ip) => write!(f, "this machine now announces {ip}"),
             News::Strange(ip, mac) => {
                 let mac = mac.map(|byte| format!("{byte:02x}")).join(":");
                 write!(
                     f,
-                    "{ip} belongs to the machine {mac}, which is no node or has no rkube that runs: end it there, \
-                     or take another address"
+                    "address conflict: {ip} is in use by {mac}, which is not a running rkube node; remove \
+                     the address from that host or choose another"
                 )
             }
         }
@@ -365,8 +365,8 @@ mod tests {
         link.pass(60 * SECOND);
         let holders: BTreeSet<_> = (1..=20).map(|n| link.holder(ip(n))).collect();
         let a_second = link.questions as f64 / 60.0;
-        assert!(a_second < 5.0 * holders.len() as f64, "{a_second} questions a second");
-        assert!(a_second > 0.5, "nobody looks");
+        assert!(a_second < 5.0 * holders.len() as f64, "{a_second} probes per second");
+        assert!(a_second > 0.5, "no node probes");
     }
 
     #[test]
@@ -378,7 +378,7 @@ mod tests {
         assert!(link.strange.is_empty());
         link.pass(60 * SECOND);
         assert!(link.strange.contains(&ip(2)) && !link.strange.contains(&ip(1)));
-        assert!(link.strange.len() <= 3, "told again and again");
+        assert!(link.strange.len() <= 3, "reported repeatedly");
         assert_eq!(link.holders(ip(2)).len(), 0);
     }
 }

@@ -124,7 +124,7 @@ impl Ear {
     /// Sends a frame. One that is lost is asked for or said again.
     pub fn send(&self, frame: &[u8]) {
         if let Err(error) = self.socket.get_ref().write_all(frame) {
-            tracing::debug!(%error, link = self.link.name, "saying who has an address");
+            tracing::debug!(%error, link = self.link.name, "failed to send an ARP or NDP frame");
         }
     }
 

@@ -15,7 +15,9 @@ const PAUSE: Duration = Duration::from_millis(20);
 
 /// Gone when it is dropped, and when this process ends, however that happens: the table belongs to an `nft` that ends
 /// with its input.
-pub struct Redirect(#[expect(dead_code, reason = "it ends with this")] Child);
+pub struct Redirect(
+    #[expect(dead_code, reason = "held so that the process is killed on drop")] Child,
+);
 
 impl Redirect {
     /// Leads what comes for `from` to `to`, from other machines and from this one.
@@ -42,7 +44,7 @@ impl Redirect {
             }
             tokio::time::sleep(PAUSE).await;
         }
-        let message = "it makes no table that ends with its owner (Linux 5.12)".into();
+        let message = "cannot create a table with the owner flag (requires Linux 5.12)".into();
         Err(NetError::Refused { tool: "nft", message, script })
     }
 }

@@ -269,7 +269,7 @@ mod tests {
     #[test]
     fn what_is_not_there_is_told_from_what_others_know() {
         for name in [
-            "nobody.shop.svc.cluster.local",
+            "missing.shop.svc.cluster.local",
             "web.stall.svc.cluster.local",
             "stall.svc.cluster.local",
             "x.web.shop.svc.cluster.local",

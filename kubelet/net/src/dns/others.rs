@@ -58,7 +58,7 @@ impl Forwarding {
             let address = |text: String| {
                 let ip = text.parse().map(|ip: IpAddr| SocketAddr::new(ip, PORT));
                 ip.or_else(|_| text.parse())
-                    .map_err(|_| format!("{key}: {text:?} is no address of a name server"))
+                    .map_err(|_| format!("{key}: {text:?} is not a valid name server address"))
             };
             servers.into_iter().map(address).collect()
         };
@@ -154,11 +154,11 @@ impl Others {
             let answer = match timeout(PATIENCE, asked).await {
                 Ok(Ok(answer)) => answer,
                 Ok(Err(error)) => {
-                    tracing::debug!(%server, %error, "passing a DNS question on");
+                    tracing::debug!(%server, %error, "failed to forward a DNS query");
                     continue;
                 }
                 Err(_) => {
-                    tracing::debug!(%server, "no answer to a DNS question in time");
+                    tracing::debug!(%server, "forwarded DNS query timed out");
                     continue;
                 }
             };
@@ -256,7 +256,7 @@ async fn ask_by_tcp(
     let answer = read_message(&mut stream).await?;
     match question.is_answered_by(message, &answer) {
         true => Ok(answer),
-        false => Err(io::Error::other("this answers another question")),
+        false => Err(io::Error::other("the response does not match the query")),
     }
 }
 
@@ -300,7 +300,7 @@ mod tests {
         assert_eq!(server("example"), "192.0.2.3:53");
         assert_eq!(read("", "").unwrap().servers("example"), None);
         let refusal = read(r#"{"corp": ["dns"]}"#, "").unwrap_err();
-        assert_eq!(refusal, r#"stubDomains: "dns" is no address of a name server"#);
+        assert_eq!(refusal, r#"stubDomains: "dns" is not a valid name server address"#);
         assert!(read("", "192.0.2.3").unwrap_err().starts_with("upstreamNameservers: "));
     }
 }

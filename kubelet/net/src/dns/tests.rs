@@ -211,7 +211,7 @@ async fn others_are_asked_once_for_what_they_know_and_for_what_they_do_not() {
         assert_eq!(ask("no.corp.example").await, (RCODE::NameError, 0, 1));
     }
     assert_eq!(asked.load(Ordering::Relaxed), 2);
-    assert_eq!(refusals.load(Ordering::Relaxed), 1, "who can't answer is asked last");
+    assert_eq!(refusals.load(Ordering::Relaxed), 1, "a failing server is tried last");
     // A name of the cluster that leads there brings the address with it.
     assert_eq!(ask("outside.shop.svc.cluster.local").await, (RCODE::NoError, 2, 0));
 }

@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[tokio::test]
-    #[ignore = "needs a machine of its own with firewalld: make vm"]
+    #[ignore = "needs a dedicated machine with firewalld: make vm"]
     async fn pods_are_trusted_until_the_cluster_goes() {
         run("mkdir", &["-p", "/run/dbus"], "").await.unwrap();
         run("dbus-daemon", &["--system", "--fork", "--nopidfile"], "").await.unwrap();
@@ -93,6 +93,6 @@ mod tests {
         run(COMMAND, &always, "").await.unwrap();
         run(COMMAND, &["--reload"], "").await.unwrap();
         assert!(!firewall::take_back("rkube", &pass).await.unwrap());
-        assert!(is_trusted().await, "what an administrator has said for good stays");
+        assert!(is_trusted().await, "the permanent configuration is kept");
     }
 }

@@ -67,18 +67,18 @@ pub async fn take_back(mark: &str, given: &[Pass]) -> Result<bool, NetError> {
 pub async fn keep(mark: &str, wanted: &[Pass]) -> Infallible {
     loop {
         let Err(error) = keep_once(mark, wanted).await;
-        tracing::warn!(%error, "this machine's firewall may be in the way of the cluster");
+        tracing::warn!(%error, "failed to configure the host firewall, which may block cluster traffic; will retry");
         tokio::time::sleep(RETRY).await;
     }
 }
 
 async fn keep_once(mark: &str, wanted: &[Pass]) -> Result<Infallible, NetError> {
-    let told = |source| NetError::File { path: "the kernel's notices".into(), source };
+    let told = |source| NetError::File { path: "nftables notifications".into(), source };
     let mut notices = Notices::open().map_err(told)?;
     loop {
         if let_pass(mark, wanted).await? {
             tracing::info!(
-                "this machine's firewall drops what it doesn't know: the cluster's packets may pass"
+                "the host firewall drops traffic by default; added rules that allow cluster traffic"
             );
         }
         let concerns = |notice: &Notice| match notice {

@@ -61,7 +61,8 @@ pub fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> Result<(usize, SocketAd
         Told::Ipv6OrigDstAddr(to) => Some(SocketAddr::V6(SockaddrIn6::from(to).into())),
         _ => None,
     });
-    let missing = || Error::other("a datagram without addresses");
+    let missing =
+        || Error::other("received a datagram without a source or original destination address");
     Ok((got.bytes, from.ok_or_else(missing)?, to.ok_or_else(missing)?))
 }
 

@@ -139,7 +139,7 @@ fn has_element(table: &Table, set: &str, element: (IpAddr, Option<u16>)) -> bool
 fn verdict(table: &Table, chain: &str, connection: &Connection) -> Option<bool> {
     for rule in table.rules.chains[chain].lines() {
         let mut words = rule.split(' ');
-        let mut next = || words.next().unwrap_or_else(|| panic!("{rule:?} breaks off"));
+        let mut next = || words.next().unwrap_or_else(|| panic!("{rule:?} is incomplete"));
         // The first condition that does not hold ends the rule.
         let end = |direction: &str| match direction {
             "original" => connection.client,

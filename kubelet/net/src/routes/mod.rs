@@ -219,7 +219,7 @@ impl Routes {
         if !forwarding.is_empty() {
             run("bridge", &["-batch", "-"], &forwarding).await?;
         }
-        actions.iter().for_each(|action| tracing::info!(?action, "route"));
+        actions.iter().for_each(|action| tracing::info!(?action, "changed a route to pods"));
         self.made = wanted;
         Ok(())
     }

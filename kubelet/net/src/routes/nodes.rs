@@ -39,7 +39,7 @@ impl std::str::FromStr for Mode {
     fn from_str(text: &str) -> Result<Self, String> {
         let mut all = [Mode::Auto, Mode::Routes, Mode::Vxlan, Mode::Wireguard].into_iter();
         all.find(|mode| mode.word() == text)
-            .ok_or_else(|| "it is auto, routes, vxlan or wireguard".into())
+            .ok_or_else(|| "must be auto, routes, vxlan or wireguard".into())
     }
 }
 

@@ -32,7 +32,7 @@ pub(super) async fn sync(local: &Local, peers: &[&Peer]) -> Result<String, NetEr
         let words: Vec<&str> = ["set", WIREGUARD].into_iter().chain(changes.split(' ')).collect();
         run("wg", &words, "").await?;
     }
-    state.key.ok_or_else(|| NetError::Answer { tool: "wg", message: "it names no key".into() })
+    state.key.ok_or_else(|| NetError::Answer { tool: "wg", message: "no public key found".into() })
 }
 
 async fn set_up(local: &Local) -> Result<(), NetError> {

@@ -155,7 +155,7 @@ impl Proxy {
         if let Err(error) = &checked {
             tracing::error!(
                 %error,
-                "this node can't serve load balancers: its kernel lacks the module nft_socket"
+                "cannot serve LoadBalancer Services on this node: the kernel lacks the nft_socket module"
             );
         }
         *self.sees_listeners.insert(checked.is_ok())

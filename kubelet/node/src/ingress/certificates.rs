@@ -90,7 +90,12 @@ impl Secrets {
             // One that served until now is better than none.
             Some(Err(why)) => {
                 let (namespace, name) = name;
-                tracing::warn!(namespace, name, why, "a Secret for TLS is no certificate");
+                tracing::warn!(
+                    namespace,
+                    name,
+                    why,
+                    "failed to load the certificate from a TLS Secret"
+                );
             }
         }
     }

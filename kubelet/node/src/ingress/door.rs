@@ -42,9 +42,9 @@ impl Around<'_> {
         let all = ingresses.chain(users.gateways.iter().map(|gateway| &gateway.metadata));
         let first = all.filter_map(|metadata| metadata.creation_timestamp.as_ref()).min();
         match balanced_since(self.services, self.here, port, first) {
-            Some((namespace, name)) => {
-                Err(Error::other(format!("the load balancer {namespace}/{name} was there before")))
-            }
+            Some((namespace, name)) => Err(Error::other(format!(
+                "the port is in use by the older LoadBalancer Service {namespace}/{name}"
+            ))),
             None => Ok(()),
         }
     }
@@ -107,7 +107,7 @@ impl Door {
         let mut proxy = match self.proxy.take().map_or_else(|| self.start(), Ok) {
             Ok(proxy) => proxy,
             Err(error) => {
-                tracing::error!(%error, "starting the proxy; it is tried again");
+                tracing::error!(%error, "failed to start the Ingress proxy, will retry");
                 return false;
             }
         };
@@ -155,19 +155,19 @@ impl Door {
 
     /// Says what keeps a port closed, once to each.
     fn tell(&mut self, socket: Socket, error: &Error, users: &Users) {
-        let fault = format!("node {} can't serve at port {}: {error}", self.node, socket.port);
+        let fault = format!("node {} cannot listen on port {}: {error}", self.node, socket.port);
         if !self.told.iter().any(|(closed, _)| *closed == socket) {
             tracing::warn!("{fault}");
         }
         let advice = match socket.is_secure {
-            false => "the node another one with --ingress-http-port",
-            true => "the node another one with --ingress-https-port",
+            false => "the node another port with --ingress-http-port",
+            true => "the node another port with --ingress-https-port",
         };
         let ingresses = users.ingresses.iter().map(|ingress| (reference(*ingress), advice));
-        let gateways = users.gateways.iter().map(|g| (g.reference(), "the listener another one"));
+        let gateways = users.gateways.iter().map(|g| (g.reference(), "the listener another port"));
         for (user, advice) in ingresses.take(MOST_TOLD).chain(gateways.take(MOST_TOLD)) {
             if self.told.insert((socket, user.uid.clone())) {
-                let message = format!("{fault}; free it, or give {advice}");
+                let message = format!("{fault}; free the port, or give {advice}");
                 self.recorder.event_about(user, EventType::Warning, "PortClosed", &message);
             }
         }

@@ -213,7 +213,7 @@ impl Wanted {
                 self.ingresses.remove(&name_of(&ingress));
             }
             Event::Undecodable(_) => {}
-            Event::Failed(error) => tracing::warn!(%error, "watching ingresses"),
+            Event::Failed(error) => tracing::warn!(%error, "failed to watch Ingresses"),
         }
     }
 
@@ -230,14 +230,14 @@ impl Wanted {
                 self.classes.get_or_insert_default().0.remove(&class.name_any());
             }
             Event::Undecodable(_) => {}
-            Event::Failed(error) => tracing::warn!(%error, "watching ingressclasses"),
+            Event::Failed(error) => tracing::warn!(%error, "failed to watch IngressClasses"),
         }
     }
 
     fn take_settings(&mut self, event: Event<ConfigMap>) {
         match event.applied() {
             Ok(maps) => self.address = Settings::read(maps.first()).ingress_after(self.address),
-            Err(error) => tracing::warn!(%error, "watching the settings of load balancers"),
+            Err(error) => tracing::warn!(%error, "failed to watch the load balancer settings"),
         }
     }
 

@@ -47,7 +47,7 @@ pub async fn check(
             Some(path) if chosen == Mode::Auto && path.transport == Transport::Direct => {
                 tracing::warn!(
                     to = path.name,
-                    "the network drops packets with pods' addresses: they travel by VXLAN now"
+                    "the network drops packets with pod IPs; falling back to VXLAN"
                 );
                 let told = told::announce_found(client, node).await;
                 let is_done = |now: &Paths| {
@@ -70,7 +70,7 @@ pub async fn check(
             }
         };
         if let Err(error) = told {
-            tracing::warn!(%error, "telling of the way to other nodes' pods");
+            tracing::warn!(%error, "failed to report pod network connectivity in the Node object");
             sleep(AGAIN).await;
         }
     }
@@ -112,8 +112,8 @@ async fn answers([from, to]: [IpAddr; 2], port: u16) -> bool {
 fn explain(Path { name, nodes: [own, other], transport, .. }: &Path) -> String {
     let closed = |tunnel: &str, port: u16| {
         format!(
-            "{tunnel} (UDP port {port}) does not get through between {own} and {other}: let it pass on both \
-             machines (`ufw allow {port}/udp`) and in the network between them"
+            "{tunnel} (UDP port {port}) is blocked between {own} and {other}: allow it on both machines \
+             (`ufw allow {port}/udp`) and in the network between them"
         )
     };
     let way = match transport {
@@ -122,8 +122,8 @@ fn explain(Path { name, nodes: [own, other], transport, .. }: &Path) -> String {
             closed("WireGuard", wireguard::PORT) + "; both need wireguard-tools"
         }
         Transport::Direct => format!(
-            "the network between {own} and {other} drops packets with pods' addresses: teach it where they are, \
-             or start the agents with --pod-network vxlan"
+            "the network between {own} and {other} drops packets with pod IPs: add routes for the pod CIDRs \
+             to that network, or start the agents with --pod-network vxlan"
         ),
     };
     format!("pods on {name} can't be reached: {way}")
@@ -141,7 +141,10 @@ mod tests {
         assert!(answers([near, near], port).await);
         drop(listener);
         assert!(answers([near, near], port).await);
-        assert!(!answers(["192.0.2.1".parse().unwrap(), near], port).await, "no address of ours");
+        assert!(
+            !answers(["192.0.2.1".parse().unwrap(), near], port).await,
+            "the source is not a local address"
+        );
     }
 
     #[test]

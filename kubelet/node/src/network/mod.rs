@@ -152,7 +152,7 @@ impl NodeNetwork {
                 Some(Event::Deleted(node)) => drop(state.peers.remove(&node.name_any())),
                 Some(Event::Undecodable(_)) => continue,
                 Some(Event::Failed(error)) => {
-                    tracing::warn!(%error, "watching nodes for their pods' routes");
+                    tracing::warn!(%error, "failed to watch Nodes for pod routes");
                     continue;
                 }
                 None => {}
@@ -164,7 +164,9 @@ impl NodeNetwork {
             retry_delay = match applied {
                 Ok(()) => Duration::MAX,
                 Err(error) => {
-                    tracing::error!("the pod network of this node: {error:#}");
+                    tracing::error!(
+                        "failed to set up the pod network on this node, will retry: {error:#}"
+                    );
                     RETRY
                 }
             };
@@ -203,12 +205,14 @@ impl NodeNetwork {
             node_ip: self.ips.primary(),
             pod_cidrs: me.pod_cidrs,
             mode: told::mode(self.args.pod_network, state.announced.as_deref()),
-            links: Links::read(self.ips.primary()).await.context("reading this node's networks")?,
+            links: Links::read(self.ips.primary())
+                .await
+                .context("failed to read this node's network interfaces")?,
         };
         let mtu = self.args.pod_mtu.unwrap_or_else(|| local.pod_mtu());
         let wanted = Some((local.pod_cidrs, mtu));
         if !state.has_links || state.made != wanted {
-            links::set_up(local.pod_cidrs).await.context("the pods' links")?;
+            links::set_up(local.pod_cidrs).await.context("failed to set up pod interfaces")?;
             state.has_links = true;
         }
         if state.made != wanted {
@@ -218,7 +222,11 @@ impl NodeNetwork {
                 .send_if_modified(|range| range.replace(local.pod_cidrs) != Some(local.pod_cidrs));
         }
         let others: Vec<Peer> = state.peers.values().cloned().collect();
-        state.routes.sync(&local, &others).await.context("routes to other nodes' pods")?;
+        state
+            .routes
+            .sync(&local, &others)
+            .await
+            .context("failed to sync routes to other nodes' pods")?;
         self.announce(client, state).await?;
         let paths = paths(&local, state);
         self.paths.send_if_modified(|old| std::mem::replace(old, paths.clone()) != paths);
@@ -253,7 +261,7 @@ impl NodeNetwork {
         self.conf_dirs
             .iter()
             .try_for_each(|dir| cni::write(dir, &list))
-            .context("writing the CNI configuration")
+            .context("failed to write the CNI configuration")
     }
 
     /// Lets the cluster's packets pass this machine's firewall, for ever.

@@ -110,7 +110,7 @@ fn of_node(
         (true, false) => Ok(Source::Disk(Disk::of(local, spec))),
         (false, false) => Ok(Source::Files { path, takes_group: true }),
         (false, true) => Err(format!(
-            "path {path:?} of volume {volume} is no block device, which volumeMode Block needs"
+            "path {path:?} of volume {volume} is not a block device, which volumeMode Block requires"
         )),
     }
 }
@@ -141,7 +141,7 @@ mod tests {
             Err("path \"/no/such\" of volume v does not exist".into())
         );
         let told =
-            "path \"/dev/null\" of volume v is no block device, which volumeMode Block needs";
+            "path \"/dev/null\" of volume v is not a block device, which volumeMode Block requires";
         assert_eq!(of_node("/dev/null", "Block"), Err(told.into()));
         let nfs = json!({"accessModes": [], "nfs": {"server": "s", "path": "/"}});
         assert_eq!(kind(&serde_json::from_value(nfs).unwrap()), "nfs");

@@ -67,10 +67,12 @@ impl Disk {
             "ext3" => ("mkfs.ext3", "e2fsprogs"),
             "ext4" => ("mkfs.ext4", "e2fsprogs"),
             kind => {
-                return Err(self.told(&format!("it is blank, and nobody knows how to make {kind}")));
+                return Err(self.told(&format!(
+                    "it is unformatted, and formatting as {kind} is not supported"
+                )));
             }
         };
-        tracing::info!(device = %self.device.display(), kind = self.kind, "making a file system");
+        tracing::info!(device = %self.device.display(), kind = self.kind, "formatting device");
         // No blocks held back for root.
         let options: &[&str] = if self.kind.starts_with("ext") { &["-q", "-m0"] } else { &["-q"] };
         let arguments = options.iter().map(OsString::from).chain([(&self.device).into()]);
@@ -148,7 +150,7 @@ mod tests {
         let told = disk.disk("xfs").mount(&both[0]).await.unwrap_err();
         assert!(told.starts_with(&format!("device {}: ", disk.0)), "{told}");
         disk.disk("ext4").mount(&both[0]).await.unwrap();
-        assert!(both[0].join("kept").exists(), "what is on a disk stays there");
+        assert!(both[0].join("kept").exists(), "existing data is preserved");
         crate::mounts::unmount_below(&both[0]).unwrap();
     }
 }

@@ -70,10 +70,10 @@ async fn mount_one(
 ) -> Result<Note, String> {
     let (home, target) = (home(pod_dir, volume), files_path(pod_dir, volume));
     if is_shown(pod_dir, volume).map_err(|error| error.to_string())? {
-        return read(&home).ok_or_else(|| format!("{} is not there", home.display()));
+        return read(&home).ok_or_else(|| format!("{} is missing or unreadable", home.display()));
     }
     let found = runtime.image_status(image).await.map_err(|error| error.message)?;
-    let found = found.ok_or("it is not on the node any more")?;
+    let found = found.ok_or("the image is no longer present on the node")?;
     let reference = found.digests.first().unwrap_or(&found.id).clone();
     let note = Note { version: VERSION, id: found.id, reference };
     let text = serde_json::to_vec(&note).map_err(|error| error.to_string())?;
@@ -97,7 +97,7 @@ async fn mount_one(
 pub async fn let_go(runtime: &dyn Runtime, pod_dir: &Path, uid: &str) -> Result<(), String> {
     for volume in volumes(pod_dir) {
         unmount_below(&files_path(pod_dir, &volume))
-            .map_err(|error| format!("unmount volume {volume}: {error}"))?;
+            .map_err(|error| format!("failed to unmount volume {volume}: {error}"))?;
         runtime.remove_view(&key(uid, &volume)).await.map_err(|error| error.to_string())?;
     }
     Ok(())

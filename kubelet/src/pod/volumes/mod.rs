@@ -155,7 +155,7 @@ impl Sources<'_> {
             }
         };
         if let Err(error) = refreshed.await {
-            tracing::warn!(error, volume = volume.name, "bring a volume up to date");
+            tracing::warn!(error, volume = volume.name, "failed to refresh volume contents");
         }
     }
 

@@ -40,11 +40,11 @@ pub async fn output<S: AsRef<OsStr>>(
     command.args(arguments).current_dir(dir).stdin(Stdio::null()).kill_on_drop(true);
     match tokio::time::timeout(limit, command.output()).await {
         Ok(Ok(output)) => Ok(output),
-        Ok(Err(error)) if error.kind() == ErrorKind::NotFound => {
-            Err(format!("this node has no {tool}: install the package that has it ({package})"))
-        }
+        Ok(Err(error)) if error.kind() == ErrorKind::NotFound => Err(format!(
+            "{tool} is not installed on this node; install the package that provides it ({package})"
+        )),
         Ok(Err(error)) => Err(format!("cannot run {tool}: {error}")),
-        Err(_) => Err(format!("{tool} did not end within {} s", limit.as_secs())),
+        Err(_) => Err(format!("{tool} timed out after {} s", limit.as_secs())),
     }
 }
 
@@ -58,9 +58,9 @@ mod tests {
         let run = async |tool: &str, arguments: &[&str], limit| {
             run(tool, "some-package", arguments, Path::new("/"), limit).await.unwrap_err()
         };
-        let told = "this node has no mount.none: install the package that has it (some-package)";
+        let told = "mount.none is not installed on this node; install the package that provides it (some-package)";
         assert_eq!(run("mount.none", &[], late).await, told);
-        assert_eq!(run("sleep", &["1000"], soon).await, "sleep did not end within 0 s");
+        assert_eq!(run("sleep", &["1000"], soon).await, "sleep timed out after 0 s");
         assert_eq!(run("sh", &["-c", "echo no >&2; exit 1"], late).await, "no");
     }
 }

@@ -51,7 +51,7 @@ impl Export {
     pub async fn mount(&self, target: &Path) -> Result<(), String> {
         fs::create_dir_all(target).map_err(|error| format!("{}: {error}", target.display()))?;
         let mounted = run("mount.nfs", PACKAGE, self.arguments(target), Path::new("/"), MOUNTED);
-        mounted.await.map_err(|why| format!("mounting {}: {why}", self.source))
+        mounted.await.map_err(|why| format!("failed to mount {}: {why}", self.source))
     }
 }
 
@@ -66,7 +66,7 @@ pub async fn check(volume: &Path) -> Result<(), String> {
     }
     let arguments = [OsStr::new("--file-system"), volume.as_os_str()];
     let asked = run("stat", "coreutils", arguments, Path::new("/"), ANSWERED);
-    asked.await.map_err(|why| format!("the volume's server does not answer: {why}"))
+    asked.await.map_err(|why| format!("the volume's NFS server is not responding: {why}"))
 }
 
 #[cfg(test)]
@@ -122,11 +122,11 @@ mod tests {
         check(&files("data")).await.unwrap();
         mount_sub_path(&files("data"), "a/b", &pod.path().join("subpaths/c/0")).unwrap();
         let told = export("/none", None).mount(&files("none")).await.unwrap_err();
-        assert!(told.starts_with("mounting 127.0.0.1:/none: mount.nfs: "), "{told}");
+        assert!(told.starts_with("failed to mount 127.0.0.1:/none: mount.nfs: "), "{told}");
 
         sh("rpc.nfsd 0");
         let told = check(&files("data")).await.unwrap_err();
-        assert_eq!(told, "the volume's server does not answer: stat did not end within 10 s");
+        assert_eq!(told, "the volume's NFS server is not responding: stat timed out after 10 s");
         // Somebody has written what the server never gets.
         let late = files("data").join("late");
         let mut writer =

@@ -48,7 +48,9 @@ impl Group {
 
     fn give_entries(self, folder: &OwnedFd, depth: usize) -> io::Result<()> {
         if depth > DEPTH {
-            return Err(io::Error::other(format!("more than {DEPTH} folders lie in each other")));
+            return Err(io::Error::other(format!(
+                "directories are nested more than {DEPTH} levels deep"
+            )));
         }
         let path = fd_path(folder);
         for entry in fs::read_dir(&path)? {
@@ -109,10 +111,10 @@ mod tests {
 
         fs::write(volume.join("new"), "").unwrap();
         Group { id: 1234, only_if_root_differs: true }.give(&volume).unwrap();
-        assert_eq!(has("new").0, 1234, "the folder hands its group down");
+        assert_eq!(has("new").0, 1234, "new files inherit the directory's group");
         chown(volume.join("new"), None, Some(0)).unwrap();
         Group { id: 1234, only_if_root_differs: true }.give(&volume).unwrap();
-        assert_eq!(has("new").0, 0, "the root is right, so nothing is looked at");
+        assert_eq!(has("new").0, 0, "the root matches, so the walk is skipped");
         Group { id: 1234, only_if_root_differs: false }.give(&volume).unwrap();
         assert_eq!(has("new").0, 1234);
     }

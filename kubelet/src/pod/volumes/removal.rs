@@ -87,7 +87,10 @@ mod tests {
             let place = pod.join("volumes/claim");
             mount(Some(&data), &place, None::<&str>, MsFlags::MS_BIND, None::<&str>).unwrap();
             remove_tree(&pod).unwrap_err();
-            assert!(data.join("kept").exists(), "the same file system, and yet mounted");
+            assert!(
+                data.join("kept").exists(),
+                "a bind mount of the same filesystem is not entered"
+            );
             umount(&place).unwrap();
             remove_tree(&pod).unwrap();
             remove_tree(&pod).unwrap();

@@ -106,7 +106,7 @@ fn bind(source: &Path, target: &Path) -> Result<(), String> {
     let source = source.canonicalize().map_err(text)?;
     make_place(&source, target).map_err(text)?;
     mount(Some(&source), target, None::<&str>, MsFlags::MS_BIND, None::<&str>)
-        .map_err(|errno| format!("mount {}: {errno}", source.display()))
+        .map_err(|errno| format!("failed to bind-mount {}: {errno}", source.display()))
 }
 
 /// Something to mount on, of the source's kind.

@@ -247,7 +247,11 @@ mod tests {
             write(&[("key", "one")]);
             start();
             write(&[("key", "two")]);
-            assert_eq!(fs::read_to_string(&target).unwrap(), "one", "what runs keeps its file");
+            assert_eq!(
+                fs::read_to_string(&target).unwrap(),
+                "one",
+                "a running container keeps its file"
+            );
             for _ in 0..2 {
                 start();
                 assert_eq!(fs::read_to_string(&target).unwrap(), "two");
@@ -255,7 +259,7 @@ mod tests {
             }
             write(&[("other", "")]);
             start();
-            assert!(target.is_dir(), "a missing entry is an empty folder");
+            assert!(target.is_dir(), "a missing entry becomes an empty directory");
             write(&[("key", "three")]);
             start();
             assert_eq!(fs::read_to_string(&target).unwrap(), "three");

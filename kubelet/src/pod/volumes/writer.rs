@@ -78,7 +78,7 @@ fn fresh_version(dir: &Path) -> io::Result<String> {
     (1u64..)
         .map(|number| format!("..{number}"))
         .find(|name| !dir.join(name).exists())
-        .ok_or_else(|| io::Error::other("no free version"))
+        .ok_or_else(|| io::Error::other("no unused name for a new version directory"))
 }
 
 fn write_file(root: &Path, path: &str, file: &PayloadFile, group: Option<u32>) -> io::Result<()> {

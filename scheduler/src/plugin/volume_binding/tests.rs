@@ -55,8 +55,9 @@ fn a_bound_claim_leads_to_its_volume() {
     let why = decide(&mut s, using("q", &["data"])).unwrap_err();
     assert_eq!(
         why,
-        "0/2 nodes are available: 2 node(s) didn't match PersistentVolume's node affinity. \
-         a: volume v of claim data can't be used there, c: volume v of claim data can't be used there"
+        "0/2 nodes are available: 2 node(s) didn't match PersistentVolume's node affinity. a: volume v of \
+         claim data is not accessible from this node, c: volume v of claim data is not accessible from \
+         this node"
     );
     s.volumes_mut().set_volume("v", None);
     let why = decide(&mut s, using("q", &["data"])).unwrap_err();
@@ -83,12 +84,12 @@ fn the_smallest_volume_that_suits_is_nobody_elses() {
     let why = decide(&mut s, using("r", &["more"])).unwrap_err();
     assert!(
         why.starts_with(
-            "0/2 nodes are available: 2 node(s) didn't find available persistent volumes to bind. \
-             a: no free volume suits claim more, and class disks makes none"
+            "0/2 nodes are available: 2 node(s) didn't find available persistent volumes to bind. a: no \
+             available volume matches claim more, and class disks has no provisioner"
         ),
         "{why}"
     );
-    assert!(s.forget("q"), "its way ended");
+    assert!(s.forget("q"), "its binding was abandoned");
     assert_eq!(decide(&mut s, using("r", &["more"])), gets("b", &[("more", "other")]));
 }
 
@@ -112,8 +113,8 @@ fn folders_promise_no_more_than_they_have() {
     let why = decide(&mut s, using("q", &["b"])).unwrap_err();
     assert_eq!(
         why,
-        "0/1 nodes are available: 1 node(s) did not have enough free storage. \
-         n1: 4 GiB free for volumes, claim b wants 6 GiB"
+        "0/1 nodes are available: 1 node(s) did not have enough free storage. n1: 4 GiB free for volumes, \
+         claim b requests 6 GiB"
     );
     assert_eq!(decide(&mut s, using("r", &["c"])), gets("n1", &[("c", "new")]));
     // The same holds for what an earlier scheduler has asked for, and what is bound counts no more.
@@ -129,7 +130,7 @@ fn folders_promise_no_more_than_they_have() {
     s.forget("q");
     set_claim(&mut s, claim("d", "1Gi", "local"));
     let why = decide(&mut s, using("t", &["b", "c", "d"])).unwrap_err();
-    assert!(why.ends_with("n1: 5 GiB free for volumes, claim b wants 6 GiB"), "{why}");
+    assert!(why.ends_with("n1: 5 GiB free for volumes, claim b requests 6 GiB"), "{why}");
 }
 
 #[test]
@@ -166,7 +167,7 @@ fn drivers_tell_where_they_have_room() {
     let driver = serde_json::from_value(driver).unwrap();
     s.volumes_mut().set_driver("csi.example.com", Some(driver));
     let why = decide(&mut s, using("p", &["data"])).unwrap_err();
-    assert!(why.contains("a: tells of no room for volumes, claim data wants 5 GiB"), "{why}");
+    assert!(why.contains("a: reports no storage capacity, claim data requests 5 GiB"), "{why}");
     for (node, size) in [("a", "1Gi"), ("b", "6Gi")] {
         let capacity = json!({"metadata": {"name": node, "namespace": "x"}, "storageClassName": "csi",
             "capacity": size, "nodeTopology": {"matchLabels": {"kubernetes.io/hostname": node}}});
@@ -203,10 +204,7 @@ fn some_claims_are_in_the_way_everywhere() {
     for (claims, why) in [
         (vec!["none"], "persistentvolumeclaim \"none\" not found".to_owned()),
         (vec!["soon"], format!("{unbound} (soon)")),
-        (
-            vec!["odd", "soon"],
-            format!("{unbound} (odd: there is no storage class none-such, soon)"),
-        ),
+        (vec!["odd", "soon"], format!("{unbound} (odd: storage class none-such not found, soon)")),
         (
             vec!["lost"],
             "persistentvolumeclaim \"lost\" bound to non-existent persistentvolume \"v\"".into(),

@@ -166,7 +166,7 @@ async fn a_pod_is_bound_once_its_volume_is_made() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     let told = r.fake.patches.lock()[0]["status"]["conditions"][0].clone();
-    assert_eq!(told["message"], "waits on node n for volumes of PVC data");
+    assert_eq!(told["message"], "waiting on node n for volumes of PVC data");
     // Others go on meanwhile.
     r.add_pod(pod("b", "1"));
     r.bound_to("b").await;
@@ -191,7 +191,7 @@ async fn two_pods_want_one_volume() {
     r.add_pod(using("b", &["y"]));
     r.add_node("n", "4");
     let refused = r.events.recv().await.unwrap();
-    assert!(refused.message.contains("no free volume suits claim"), "{}", refused.message);
+    assert!(refused.message.contains("no available volume matches claim"), "{}", refused.message);
     let (claim, winner) = match refused.involved.name.as_deref() {
         Some("a") => ("y", "b"),
         _ => ("x", "a"),
@@ -224,7 +224,7 @@ async fn a_volume_that_went_to_somebody_else_is_waited_for_no_more() {
     let other = json!({"namespace": "default", "name": "other", "uid": "other"});
     r.fake.storage.write("disk", json!({"spec": {"claimRef": other}}));
     let why = r.message("FailedScheduling").await;
-    assert_eq!(why, "binding volumes: volume disk went to another PVC, default/other");
+    assert_eq!(why, "binding volumes: volume disk was bound to another PVC, default/other");
     r.fake.storage.write("second", volume_on("m", "second", "5Gi", "disks"));
     r.fake.storage.until("second", |disk| disk["spec"]["claimRef"]["name"] == "x").await;
     r.fake.storage.bind("x", "second");
@@ -262,7 +262,7 @@ async fn another_scheduler_goes_on_where_the_first_has_stopped() {
     r.bound_to("b").await;
     r.fake.storage.provision("data", "n");
     assert_eq!(r.bound_to("a").await, "n");
-    assert_eq!(*r.fake.storage.tried.lock(), 1, "nothing is asked for twice");
+    assert_eq!(*r.fake.storage.tried.lock(), 1, "the write is not repeated");
     r.end().await;
 }
 

@@ -104,7 +104,7 @@ async fn a_pod_is_tried_again_as_each_thing_that_it_lacks_appears() {
     let mut p = pod("p", "1");
     p["spec"]["resourceClaims"] = json!([{"name": "gpu", "resourceClaimTemplateName": "t"}]);
     r.add_pod(p.clone());
-    r.hears("p", "is not made from its template yet").await;
+    r.hears("p", "has not been created from its template yet").await;
     // The fake replaces a status as a whole, so the condition has to be there first.
     while r.fake.patches.lock().is_empty() {
         tokio::task::yield_now().await;
@@ -160,10 +160,10 @@ async fn a_write_that_may_yet_happen_keeps_the_device_beyond_its_pod() {
     let mut r = Running::with_one_device();
     r.fake.claims.lock().failing.insert("a", 504);
     r.add_pod(using("p", &["a"]));
-    r.hears("p", "code 504; trying again").await;
+    r.hears("p", "code 504; will retry").await;
     r.fake.pods.delete(&r.fake.pods.named("default", "p").unwrap());
     r.fake.claims.lock().failing.insert("a", 403);
-    r.hears("p", "code 403; trying again").await;
+    r.hears("p", "code 403; will retry").await;
     r.add_pod(using("q", &["b"]));
     r.hears("q", "1 in use").await;
     let late = r.fake.claims.lock().failed.clone();
@@ -179,12 +179,12 @@ async fn devices_on_a_node_that_has_gone_are_exchanged() {
     let mut r = Running::with_one_device();
     r.fake.claims.lock().failing.insert("a", 503);
     r.add_pod(using("p", &["a"]));
-    r.hears("p", "trying again").await;
+    r.hears("p", "will retry").await;
     r.nodes.delete(&r.nodes.named("", "n").unwrap());
     r.add_node("m", "4");
     r.add_device("m");
     r.fake.claims.lock().failing.clear();
-    r.hears("p", "m: claim a has its devices elsewhere").await;
+    r.hears("p", "m: claim a is allocated on other nodes").await;
     r.hears("p", "assigned default/p to m").await;
     r.end().await;
 }
