@@ -1,4 +1,4 @@
-//! Compiles the protocol definitions in Rust: a build needs no `protoc`.
+//! Compiles the protocol definitions with `protox`, so that the build does not need `protoc`.
 
 use std::error::Error;
 
@@ -19,10 +19,10 @@ const FILES: [&str; 11] = [
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=proto");
     let descriptors = protox::compile(FILES, ["proto"])?;
-    // Maps are ordered, so that two equal requests have equal bytes and tests compare them whole.
+    // Ordered maps give equal requests equal encodings, so tests can compare whole requests.
     tonic_prost_build::configure()
         .btree_map(".")
-        // Frames are handed on as they came in, without a copy.
+        // `Bytes` lets peer frames be forwarded without copying.
         .bytes(".rkube.peer.v1")
         .build_server(true)
         .compile_fds(descriptors)?;

@@ -1,3 +1,3 @@
-//! Nothing: Cargo looks at build dependencies only where there is a build script.
+//! Intentionally empty: Cargo considers build dependencies only if there is a build script.
 
 fn main() {}

@@ -1,1 +1,1 @@
-//! Nothing: see `Cargo.toml`.
+//! Intentionally empty: this crate exists for its dependencies; see `Cargo.toml`.

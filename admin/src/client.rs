@@ -1,4 +1,4 @@
-//! The administrator's client of this machine's own API server.
+//! API clients for administrative commands.
 
 use crate::args::AdminArgs;
 use anyhow::{Context, Result, bail};
@@ -13,15 +13,14 @@ use rkube_node::token;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
-/// A client that speaks as the administrator of a kubeconfig.
+/// Returns a client for a kubeconfig's server and user.
 pub async fn from_kubeconfig(path: &Path) -> Result<Client> {
     let (mut config, _) = read(path).await?;
     config.default_retry = false;
     Ok(rkube_client::connect(config, Route::Internal, Protocol::Http1)?)
 }
 
-/// The administrator's client that a command line means: of the server that it names, or of
-/// whichever member of the kubeconfig answers.
+/// Returns the client selected by the command line: for `--server`, or else for any reachable member in the kubeconfig.
 pub async fn admin(args: &AdminArgs) -> Result<Client> {
     let own = args.data.data_dir.join("admin.kubeconfig");
     let path = args.kubeconfig.as_deref().unwrap_or(&own);
@@ -31,8 +30,7 @@ pub async fn admin(args: &AdminArgs) -> Result<Client> {
     of_members(path, args.server.as_deref()).await
 }
 
-/// A client that speaks as the user of a kubeconfig, to `server` or else to whichever member that
-/// the kubeconfig names answers.
+/// Returns a client with a kubeconfig's credentials, for `server` or else for any reachable member in the kubeconfig.
 pub async fn of_members(path: &Path, server: Option<&str>) -> Result<Client> {
     let (config, others) = read(path).await?;
     let urls = match server {
@@ -45,7 +43,7 @@ pub async fn of_members(path: &Path, server: Option<&str>) -> Result<Client> {
         .client())
 }
 
-/// A client that outlives the certificates of its kubeconfig, which a member writes anew in time.
+/// A client that reloads its kubeconfig, which the member rewrites before the certificates expire.
 pub struct Lasting {
     path: PathBuf,
     seen: Vec<u8>,
@@ -63,7 +61,7 @@ impl Lasting {
         self.endpoints.client()
     }
 
-    /// Goes by what the file says now, if it can be read.
+    /// Reloads the kubeconfig if it has changed and is readable.
     pub async fn refresh(&mut self) {
         if let Ok(text) = std::fs::read(&self.path)
             && text != self.seen
@@ -75,7 +73,7 @@ impl Lasting {
     }
 }
 
-/// What a kubeconfig says of its current context, and the members that it names beside its server.
+/// Returns the configuration of a kubeconfig's current context and the additional members that it lists.
 async fn read(path: &Path) -> Result<(Config, Vec<String>)> {
     let kubeconfig = Kubeconfig::read_from(path)
         .with_context(|| format!("failed to read {}", path.display()))?;
@@ -84,7 +82,7 @@ async fn read(path: &Path) -> Result<(Config, Vec<String>)> {
     Ok((config.with_context(|| format!("failed to load {}", path.display()))?, others))
 }
 
-/// The members that the cluster of the current context names beside its server.
+/// Returns the additional members listed in the current context's cluster.
 fn others(kubeconfig: &Kubeconfig) -> Result<Vec<String>> {
     let current = kubeconfig.current_context.as_ref();
     let context = kubeconfig.contexts.iter().find(|c| Some(&c.name) == current);
@@ -94,7 +92,7 @@ fn others(kubeconfig: &Kubeconfig) -> Result<Vec<String>> {
     Ok(rkube_client::members(&entry))
 }
 
-/// Sets one key of the ConfigMaps that all members go by, and leaves the others.
+/// Sets one key in a ConfigMap of cluster-wide settings, leaving other keys unchanged.
 pub async fn set(client: &Client, map: &str, key: &str, value: &str) -> kube::Result<()> {
     let maps = Api::<ConfigMap>::namespaced(client.clone(), settings::NAMESPACE);
     let empty = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": map}});
@@ -103,7 +101,7 @@ pub async fn set(client: &Client, map: &str, key: &str, value: &str) -> kube::Re
     maps.patch(map, &PatchParams::default(), &entry).await.map(drop)
 }
 
-/// Whether a delete found anything.
+/// Returns whether the deleted object existed.
 pub fn was_there<T>(deleted: kube::Result<T>) -> kube::Result<bool> {
     match deleted {
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(false),
@@ -111,7 +109,7 @@ pub fn was_there<T>(deleted: kube::Result<T>) -> kube::Result<bool> {
     }
 }
 
-/// The body of the answer to a request; of a refusal, what it says.
+/// Sends a request and returns the response body. An error status becomes an error with the server's message.
 pub async fn ask(client: &Client, request: http::Request<Body>) -> Result<Body> {
     let (head, body) = client.send(request).await?.into_parts();
     if head.status.is_success() {
@@ -127,7 +125,7 @@ pub async fn ask(client: &Client, request: http::Request<Body>) -> Result<Body> 
     )
 }
 
-/// The client of a kubeconfig, if its API server is ready.
+/// Returns a client for a kubeconfig if its API server is ready.
 pub async fn ready(path: &Path) -> Result<Client> {
     let client = from_kubeconfig(path).await?;
     let request = http::Request::get("/readyz").body(Vec::new())?;

@@ -1,7 +1,7 @@
-//! `--config FILE`: a YAML map from flags' names to values.
+//! `--config FILE`: a YAML map from flag names to values.
 //!
-//! A key becomes a flag in front of those that were typed, unless its environment variable is
-//! set: a typed flag wins over the environment, the environment over the file.
+//! Each key becomes a flag before those on the command line, unless its environment variable is set. The command line
+//! therefore overrides the environment, which overrides the file.
 
 use anyhow::{Context, Result, bail};
 use serde_yaml::Value;
@@ -10,15 +10,15 @@ use std::path::Path;
 
 /// The subcommands that take a configuration file.
 const WITH_FILE: [&str; 3] = ["up", "server", "agent"];
-/// Flags that take a value for each family of addresses at once: repeated, the last one alone would count.
+/// Flags that take one comma-separated value per IP family. If they were repeated, only the last would count.
 const OF_FAMILIES: [&str; 4] = ["cluster-cidr", "service-cidr", "node-ip", "node-subnet"];
 
-/// The arguments with those of the configuration file put in, if one is named.
+/// Inserts the flags from the configuration file, if `args` names one.
 pub fn expand(args: Vec<OsString>) -> Result<Vec<OsString>> {
     expand_for(args, Path::new(""), |name| std::env::var_os(name).is_some())
 }
 
-/// The same for a process that works in this folder and has these environment variables.
+/// Like [`expand`], for a process with the given working directory and environment.
 pub fn expand_for(
     args: Vec<OsString>,
     folder: &Path,
@@ -53,7 +53,7 @@ fn config_path(args: &[OsString]) -> Option<String> {
     None
 }
 
-/// The flags that a configuration file stands for.
+/// Converts a configuration file to flags.
 pub fn flags(text: &str, is_set: impl Fn(&str) -> bool) -> Result<Vec<String>> {
     let map = match serde_yaml::from_str(text)? {
         Value::Null => return Ok(Vec::new()),

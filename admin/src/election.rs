@@ -1,4 +1,4 @@
-//! The election timeout: what a place needs, and how one member tells it to all.
+//! The election timeout: measures a suitable value and publishes the configured one to all members.
 
 use crate::client;
 use anyhow::{Context, Result};
@@ -13,7 +13,7 @@ const SYNCS: usize = 200;
 const CONNECTS: usize = 10;
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Stores it for all members, once there is a leader.
+/// Stores the timeout for all members, retrying until there is a leader.
 pub async fn publish(client: kube::Client, timeout: Duration) {
     let value = timeout.as_millis().to_string();
     while let Err(error) = client::set(&client, CONTROL_PLANE, ELECTION_TIMEOUT, &value).await {
@@ -61,7 +61,8 @@ async fn slowest_round_trip(address: &str) -> Result<Duration> {
     Ok(slowest)
 }
 
-/// A vote takes a round trip and a sync at either end; elections seldom collide if five fit into the timeout.
+/// Recommends a timeout. A vote takes a round trip and an fsync on each side, and elections rarely collide if five
+/// votes fit into the timeout.
 fn advice(sync: Duration, round_trip: Duration) -> String {
     let needed = (2 * sync + round_trip) * 5;
     let (least, most) = ELECTION_TIMEOUTS.into_inner();

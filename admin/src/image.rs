@@ -1,4 +1,4 @@
-//! `rkube image`: archives go to the nodes through the API server, so a kubeconfig is all it takes.
+//! `rkube image`: sends image archives to the nodes through the API server, so it needs only a kubeconfig.
 
 use crate::args::ImageCommand;
 use crate::{client, member};
@@ -14,7 +14,7 @@ use std::io::{ErrorKind, Read};
 use std::path::Path;
 use tokio::process::Command;
 
-/// Carries out a subcommand.
+/// Runs a subcommand of `rkube image`.
 pub async fn run(command: ImageCommand) -> Result<()> {
     let (ImageCommand::Load { on, .. }
     | ImageCommand::Push { on, .. }
@@ -55,12 +55,12 @@ pub async fn run(command: ImageCommand) -> Result<()> {
 struct Nodes {
     client: Client,
     names: Vec<String>,
-    /// None has failed.
+    /// Whether every request so far has succeeded.
     is_whole: bool,
 }
 
 impl Nodes {
-    /// The answers by node; one that fails keeps no other from being asked.
+    /// Sends a request to every node and returns the responses by node name. A failure does not affect the other nodes.
     async fn ask(&mut self, method: Method, query: &str, body: Bytes) -> BTreeMap<String, Bytes> {
         let mut answers = BTreeMap::new();
         for name in &self.names {
@@ -130,7 +130,7 @@ fn read(file: &Path) -> std::io::Result<Vec<u8>> {
     std::io::stdin().read_to_end(&mut archive).map(|_| archive)
 }
 
-/// The archive of an image, from the first engine that has it.
+/// Exports an image from the first container engine that has it.
 async fn saved(image: &str) -> Result<Vec<u8>> {
     let mut said = Vec::new();
     for engine in ["docker", "podman"] {

@@ -1,8 +1,8 @@
-//! `rkube kubeconfig`: the administrator's kubeconfig for another machine.
+//! `rkube kubeconfig`: creates an administrator's kubeconfig for use on another machine.
 //!
-//! The one in the data directory leads to this machine's loopback address. The server's certificate
-//! may lack the name by which others reach it (an address that a router translates, say); clients
-//! then check it for the name that every member's has.
+//! The kubeconfig in the data directory points at the loopback address. The serving certificate may not include the
+//! address that remote clients use (for example, behind NAT). In that case, `tls-server-name` is set to the name in
+//! every member's certificate.
 
 use crate::args::KubeconfigArgs;
 use anyhow::{Context, Result};
@@ -13,7 +13,7 @@ use rkube_node::token;
 use rkube_process::host;
 use serde_yaml::Value;
 
-/// Writes or prints it.
+/// Writes the kubeconfig to a file, or prints it.
 pub fn run(args: &KubeconfigArgs) -> Result<()> {
     let config = ApiServerConfig::new(&args.data.data_dir);
     let own = args.data.data_dir.join("admin.kubeconfig");
@@ -32,8 +32,8 @@ pub fn run(args: &KubeconfigArgs) -> Result<()> {
     }
 }
 
-/// A kubeconfig that leads to `server`, or to this machine's address in place of its loopback one.
-/// `names` are those of the server's certificate.
+/// Rewrites a kubeconfig to point at `server`, or at this machine's address instead of loopback. `names` are the names
+/// in the serving certificate.
 fn elsewhere(text: &str, server: Option<Uri>, names: &[String]) -> Result<String> {
     let mut kubeconfig: Value = serde_yaml::from_str(text)?;
     let cluster = kubeconfig.get_mut("clusters").and_then(|all| all.get_mut(0));
@@ -56,7 +56,7 @@ fn elsewhere(text: &str, server: Option<Uri>, names: &[String]) -> Result<String
     Ok(serde_yaml::to_string(&kubeconfig)?)
 }
 
-/// The URL with this machine's address if it has a loopback one.
+/// Replaces a loopback host with this machine's address.
 fn reachable(url: Uri) -> Result<Uri> {
     let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
     if !host.parse::<std::net::IpAddr>().is_ok_and(|address| address.is_loopback()) {

@@ -1,5 +1,5 @@
-//! `rkube member`: who belongs to the control plane, who has to go, and what is left after a
-//! disaster ([`crate::recover`]).
+//! `rkube member`: lists, removes and revokes control-plane members, and recovers from a lost quorum
+//! ([`crate::recover`]).
 
 use crate::args::{AdminArgs, MemberCommand, Removal};
 use crate::{client, election, recover, revoke};
@@ -10,7 +10,7 @@ use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// Carries out a subcommand.
+/// Runs a subcommand of `rkube member`.
 pub async fn run(command: MemberCommand) -> Result<()> {
     match command {
         MemberCommand::List(args) => list(&args).await,
@@ -27,7 +27,7 @@ pub async fn run(command: MemberCommand) -> Result<()> {
     }
 }
 
-/// `rkube node revoke`, which is too little for a member.
+/// `rkube node revoke`. Warns if the node is also a member, for which this is not sufficient.
 pub async fn revoke_node(admin: &AdminArgs, name: &str) -> Result<()> {
     let client = client::admin(admin).await?;
     revoke::node(&client, name).await?;
@@ -39,7 +39,7 @@ pub async fn revoke_node(admin: &AdminArgs, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// What the API says of the members, as far as it is shown.
+/// The fields of a `MemberList` that are displayed.
 #[derive(Deserialize)]
 struct Members {
     items: Vec<Member>,
@@ -89,7 +89,7 @@ async fn members(client: &Client) -> Result<Members> {
     client.request(request).await.context("failed to list members")
 }
 
-/// Where the members speak to each other, by their names.
+/// Returns the members' peer addresses by name.
 pub async fn peer_addresses(client: &Client) -> Result<BTreeMap<String, String>> {
     let members = members(client).await?.items.into_iter();
     Ok(members.map(|member| (member.metadata.name, member.spec.peer_address)).collect())
@@ -127,7 +127,7 @@ fn table(members: &[Member]) -> String {
     columns(&rows)
 }
 
-/// Rows under each other, columns as wide as their widest entry.
+/// Formats rows as a table with aligned columns.
 pub fn columns<const N: usize>(rows: &[[String; N]]) -> String {
     let widths: Vec<usize> =
         (0..N).map(|i| rows.iter().map(|row| row[i].chars().count()).max().unwrap_or(0)).collect();
@@ -139,7 +139,7 @@ pub fn columns<const N: usize>(rows: &[[String; N]]) -> String {
     text
 }
 
-/// What the table means, where it means trouble.
+/// Returns warnings about the control plane's health, to print below the table.
 fn remarks(members: &[Member]) -> Vec<String> {
     let mut remarks = Vec::new();
     let voters: Vec<&Member> = members.iter().filter(|m| m.spec.voter).collect();
@@ -167,7 +167,7 @@ struct Removed {
     name: String,
 }
 
-/// Gives the member's name.
+/// Removes a member and returns its name.
 async fn remove(admin: &AdminArgs, args: &Removal) -> Result<String> {
     let valid = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.' | b'_');
     if args.member.is_empty() || !args.member.bytes().all(valid) {

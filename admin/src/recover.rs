@@ -1,9 +1,9 @@
-//! `rkube member recover`: when most members are lost for good, one of those left becomes a cluster
-//! of its own.
+//! `rkube member recover`: turns a surviving member into a single-member cluster after a majority of the members is
+//! permanently lost.
 //!
-//! What may be lost is told before anything is done: every other member that can be reached says
-//! how far its log goes. The new cluster has a new id, so the old members, should they come back,
-//! can't bring their past into it. They are told to stop as soon as they look for the member that it was.
+//! Before changing anything, it queries the last log index of every reachable member and reports what may be lost. The
+//! new cluster has a new ID, so former members that return cannot bring their state into it. They are told to stop as
+//! soon as they contact the recovered member's former identity.
 
 use crate::args::MemberRecoverArgs;
 use crate::member::columns;
@@ -17,10 +17,9 @@ use std::io::{IsTerminal, Write};
 use std::time::Duration;
 use tokio::runtime::Handle;
 
-/// How long the other members have to answer.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// Carries out the command.
+/// Runs `rkube member recover`.
 pub async fn run(args: &MemberRecoverArgs) -> Result<()> {
     let config = ApiServerConfig::new(&args.data.data_dir);
     let key = args.encryption_key_file.clone();
@@ -38,7 +37,7 @@ pub async fn run(args: &MemberRecoverArgs) -> Result<()> {
     if !args.yes {
         confirm(&config)?;
     }
-    // The store's files say who the member is, from now on somebody else.
+    // The member gets a new identity, which is read from the store's files from now on.
     MemberFile::forget(&dir)?;
     Former::note(&dir, survey.identity)?;
     let identity = store_setup::recover(&dir, key)
@@ -47,7 +46,7 @@ pub async fn run(args: &MemberRecoverArgs) -> Result<()> {
     Ok(())
 }
 
-/// How far another member's log goes, or why it does not say.
+/// Another member and its last log index, or the error from querying it.
 type Answer = (Member, Result<u64, String>);
 
 async fn ask(config: &ApiServerConfig, survey: &LogEnd) -> Result<Vec<Answer>> {
@@ -66,7 +65,7 @@ async fn ask(config: &ApiServerConfig, survey: &LogEnd) -> Result<Vec<Answer>> {
     Ok(others.into_iter().zip(answers).map(|(m, (_, answer))| (m, last(answer))).collect())
 }
 
-/// A member that asks and takes nothing in.
+/// An inbox that rejects all incoming peers, for sending status requests only.
 struct Asking(Identity);
 
 impl Inbox for Asking {
@@ -113,11 +112,10 @@ fn table(survey: &LogEnd, answers: &[Answer]) -> String {
     columns(&rows)
 }
 
-/// What is to be known before going on.
+/// Checks that recovery is appropriate and returns the warnings to print first.
 ///
 /// # Errors
-/// If there is a quorum without this member, or another one has more than this one and its loss
-/// was not accepted.
+/// If there is a quorum without this member, or if another member has a longer log and `accept_loss` is not set.
 fn judge(survey: &LogEnd, answers: &[Answer], accept_loss: bool) -> Result<Vec<String>> {
     if answers.is_empty() {
         bail!("there is nothing to recover: this is the cluster's only member");

@@ -1,4 +1,4 @@
-//! `rkube node revoke` and `rkube member revoke`: a machine whose keys may be in other hands.
+//! `rkube node revoke` and `rkube member revoke`: revokes the credentials of a machine that may be compromised.
 
 use crate::args::KeysArgs;
 use crate::client::{self, was_there};
@@ -10,7 +10,7 @@ use kube::api::{Api, DeleteParams, ListParams};
 use kube::{Client, ResourceExt};
 use rkube_apiserver::settings::REVOKED_NODES;
 
-/// Shuts a node out.
+/// Revokes a node.
 pub async fn node(client: &Client, name: &str) -> Result<()> {
     if !shut_out(client, name).await? {
         eprintln!("There is no node {name} at present.");
@@ -22,7 +22,7 @@ pub async fn node(client: &Client, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Makes worthless what a member that was removed has kept.
+/// Revokes the node of a removed member and rotates all keys that the member had.
 pub async fn removed_member(args: &KeysArgs, name: &str) -> Result<()> {
     let revoke = async {
         shut_out(&client::admin(&args.admin).await?, name).await?;
@@ -36,8 +36,8 @@ pub async fn removed_member(args: &KeysArgs, name: &str) -> Result<()> {
     })
 }
 
-/// Refuses the node's certificate, and deletes it with its pods: the tokens that it holds for them end with them.
-/// Whether there was such a node.
+/// Revokes the node's certificate and deletes the Node and its pods, which invalidates the pods' tokens. Returns
+/// whether the Node existed.
 async fn shut_out(client: &Client, name: &str) -> Result<bool> {
     let now = format!("{:.0}", Timestamp::now());
     client::set(client, REVOKED_NODES, name, &now).await.context("failed to revoke the node")?;

@@ -1,5 +1,4 @@
-//! `rkube rotate`: new keys for a running cluster. A command that was cut off goes on where it was when it is
-//! typed again.
+//! `rkube rotate`: rotates the keys of a running cluster. An interrupted command resumes when it is run again.
 
 use crate::args::{AdminArgs, KeysArgs, RotateCommand};
 use crate::client;
@@ -16,11 +15,11 @@ use rkube_apiserver::{ApiServerConfig, FRONT_PROXY_CA, FRONT_PROXY_NAMESPACE};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// By then agents have renewed the tokens that pods get unasked.
+/// The time after which agents have renewed the tokens that are automatically mounted into pods.
 const TOKENS_RENEWED: SignedDuration = SignedDuration::from_hours(1);
 const ASK_EVERY: Duration = Duration::from_millis(200);
 
-/// Carries out a subcommand.
+/// Runs a subcommand of `rkube rotate`.
 pub async fn run(command: RotateCommand) -> Result<()> {
     let (key, args) = match command {
         RotateCommand::Ca(args) => (SharedKey::Ca, args),
@@ -29,7 +28,7 @@ pub async fn run(command: RotateCommand) -> Result<()> {
         RotateCommand::StorageKey(data) => return storage_key(&data.data_dir),
         RotateCommand::Status(admin) => return show(&admin).await,
     };
-    // Who can't ask at all is told at once.
+    // Fail immediately, without retries, if the API is not accessible.
     status(&args.keys.admin).await?;
     if args.finish {
         finish(key, &args.keys, args.force).await
@@ -83,10 +82,10 @@ async fn finish(key: SharedKey, args: &KeysArgs, force: bool) -> Result<()> {
     Ok(())
 }
 
-/// Replaces every key that members share, with no more overlap than the nodes need that are there.
+/// Rotates every key that the members share. Old keys stay trusted only as long as the reachable nodes need to switch.
 pub async fn all(args: &KeysArgs) -> Result<()> {
     let status = status(&args.admin).await?;
-    // Who has the old keys has the new ones of a rotation that is under way.
+    // An attacker with the old keys also has the new keys of a rotation in progress, so finish it first.
     if status.ca.is_some() || status.token_key.is_some() {
         replace_all(args).await?;
     }
@@ -105,9 +104,9 @@ pub async fn all(args: &KeysArgs) -> Result<()> {
     Ok(())
 }
 
-/// Gives the nodes that are left behind.
+/// Rotates both keys and returns the nodes that did not switch to the new CA.
 async fn replace_all(args: &KeysArgs) -> Result<Vec<Node>> {
-    // The token key first: pods get new tokens along with the new CA.
+    // Rotate the token key first, so that pods get new tokens together with the new CA.
     switch(SharedKey::TokenKey, args).await?;
     switch(SharedKey::Ca, args).await?;
     let (status, began) = (settled(args).await?, Instant::now());
@@ -118,7 +117,7 @@ async fn replace_all(args: &KeysArgs) -> Result<Vec<Node>> {
         }
         tokio::time::sleep(ASK_EVERY).await;
     };
-    // It is made anew.
+    // The front proxy's CA is recreated after it is deleted.
     let secrets =
         Api::<Secret>::namespaced(client::admin(&args.admin).await?, FRONT_PROXY_NAMESPACE);
     client::was_there(secrets.delete(FRONT_PROXY_CA, &DeleteParams::default()).await)?;
@@ -127,7 +126,7 @@ async fn replace_all(args: &KeysArgs) -> Result<Vec<Node>> {
     Ok(left)
 }
 
-/// Has a new key sign, and says since when it does.
+/// Switches signing to a new key and returns the time of the switch.
 async fn switch(key: SharedKey, args: &KeysArgs) -> Result<Timestamp> {
     let since = |stage| match stage {
         Some(Stage::Switched(since)) => Some(since),
@@ -141,8 +140,8 @@ async fn give_up(key: SharedKey, args: &KeysArgs) -> Result<()> {
     given_up.context("failed to confirm that all members have retired the old key")
 }
 
-/// Takes steps until all members are at a stage of which `reached` makes something. A step that fails, in an
-/// election for instance, is taken again.
+/// Advances the rotation until all members are at a stage for which `reached` returns `Some`. A failed step, for
+/// example during an election, is retried.
 async fn advance<T>(
     key: SharedKey,
     args: &KeysArgs,
@@ -198,7 +197,7 @@ fn storage_key(data_dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// With the kubeconfig as it is now: a member writes its own anew at each step.
+/// Sends a request with a freshly loaded kubeconfig, because the member rewrites it at each step.
 async fn ask(admin: &AdminArgs, request: http::Request<Vec<u8>>) -> Result<Vec<u8>> {
     let answer = client::ask(&client::admin(admin).await?, request.map(Into::into)).await?;
     Ok(answer.collect_bytes().await?.into())
@@ -213,13 +212,13 @@ async fn step(key: SharedKey, admin: &AdminArgs, from: &Status) -> Result<()> {
     ask(admin, http::Request::post(PATH).body(step)?).await.map(drop)
 }
 
-/// The status if all members agree on it.
+/// Returns the status, or fails if a member is behind.
 async fn agreed(admin: &AdminArgs) -> Result<Status> {
     let status = status(admin).await?;
     check_members(&status).map(|()| status)
 }
 
-/// The same once they do.
+/// Waits until all members agree on the status.
 async fn settled(args: &KeysArgs) -> Result<Status> {
     within(args.timeout, || agreed(&args.admin)).await
 }
@@ -243,7 +242,7 @@ fn check_members(status: &Status) -> Result<()> {
     Ok(())
 }
 
-/// Those without a certificate of the CA that signs.
+/// Returns the nodes that have no certificate from the signing CA.
 async fn nodes_behind(admin: &AdminArgs, status: &Status) -> Result<Vec<Node>> {
     let nodes = Api::<Node>::all(client::admin(admin).await?);
     let mut behind = nodes.list(&ListParams::default()).await?.items;

@@ -1,4 +1,4 @@
-//! `rkube snapshot`: the whole state in a file, and a new cluster from one.
+//! `rkube snapshot`: saves the cluster state to a file, and restores a new cluster from one.
 
 use crate::args::{SnapshotCommand, SnapshotRestoreArgs, SnapshotSaveArgs};
 use crate::client;
@@ -17,7 +17,7 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-/// Carries out a subcommand.
+/// Runs a subcommand of `rkube snapshot`.
 pub async fn run(command: SnapshotCommand) -> Result<()> {
     match command {
         SnapshotCommand::Save(args) => save(&args).await,
@@ -42,7 +42,7 @@ fn shown(summary: &Summary) -> String {
     )
 }
 
-/// A snapshot of a running cluster, as it comes.
+/// Streams a snapshot from a running cluster.
 pub async fn download(client: &kube::Client) -> Result<Body> {
     let request = http::Request::get("/rkube/v1/snapshot").body(Body::empty())?;
     client::ask(client, request).await.context("failed to request a snapshot")
@@ -64,14 +64,14 @@ async fn save(args: &SnapshotSaveArgs) -> Result<()> {
     Ok(())
 }
 
-/// Makes or empties a file for its owner alone: it is to hold Secrets in plain.
+/// Creates or truncates a file that only its owner can read, because it will hold unencrypted Secrets.
 fn create_private(path: &Path) -> Result<File> {
     let mut options = OpenOptions::new();
     let file = options.write(true).create(true).truncate(true).mode(PRIVATE).open(path);
     file.with_context(|| format!("failed to write {}", path.display()))
 }
 
-/// Writes a snapshot's state out while it checks it.
+/// Verifies a snapshot while writing its state to the given writer.
 type Extract<'a> = &'a dyn Fn(&mut dyn Write) -> Result<Summary>;
 
 fn restore(args: &SnapshotRestoreArgs) -> Result<()> {
@@ -79,7 +79,7 @@ fn restore(args: &SnapshotRestoreArgs) -> Result<()> {
     restore_from(extract, None, &args.data.data_dir, args.encryption_key_file.clone())
 }
 
-/// Makes a cluster of one member in a data directory, with the lost cluster's keys if they were saved.
+/// Creates a single-member cluster in a data directory, with the lost cluster's keys if they were saved.
 pub fn restore_from(
     extract: Extract<'_>,
     saved_keys: Option<&SharedKeys>,
@@ -134,7 +134,7 @@ pub fn restore_from(
     Ok(())
 }
 
-/// What may be there: keys, and what belongs to the node of the same machine.
+/// Fails if the data directory holds anything but keys and the files of this machine's node.
 fn ensure_empty(config: &ApiServerConfig) -> Result<()> {
     let store = config.store_dir();
     if store_setup::member_in(config)?.is_some() {
@@ -166,7 +166,7 @@ fn ensure_empty(config: &ApiServerConfig) -> Result<()> {
     Ok(())
 }
 
-/// The store's directory as it is to be, beside its place, so that a crash leaves all or nothing.
+/// A staging directory next to the store's directory, which makes the restore atomic across a crash.
 struct Staged(PathBuf);
 
 impl Staged {
@@ -193,7 +193,7 @@ impl Staged {
         extract(&mut out)?;
         drop(out);
         let info = store_setup::member_info(config);
-        // Nodes that have to join again find their names free, and not taken by who they were.
+        // Nodes that must rejoin need their names to be free, so their old Leases are dropped.
         let mut gone = Vec::from_iter((!nodes_stay).then(store_setup::heartbeats));
         gone.push(rkube_apiserver::membership::rotation::records());
         let key = config.encryption_key.clone();
@@ -204,7 +204,7 @@ impl Staged {
         Ok(identity)
     }
 
-    /// Puts it where the store is looked for; what was there, keys that were copied, goes.
+    /// Atomically replaces the store's directory. The old directory, whose keys were copied, is removed on drop.
     fn put_in_place(self, place: &Path) -> Result<()> {
         let attempt = || -> std::io::Result<()> {
             File::open(&self.0)?.sync_all()?;
@@ -223,7 +223,7 @@ impl Staged {
 
 impl Drop for Staged {
     fn drop(&mut self) {
-        // What can't go now goes at the next attempt.
+        // The next attempt removes anything that remains.
         let _ = std::fs::remove_dir_all(&self.0);
     }
 }
@@ -303,7 +303,7 @@ mod tests {
         let pki = config.pki_dir();
         std::fs::create_dir_all(&pki).unwrap();
         std::fs::write(pki.join("ca.key"), "key").unwrap();
-        // Broken off half-way: nothing has changed, and the next attempt begins anew.
+        // An interrupted restore changes nothing, and the next attempt starts from scratch.
         let staged = Staged::new(&config).unwrap();
         std::fs::write(staged.0.join("half"), "").unwrap();
         std::mem::forget(staged);

@@ -1,4 +1,4 @@
-//! `rkube token`: with what nodes and members join.
+//! `rkube token`: manages the tokens with which nodes and members join.
 
 use crate::args::{TokenCommand, TokenCreateArgs, TokenDeleteArgs, TokenRole};
 use crate::{client, member};
@@ -11,11 +11,11 @@ use rkube_api::registry::human_duration;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-/// Tokens are Secrets of this type, as Kubernetes has them.
+/// The field selector for bootstrap token Secrets.
 const TYPE: &str = "type=bootstrap.kubernetes.io/token";
 const PREFIX: &str = "bootstrap-token-";
 
-/// Carries out a subcommand.
+/// Runs a subcommand of `rkube token`.
 pub async fn run(command: TokenCommand) -> Result<()> {
     match command {
         TokenCommand::Create(args) => create_and_print(&args).await,
@@ -65,14 +65,14 @@ struct Created {
     token: String,
 }
 
-/// Makes a token as it is wanted.
+/// Creates a token from a request body and returns it.
 pub async fn create(client: &Client, wanted: &Value) -> Result<String> {
     let request = http::Request::post("/rkube/v1/tokens")
         .header("content-type", "application/json")
         .body(serde_json::to_vec(wanted)?)?;
     let created: kube::Result<Created> = client.request(request).await;
     let created = created.map_err(|error| match error {
-        // The server's own words, without what is around them.
+        // Show only the `Status` message.
         kube::Error::Api(status) => {
             anyhow::anyhow!("failed to create a join token: {}", status.message)
         }
@@ -87,7 +87,7 @@ fn secrets(client: &Client) -> Api<Secret> {
 
 const HEAD: [&str; 6] = ["ID", "ROLE", "NODE", "TTL", "EXPIRES", "DESCRIPTION"];
 
-/// The tokens as a table; their secrets stay where they are.
+/// Formats tokens as a table, without their secrets.
 fn table(tokens: &[Secret], now: Timestamp) -> String {
     let mut rows = vec![HEAD.map(str::to_owned)];
     rows.extend(tokens.iter().map(|token| {
@@ -101,7 +101,7 @@ fn table(tokens: &[Secret], now: Timestamp) -> String {
             Ok(end) => human_duration(end.duration_since(now).as_secs()),
             Err(_) => "<forever>".into(),
         };
-        // As the server reads it.
+        // The server applies the same default.
         let role = if entry("role") == "any" { "any" } else { "node" };
         [entry("token-id"), role.into(), entry("node-name"), left, end, entry("description")]
             .map(|text| if text.is_empty() { "-".into() } else { one_line(&text) })
@@ -130,7 +130,8 @@ async fn delete(args: &TokenDeleteArgs) -> Result<()> {
     Ok(())
 }
 
-/// The id of a token that is given whole or by its id. What is no id may be a secret: it is not repeated.
+/// Returns the ID of a token, given the whole token or its ID. Invalid input may be a secret, so the error does not
+/// include it.
 fn id_of(token: &str) -> Result<&str> {
     let id = token.split('.').next().unwrap_or_default();
     let good = id.len() == 6 && id.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit());

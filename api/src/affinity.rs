@@ -1,18 +1,18 @@
-//! Which nodes a pod may be on: node selectors and the terms of node affinity.
+//! Matches nodes against a pod's node selector and node affinity terms.
 
 use crate::selector::{Operator, Requirement};
 use k8s_openapi::api::core::v1::{Affinity, NodeSelectorRequirement, NodeSelectorTerm, PodSpec};
 use std::collections::BTreeMap;
 
-/// The field by which a term chooses a node by its name.
+/// The field that a term uses to select a node by name.
 pub const NODE_NAME: &str = "metadata.name";
 
 /// A term of node affinity: requirements that must all match.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeTerm {
-    /// On its labels.
+    /// Requirements on the node's labels.
     pub labels: Vec<Requirement>,
-    /// On its name.
+    /// Requirements on the node's name.
     pub name: Vec<Requirement>,
 }
 

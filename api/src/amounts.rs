@@ -1,4 +1,4 @@
-//! Maps of quantities, as `requests` and `limits` are.
+//! Maps from resource name to quantity, such as `requests` and `limits`.
 
 use crate::quantity::Quantity;
 use serde_json::Value;
@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 /// Amounts by resource.
 pub type Amounts = BTreeMap<String, Quantity>;
 
-/// The amounts of a JSON object; what is no quantity is left out.
+/// Parses the quantities of a JSON object, skipping invalid ones.
 pub fn amounts(map: &Value) -> Amounts {
     let entries = map.as_object().into_iter().flatten();
     entries.filter_map(|(k, v)| Some((k.clone(), Quantity::from_value(v).ok()?))).collect()
 }
 
-/// Adds amounts up.
+/// Adds `more` to `to`.
 pub fn add(to: &mut Amounts, more: &Amounts) {
     for (name, amount) in more {
         let sum = to.get(name).copied().unwrap_or(Quantity::ZERO) + *amount;
@@ -21,7 +21,7 @@ pub fn add(to: &mut Amounts, more: &Amounts) {
     }
 }
 
-/// The sum of what all name; what one of them does not name is unknown.
+/// Sums the resources that every map contains. A resource missing from any map is omitted as unknown.
 pub fn sum(all: impl Iterator<Item = Amounts>) -> Amounts {
     let mut sum: Option<Amounts> = None;
     for amounts in all {

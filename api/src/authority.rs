@@ -1,4 +1,4 @@
-//! What only the holder of the cluster's keys can do, for controllers that don't hold them.
+//! The signing operations that need the cluster's keys, as an interface for controllers that do not hold the keys.
 
 use crate::ApiError;
 use rustls::pki_types::CertificateDer;
@@ -7,14 +7,14 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::pin::Pin;
 
-/// The ConfigMap by which pods of every namespace know the API server.
+/// The ConfigMap in every namespace with the CA bundle that pods use to verify the API server.
 pub const ROOT_CA: &str = "kube-root-ca.crt";
 
-/// The annotation of the Service `kubernetes` that names the CAs once they were rotated, and of a Node that names
-/// those it believes: their hashes as in join tokens, parted by commas, that of the one that signs first.
+/// The annotation that lists CA hashes, in the format of join tokens: comma-separated, the signing CA first. On the
+/// Service `kubernetes` it lists the cluster's CAs after a rotation; on a Node, the CAs that the node trusts.
 pub const CA_HASHES: &str = "rkube.dev/ca-hashes";
 
-/// The annotation in which a node names its public key.
+/// The Node annotation that holds the node's public key.
 pub const NODE_KEY: &str = "rkube.dev/public-key";
 
 /// SHA-256 of a certificate's DER, in hexadecimal: what a join token pins.
@@ -22,13 +22,13 @@ pub fn ca_hash(der: &[u8]) -> String {
     Sha256::digest(der).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// What [`CA_HASHES`] says of these certificates in PEM.
+/// The value of [`CA_HASHES`] for a PEM bundle.
 pub fn ca_hashes(bundle: &str) -> String {
     let all = CertificateDer::pem_slice_iter(bundle.as_bytes()).map_while(Result::ok);
     all.map(|der| ca_hash(&der)).collect::<Vec<_>>().join(",")
 }
 
-/// What [`ROOT_CA`] is made as, with the certificate in PEM.
+/// Builds the [`ROOT_CA`] ConfigMap for a PEM certificate.
 pub fn root_ca(certificate: &str) -> Value {
     json!({
         "apiVersion": "v1", "kind": "ConfigMap",
@@ -41,50 +41,47 @@ pub fn root_ca(certificate: &str) -> Value {
 /// A service account that a token is for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Account {
-    /// Its namespace.
     pub namespace: String,
-    /// Its name.
     pub name: String,
-    /// Its uid.
     pub uid: String,
 }
 
-/// What has to be done about a request for a certificate.
+/// The next action for a CertificateSigningRequest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Due {
-    /// Nothing, or nothing by us.
+    /// No action, or the request is for another signer or approver.
     Nothing,
-    /// Approve it if who asks may create this subresource of requests.
+    /// Approve the request if the requester may create this subresource of `certificatesigningrequests`.
     ApproveIf(&'static str),
-    /// Sign it.
+    /// Issue the certificate.
     Sign,
-    /// Say why it can't be signed.
+    /// Mark the request as failed, with this message.
     Fail(String),
 }
 
 /// The cluster's keys.
 pub trait Authority: Send + Sync {
-    /// The certificates by which everybody knows the API server, PEM.
+    /// The PEM bundle that clients use to verify the API server.
     fn certificate(&self) -> String;
 
-    /// Ends at the first change of the keys after this call.
+    /// Resolves at the first key change after this call.
     fn changed(&self) -> Pin<Box<dyn Future<Output = ()> + Send>>;
 
-    /// Whether this is a token of the key that signs now.
+    /// Whether the token was signed with the current signing key.
     fn is_current(&self, token: &str) -> bool;
 
-    /// A token without an end, good as long as its account and this Secret of the account's namespace.
+    /// Issues a non-expiring token that is valid while the account and this Secret in its namespace exist.
     ///
     /// # Errors
-    /// If it can't be signed.
+    /// If signing fails.
     fn token(&self, account: &Account, secret: &str) -> Result<String, ApiError>;
 
-    /// What has to be done about a request.
+    /// Decides the next action for a CertificateSigningRequest.
     fn look(&self, request: &Value) -> Due;
 
-    /// The certificate that a request asks for, PEM.
+    /// Issues the requested certificate, as PEM.
     ///
     /// # Errors
-    /// If it can't be made.
+    /// If the certificate cannot be issued.
     fn sign(&self, request: &Value) -> Result<String, ApiError>;
 }

@@ -1,4 +1,4 @@
-//! Addresses of load balancers: the pool they come from, and what a Service's status says of its own.
+//! Load balancer addresses: the configured pool, and the addresses recorded in a Service's status.
 
 use crate::family::{Dual, Family, nth};
 use ipnet::{IpAddrRange, IpNet, Ipv4AddrRange, Ipv6AddrRange};
@@ -10,12 +10,12 @@ use std::ops::RangeInclusive;
 
 /// Namespace and name of the ConfigMap with the pool.
 pub const SETTINGS: (&str, &str) = ("kube-system", "load-balancer");
-/// Its entries: ranges of addresses for Services, and one for all Ingresses.
+/// The ConfigMap's keys: address ranges for Services, and the address shared by all Ingresses.
 const ADDRESSES: &str = "addresses";
 const INGRESS: &str = "ingress";
-/// The condition of a Service that says whether nodes serve its load balancer, and why not.
+/// The Service condition that reports whether nodes serve the load balancer, and if not, why.
 pub const CONDITION: &str = "rkube.dev/ServedByNodes";
-/// The condition's reason for a Service with an address of its own. Its message begins with the addresses.
+/// The condition's reason for a Service with a virtual IP from the pool. The message begins with the addresses.
 pub const OWN_ADDRESS: &str = "OwnAddress";
 
 /// On a Node: the comma-separated TCP ports at which it serves Ingresses, if they are not 80 and 443.
@@ -50,19 +50,19 @@ pub fn metallb_warning(key: &str, has_pool: bool) -> Option<String> {
     }
 }
 
-/// Where a Service's load balancer is, by its status.
+/// The Service's `status.loadBalancer.ingress`.
 pub fn ingress(service: &Service) -> &[LoadBalancerIngress] {
     let balancer = service.status.as_ref().and_then(|s| s.load_balancer.as_ref());
     balancer.and_then(|b| b.ingress.as_deref()).unwrap_or_default()
 }
 
-/// What a Service's status says of its load balancer.
+/// The Service's [`CONDITION`].
 pub fn condition(service: &Service) -> Option<&Condition> {
     let conditions = service.status.as_ref()?.conditions.as_ref()?;
     conditions.iter().find(|condition| condition.type_ == CONDITION)
 }
 
-/// The addresses from the pool that a Service has; none if somebody else has given it others since.
+/// The pool addresses assigned to a Service. None if another controller has since assigned different ones.
 pub fn own_addresses(service: &Service) -> Option<Dual<IpAddr>> {
     let condition = condition(service).filter(|c| c.reason == OWN_ADDRESS)?;
     let meant: Dual<IpAddr> = condition.message.split(' ').next()?.parse().ok()?;
@@ -71,22 +71,22 @@ pub fn own_addresses(service: &Service) -> Option<Dual<IpAddr>> {
     (shown == meant.iter().map(Some).collect()).then_some(meant)
 }
 
-/// What the ConfigMap says, with what is wrong in either entry, to be read after the ConfigMap's name.
+/// The parsed ConfigMap. Each key has its own error, worded to follow the ConfigMap's name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
     /// Addresses for Services, if there are any.
     pub pool: Option<Result<Pool, String>>,
-    /// The address at which all Ingresses are reached, one a family, in place of the nodes' own.
+    /// The virtual IP of all Ingresses, one per IP family, used instead of the nodes' addresses.
     pub ingress: Option<Result<Dual<IpAddr>, String>>,
 }
 
 impl Settings {
-    /// Reads the ConfigMap; without one there is nothing.
+    /// Parses the ConfigMap. Without one, both settings are unset.
     pub fn read(map: Option<&ConfigMap>) -> Self {
         map.and_then(|map| map.data.as_ref()).map_or_else(Settings::default, Settings::of)
     }
 
-    /// The address of Ingresses, after this one: a slip of the pen changes nothing.
+    /// The Ingress address, falling back to `last` if the setting is invalid, so that a typo changes nothing.
     pub fn ingress_after(&self, last: Option<Dual<IpAddr>>) -> Option<Dual<IpAddr>> {
         match self.ingress {
             Some(Ok(ip)) => Some(ip),
@@ -112,12 +112,12 @@ impl Settings {
     }
 }
 
-/// Addresses for load balancers, one each.
+/// The addresses that can be assigned to load balancers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pool {
-    /// Both ends of each are of one family.
+    /// Both ends of a range have the same IP family.
     ranges: Vec<RangeInclusive<IpAddr>>,
-    /// Those of Ingresses, which may lie in them.
+    /// The Ingress addresses, which are excluded even if they are in a range.
     without: Option<Dual<IpAddr>>,
 }
 
@@ -131,13 +131,13 @@ impl Pool {
         }
     }
 
-    /// Whether an address is among them.
+    /// Whether the address is in the pool.
     pub fn contains(&self, ip: IpAddr) -> bool {
         let is_left_out = self.without.is_some_and(|all| all.iter().any(|one| one == ip));
         !is_left_out && self.ranges.iter().any(|range| range.contains(&ip))
     }
 
-    /// Those of a family, in their order.
+    /// The addresses of one IP family, in order.
     pub fn addresses(&self, family: Family) -> impl Iterator<Item = IpAddr> {
         let ranges = self.ranges.iter().filter(move |range| Family::of(*range.start()) == family);
         let all = ranges.filter_map(|range| between(*range.start(), *range.end())).flatten();
@@ -145,7 +145,7 @@ impl Pool {
     }
 }
 
-/// None if they are of two families.
+/// None if the IP families differ.
 fn between(first: IpAddr, last: IpAddr) -> Option<IpAddrRange> {
     match (first, last) {
         (IpAddr::V4(first), IpAddr::V4(last)) => Some(Ipv4AddrRange::new(first, last).into()),
@@ -171,7 +171,7 @@ fn address(text: &str) -> Result<IpAddr, String> {
     }
 }
 
-/// `FIRST-LAST`, `ADDRESS/LENGTH` without the addresses that mean the whole network, or one address.
+/// Parses `FIRST-LAST`, a CIDR (without its network and broadcast addresses), or a single address.
 fn range(text: &str) -> Result<RangeInclusive<IpAddr>, String> {
     let (first, last) = if let Some((first, last)) = text.split_once('-') {
         (address(first)?, address(last)?)

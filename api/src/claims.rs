@@ -1,6 +1,5 @@
-//! Claims and volumes: which volume suits which claim, and the words by which scheduler, binder and
-//! provisioners tell each other how far a claim is. They are upstream's, so provisioners made for it
-//! work here.
+//! Matches PersistentVolumes to claims, and defines the annotations that the scheduler, the binder and provisioners use
+//! to coordinate. The annotations are upstream's, so external provisioners work unchanged.
 
 use crate::affinity::NodeTerm;
 use crate::quantity::Quantity;
@@ -11,28 +10,28 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use std::collections::BTreeMap;
 
-/// On a claim: the binder is done with it.
+/// On a claim: binding is complete.
 pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
-/// On either: the binder chose the other one, no user did.
+/// On a claim or volume: the binder, not a user, chose the binding.
 pub const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
-/// On a volume: who made it, and who is to delete it.
+/// On a volume: the provisioner that created it and must delete it.
 pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
-/// On a claim: who is to make its volume.
+/// On a claim: the provisioner that must create its volume.
 pub const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
-/// What [`PROVISIONER`] was called before.
+/// The deprecated name of [`PROVISIONER`].
 pub const OLD_PROVISIONER: &str = "volume.beta.kubernetes.io/storage-provisioner";
-/// On a claim: the node for whose sake a volume is to be made, as the scheduler says.
+/// On a claim: the node that the scheduler selected for provisioning.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
-/// On either: where the class stood before it had a field.
+/// On a claim or volume: the deprecated predecessor of `storageClassName`.
 pub const OLD_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 
-/// On a class, `"true"`: claims that name no class get it. The first mark is today's.
+/// On a StorageClass, `"true"` marks the default class. The second key is the deprecated one.
 pub const DEFAULT_CLASS: [&str; 2] = [
     "storageclass.kubernetes.io/is-default-class",
     "storageclass.beta.kubernetes.io/is-default-class",
 ];
 
-/// What of a volume's spec does not say where its files are.
+/// The fields of a volume's spec that are not volume sources.
 pub const NO_SOURCES: [&str; 9] = [
     "accessModes",
     "capacity",
@@ -45,11 +44,11 @@ pub const NO_SOURCES: [&str; 9] = [
     "volumeMode",
 ];
 
-/// A class's provisioner that makes nothing.
+/// The provisioner of a class without dynamic provisioning.
 pub const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
-/// The built-in provisioner: folders of the nodes.
+/// The built-in provisioner, which uses directories on the nodes.
 pub const LOCAL_PROVISIONER: &str = "local.rkube.io";
-/// On a node: how many bytes its folders may still promise to claims.
+/// On a node: the bytes that the built-in provisioner can still allocate to claims.
 pub const LOCAL_FREE: &str = "local.rkube.io/free-bytes";
 
 /// The StorageClass of the built-in provisioner.
@@ -62,7 +61,7 @@ pub fn find_class<T>(name: &str, get: impl Fn(&str) -> Option<T>) -> Option<T> {
     get(name).or_else(|| get(LOCAL_ALIASES.contains(&name).then_some(LOCAL_CLASS)?))
 }
 
-/// The claim that a volume of a pod stands for.
+/// The name of the claim that backs a pod's volume.
 pub fn claim_name(pod: &ObjectMeta, volume: &Volume) -> Option<String> {
     match (&volume.persistent_volume_claim, &volume.ephemeral) {
         (Some(source), _) => Some(source.claim_name.clone()),
@@ -71,11 +70,11 @@ pub fn claim_name(pod: &ObjectMeta, volume: &Volume) -> Option<String> {
     }
 }
 
-/// Holds a claim of an ephemeral volume against its pod, named with its namespace: one that somebody made
-/// by hand under that name is not the pod's.
+/// Checks that the pod (`namespace/name`) controls the claim of its ephemeral volume. A manually created claim with the
+/// same name must not be used.
 ///
 /// # Errors
-/// Upstream's words.
+/// Upstream's message.
 pub fn check_owner(claim: &PersistentVolumeClaim, pod: &str, uid: &str) -> Result<(), String> {
     let mut owners = claim.metadata.owner_references.iter().flatten();
     if owners.any(|owner| owner.controller == Some(true) && owner.uid == uid) {
@@ -112,7 +111,7 @@ pub fn class_of_volume(volume: &PersistentVolume) -> &str {
     }
 }
 
-/// Whether a reference of a volume means this claim and no other one of its name.
+/// Whether a volume's `claimRef` refers to this claim, and not to another one with the same name.
 pub fn refers_to(reference: &ObjectReference, claim: &PersistentVolumeClaim) -> bool {
     let is_same = |one: &Option<String>, other: &Option<String>| {
         one.as_deref().unwrap_or("") == other.as_deref().unwrap_or("")
@@ -133,30 +132,30 @@ pub fn reaches(volume: &PersistentVolume, node: &str, labels: &BTreeMap<String, 
     terms.into_iter().any(|term| term.matches(node, labels))
 }
 
-/// What a claim asks for.
+/// The storage that a claim requests.
 pub fn requested(claim: &PersistentVolumeClaim) -> Option<Quantity> {
     let resources = claim.spec.as_ref()?.resources.as_ref()?;
     Quantity::parse(&resources.requests.as_ref()?.get("storage")?.0).ok()
 }
 
-/// What a volume holds.
+/// The storage capacity of a volume.
 pub fn capacity(volume: &PersistentVolume) -> Option<Quantity> {
     Quantity::parse(&volume.spec.as_ref()?.capacity.as_ref()?.get("storage")?.0).ok()
 }
 
-/// Whether a claim wants a block device.
+/// Whether a claim requests a block device.
 pub fn is_block(claim: &PersistentVolumeClaim) -> bool {
     claim.spec.as_ref().is_some_and(|spec| spec.volume_mode.as_deref() == Some("Block"))
 }
 
-/// Whether a volume is what the claim wants, files or a device.
+/// Whether a volume has the `volumeMode` that the claim requests.
 pub fn is_of_mode(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     let mode = volume.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref());
     (mode == Some("Block")) == is_block(claim)
 }
 
-/// Whether a volume is of the size and the modes that a claim wants. Nothing else is good enough for a
-/// volume that somebody chose for the claim.
+/// Whether a volume has the capacity, volume mode and access modes that a claim requests. A pre-bound volume must
+/// satisfy these too.
 pub fn is_enough(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     let (Some(has), Some(wants)) = (&volume.spec, &claim.spec) else { return false };
     let offered = has.access_modes.as_deref().unwrap_or_default();
@@ -165,7 +164,7 @@ pub fn is_enough(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bo
         && wants.access_modes.iter().flatten().all(|mode| offered.contains(mode))
 }
 
-/// Whether a volume that nobody has may be given to a claim that names none.
+/// Whether an unbound volume can be bound to a claim without `volumeName`.
 pub fn suits(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     let (Some(has), Some(wants)) = (&volume.spec, &claim.spec) else { return false };
     let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref());
@@ -181,15 +180,15 @@ pub fn suits(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
         && selector.is_none_or(|s| s.is_ok_and(|s| s.matches(&labels)))
 }
 
-/// The place of a volume among those that suit a claim: the smallest comes first, of equal ones the one
-/// with the fewest modes, then the first by name, so that everybody who looks finds the same.
+/// The sort key of candidate volumes: smallest first, then fewest access modes, then by name, so that all components
+/// choose the same one.
 pub fn place(volume: &PersistentVolume) -> impl Ord + use<> {
     let modes =
         volume.spec.as_ref().and_then(|spec| spec.access_modes.as_ref()).map_or(0, Vec::len);
     (capacity(volume), modes, volume.metadata.name.clone())
 }
 
-/// The first by [`place`] of the volumes that suit a claim.
+/// The first matching volume by [`preference_key`].
 pub fn smallest<'a>(
     volumes: impl IntoIterator<Item = &'a PersistentVolume>,
     claim: &PersistentVolumeClaim,

@@ -1,13 +1,12 @@
-//! Schedules in cron's form, as CronJobs have them: five fields, or a descriptor such as `@daily`.
-//! What is wrong with one is said in the words of the library that upstream uses (robfig/cron).
+//! Cron schedules of CronJobs: five fields, or a descriptor such as `@daily`. Parse errors match those of robfig/cron,
+//! which upstream uses.
 //!
-//! A schedule means every minute whose local time fits its fields. So where clocks are set forward,
-//! what falls into the missing hour is left out, and where they are set back, what falls into the
-//! doubled one comes twice, as with upstream's library.
+//! A schedule fires at every minute whose local time matches its fields. As in robfig/cron, times in the hour skipped
+//! by a daylight saving change never fire, and times in the repeated hour fire twice.
 
 use jiff::{SignedDuration, Timestamp, civil, tz::TimeZone};
 
-/// When to do something again and again.
+/// A parsed schedule with its time zone.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Schedule {
     times: Times,
@@ -16,18 +15,18 @@ pub struct Schedule {
 
 #[derive(Clone, Debug, PartialEq)]
 enum Times {
-    /// Every minute that fits: a bit for each number of each field.
+    /// Every matching minute: one bit set per field.
     Fitting([u64; 5]),
-    /// Again after so long.
+    /// A fixed interval.
     Every(SignedDuration),
 }
 
-/// Marks a day's field that leaves the choice to the other one.
+/// Marks an unrestricted day field, so that only the other day field applies.
 const STAR: u64 = 1 << 63;
-/// A schedule that fits no minute for so many years never does.
+/// A schedule without a match in this many years never fires.
 const YEARS: i16 = 5;
 
-/// The time zone of this name in the IANA's database.
+/// Looks up a time zone in the IANA database.
 pub fn time_zone(name: &str) -> Option<TimeZone> {
     match name {
         "" | "UTC" => Some(TimeZone::UTC),
@@ -35,13 +34,13 @@ pub fn time_zone(name: &str) -> Option<TimeZone> {
     }
 }
 
-/// What is wrong with a schedule; None if nothing is.
+/// The parse error of a schedule, if any.
 pub fn fault(schedule: &str) -> Option<String> {
     Schedule::parse(schedule, TimeZone::UTC).err()
 }
 
 impl Schedule {
-    /// Reads a schedule of this time zone. One that names another has that.
+    /// Parses a schedule in `zone`. A `TZ=` or `CRON_TZ=` prefix overrides the zone.
     pub fn parse(text: &str, mut zone: TimeZone) -> Result<Self, String> {
         if text.is_empty() {
             return Err("empty spec string".into());
@@ -75,7 +74,7 @@ impl Schedule {
             let passed = SignedDuration::from_secs(times.checked_mul(delay.as_secs())?);
             return (times > 0).then(|| start.checked_add(passed).ok()).flatten();
         }
-        // Looks back further and further, so that years of every minute cost no more than an hour.
+        // The window grows backwards, so years of a per-minute schedule cost no more than one hour.
         let mut span = SignedDuration::from_hours(1);
         loop {
             let from = until.checked_sub(span).unwrap_or(Timestamp::MIN).max(since);
@@ -121,7 +120,7 @@ fn next_fitting(fields: &[u64; 5], zone: &TimeZone, after: Timestamp) -> Option<
     }
 }
 
-/// Where both the day of the month and the day of the week are chosen, one of them is enough.
+/// If both day of month and day of week are restricted, either may match.
 fn fits_day(fields: &[u64; 5], day: civil::Date) -> bool {
     let [_, _, days, _, weekdays] = fields;
     let of_month = days & (1 << day.day()) != 0;
@@ -132,7 +131,7 @@ fn fits_day(fields: &[u64; 5], day: civil::Date) -> bool {
     }
 }
 
-/// Bounds of a field, and the names that stand for numbers from the lower bound on.
+/// The bounds of a field, and the names of its values, starting at the lower bound.
 struct Field {
     low: u32,
     high: u32,
@@ -177,7 +176,7 @@ fn descriptor(text: &str) -> Result<Times, String> {
         _ => match text.strip_prefix("@every ") {
             None => Err(format!("unrecognized descriptor: {text}")),
             Some(span) => match crate::duration::parse(span) {
-                // Whole seconds, one at least.
+                // Whole seconds, at least one.
                 Some(nanos) => {
                     let seconds = (nanos / 1_000_000_000).max(1);
                     Ok(Times::Every(SignedDuration::from_secs(seconds)))
@@ -336,7 +335,7 @@ mod tests {
         let gap = |schedule| next(schedule, "America/Sao_Paulo", "2018-11-03T12:00:00Z", 1);
         assert_eq!(gap("0 0 * * *"), ["Mon 2018-11-05 00:00 -0200"]);
         assert_eq!(gap("0 9 4 11 *"), ["Sun 2018-11-04 09:00 -0200"]);
-        // Half an hour.
+        // A daylight saving change of half an hour.
         let half = next("15 * * * *", "Australia/Lord_Howe", "2026-04-04T14:20:00Z", 2);
         assert_eq!(half, ["Sun 2026-04-05 02:15 +1030", "Sun 2026-04-05 03:15 +1030"]);
     }

@@ -1,9 +1,8 @@
-//! Volumes of CSI drivers: the names by which scheduler, controllers, nodes and the drivers' own
-//! helpers know the same volume.
+//! The names of CSI volumes that the scheduler, controllers, kubelets and CSI sidecars must agree on.
 
 use sha2::{Digest, Sha256};
 
-/// On a node: the id that each driver gave it, as a JSON object.
+/// On a node: its node ID for each driver, as a JSON object.
 pub const NODE_IDS: &str = "csi.volume.kubernetes.io/nodeid";
 
 /// The name of a volume in a node's `volumesInUse` and `volumesAttached`.
@@ -16,12 +15,12 @@ pub fn attachment_name(driver: &str, handle: &str, node: &str) -> String {
     format!("csi-{}", hash(&[handle, driver, node]))
 }
 
-/// The handle of a volume that a pod's spec describes: the driver makes it for this pod alone.
+/// The handle of an inline ephemeral volume, which the driver creates for one pod.
 pub fn inline_handle(pod_uid: &str, volume: &str) -> String {
     format!("csi-{}", hash(&[pod_uid, volume]))
 }
 
-/// SHA-256 of the parts in a row, in hexadecimal digits.
+/// The hexadecimal SHA-256 of the concatenated parts.
 pub fn hash(parts: &[&str]) -> String {
     let mut digest = Sha256::new();
     parts.iter().for_each(|part| digest.update(part));

@@ -21,7 +21,7 @@ pub enum Reason {
     AlreadyExists,
     /// 409, the object has changed or another manager owns the field
     Conflict,
-    /// 410, the object or revision is gone for good
+    /// 410, the object or revision is permanently gone
     Gone,
     /// 410, the revision is older than the history kept
     Expired,
@@ -35,7 +35,7 @@ pub enum Reason {
     TooManyRequests,
     /// 500
     InternalError,
-    /// 500 of a failure that upstream gives no word to; `status.reason` is left out
+    /// 500 for a failure without an upstream reason; `status.reason` is omitted
     Unknown,
     /// 503
     ServiceUnavailable,
@@ -65,8 +65,7 @@ impl Reason {
         }
     }
 
-    /// The word that stands in `status.reason`; it equals the variant's name, and is empty for
-    /// [`Reason::Unknown`].
+    /// The value of `status.reason`: the variant's name, or empty for [`Reason::Unknown`].
     pub fn as_str(self) -> &'static str {
         match self {
             Reason::BadRequest => "BadRequest",
@@ -96,7 +95,7 @@ impl Reason {
 pub struct Cause {
     /// `FieldValueInvalid`, `FieldManagerConflict`, …
     pub reason: String,
-    /// What is wrong, for a person.
+    /// A human-readable description.
     pub message: String,
     /// The field's path, as in `spec.containers[0].image`; empty when no field is meant.
     pub field: String,
@@ -111,9 +110,9 @@ pub enum FieldError {
     Invalid { path: String, value: Value, detail: String },
     /// The value is of the wrong type.
     TypeInvalid { path: String, value: Value, detail: String },
-    /// The value is none of those known.
+    /// The value is not one of the supported ones.
     NotSupported { path: String, value: Value, supported: Vec<String> },
-    /// A second of what must be unique.
+    /// The value must be unique but is repeated.
     Duplicate { path: String, value: Value },
     /// The field may not be set here.
     Forbidden { path: String, detail: String },
@@ -121,7 +120,7 @@ pub enum FieldError {
     TooLong { path: String, max: usize },
     /// More than `max` items.
     TooMany { path: String, actual: usize, max: usize },
-    /// What the value names does not exist.
+    /// The referenced object does not exist.
     NotFound { path: String, value: Value },
 }
 
@@ -182,7 +181,7 @@ impl FieldError {
         }
     }
 
-    /// The text without the path, as it stands in a cause.
+    /// The message without the path, as used in a cause.
     pub fn body(&self) -> String {
         use FieldError::*;
         let with = |head: String, detail: &str| {
@@ -223,13 +222,13 @@ impl std::fmt::Display for FieldError {
     }
 }
 
-/// A refusal or failure, as the client gets to see it.
+/// An error as returned to the client.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[error("{message}")]
 pub struct ApiError {
-    /// Why, as a word a program can test.
+    /// The machine-readable reason.
     pub reason: Reason,
-    /// Why, as a sentence.
+    /// The human-readable message.
     pub message: String,
     /// `details.group`, `details.kind` (for most errors upstream puts the resource's plural here), `details.name`.
     pub group: String,
@@ -239,16 +238,15 @@ pub struct ApiError {
     pub name: String,
     /// `details.uid`.
     pub uid: String,
-    /// One entry a fault.
+    /// One entry per field error.
     pub causes: Vec<Cause>,
     /// `details.retryAfterSeconds`; also sent as the `Retry-After` header.
     pub retry_after_seconds: Option<u32>,
-    /// `metadata.continue`: where a list whose token expired may go on, inconsistently.
+    /// `metadata.continue`: a token to resume an expired list, without consistency.
     pub continue_token: Option<String>,
-    /// The whole `Status` to answer with, where somebody else has made it (a webhook).
+    /// A complete `Status` to respond with, if a webhook supplied one.
     pub status: Option<Box<Value>>,
-    /// `details` stands in the `Status` even if it is empty, as in upstream's answers that are not
-    /// about an object.
+    /// Includes `details` even if it is empty, as upstream does in responses that are not about an object.
     pub generic: bool,
 }
 
@@ -270,12 +268,12 @@ impl ApiError {
         }
     }
 
-    /// An answer that is not about an object (upstream's generic server response).
+    /// An error that is not about an object (upstream's generic server response).
     pub fn generic(reason: Reason, message: impl Into<String>) -> Self {
         ApiError { generic: true, ..Self::new(reason, message) }
     }
 
-    /// 422 without a word on what was wrong, as upstream refuses some patches.
+    /// 422 without details, as upstream returns for some patches.
     pub fn rejected() -> Self {
         let message = "the server rejected our request due to an error in our request";
         Self::generic(Reason::Invalid, message)
@@ -330,7 +328,7 @@ impl ApiError {
         .about(group, resource, name)
     }
 
-    /// 409: every name that was drawn for `generateName` is taken. `name` is the last of them.
+    /// 409: every name generated for `generateName` is taken. `name` is the last one tried.
     pub fn generated_name_taken(group: &str, resource: &str, name: &str) -> Self {
         let mut error = Self::already_exists(group, resource, name);
         error
@@ -360,7 +358,7 @@ impl ApiError {
         Self::new(Reason::Forbidden, format!("{head}: {why}")).about(group, resource, name)
     }
 
-    /// 422 with one cause for each faulty field. `kind` is the kind (`Pod`), not the resource.
+    /// 422 with one cause per field error. `kind` is the kind (`Pod`), not the resource.
     pub fn invalid(group: &str, kind: &str, name: &str, errors: &[FieldError]) -> Self {
         let list: Vec<String> = errors.iter().map(ToString::to_string).collect();
         let why = match list.len() {

@@ -1,4 +1,4 @@
-//! The two families of addresses, and what a cluster has once for each of its own.
+//! IP families, and dual-stack values that hold one address or CIDR per family.
 
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
@@ -7,7 +7,7 @@ use std::fmt::{self, Display};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
 
-/// A family of addresses.
+/// An IP family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Family {
     /// IPv4
@@ -17,20 +17,20 @@ pub enum Family {
 }
 
 impl Family {
-    /// Both.
+    /// Both families.
     pub const ALL: [Family; 2] = [Family::V4, Family::V6];
 
-    /// That of an address.
+    /// The family of an address.
     pub fn of(ip: IpAddr) -> Self {
         if ip.is_ipv4() { Family::V4 } else { Family::V6 }
     }
 
-    /// By the name that the API has for it.
+    /// Parses the API's name of a family.
     pub fn named(name: &str) -> Option<Self> {
         Family::ALL.into_iter().find(|family| family.name() == name)
     }
 
-    /// As the API calls it.
+    /// The API's name of the family.
     pub fn name(self) -> &'static str {
         match self {
             Family::V4 => "IPv4",
@@ -38,7 +38,7 @@ impl Family {
         }
     }
 
-    /// The one that it is not.
+    /// The other family.
     pub fn other(self) -> Self {
         match self {
             Family::V4 => Family::V6,
@@ -53,9 +53,8 @@ impl Display for Family {
     }
 }
 
-/// An address or a range of them.
+/// A value with an IP family, such as an address or a CIDR.
 pub trait OfFamily: Copy {
-    /// Which one it is of.
     fn family(self) -> Family;
 }
 
@@ -77,7 +76,7 @@ impl OfFamily for Family {
     }
 }
 
-/// The address so far behind the first one of a range.
+/// The address at `offset` from the network address.
 pub fn nth(range: IpNet, offset: u32) -> IpAddr {
     match range.network() {
         IpAddr::V4(ip) => Ipv4Addr::from_bits(ip.to_bits().saturating_add(offset)).into(),
@@ -85,14 +84,15 @@ pub fn nth(range: IpNet, offset: u32) -> IpAddr {
     }
 }
 
-/// The ranges of a node's pods, once it has them.
+/// A node's pod CIDRs, once they are assigned.
 pub fn pod_cidrs(node: &Node) -> Option<Dual<IpNet>> {
     let spec = node.spec.as_ref()?;
     let all = spec.pod_cidr.iter().chain(spec.pod_cidrs.iter().flatten());
     Dual::first_of(all.filter_map(|range| range.parse().ok()))
 }
 
-/// One of a family, and perhaps one of the other. As text a comma parts them.
+/// A single-stack or dual-stack value: a primary, and optionally a secondary of the other IP family. The text form is
+/// comma-separated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Dual<T> {
     primary: T,
@@ -100,59 +100,60 @@ pub struct Dual<T> {
 }
 
 impl<T: OfFamily> Dual<T> {
-    /// The first one of each family among these; None if there are none at all.
+    /// Takes the first value of each family; None if `all` is empty.
     pub fn first_of(all: impl IntoIterator<Item = T>) -> Option<Self> {
         let mut all = all.into_iter();
         let primary = all.next()?;
         Some(Dual { primary, secondary: all.find(|one| one.family() != primary.family()) })
     }
 
-    /// The one that counts where there is room for one alone.
+    /// The primary value, for uses that take only one.
     pub fn primary(self) -> T {
         self.primary
     }
 
-    /// All of them, the primary one first.
+    /// Both values, the primary first.
     pub fn iter(self) -> impl Iterator<Item = T> + Clone {
         std::iter::once(self.primary).chain(self.secondary)
     }
 
-    /// That of a family.
+    /// The value of a family.
     pub fn get(self, family: Family) -> Option<T> {
         self.iter().find(|one| one.family() == family)
     }
 
-    /// Whether there is one of a family.
+    /// Whether there is a value of this family.
     pub fn has(self, family: Family) -> bool {
         self.get(family).is_some()
     }
 
-    /// Something else of the same family for each.
+    /// Maps each value. `to` must preserve the family.
     pub fn map<U: OfFamily>(self, to: impl Fn(T) -> U) -> Dual<U> {
         Dual { primary: to(self.primary), secondary: self.secondary.map(to) }
     }
 
-    /// Their families.
+    /// The families of the values.
     pub fn families(self) -> Dual<Family> {
         self.map(T::family)
     }
 
-    /// Each one with that of its family among the others, if there is one.
+    /// Pairs the values that have the same family.
     pub fn zip<U: OfFamily>(self, others: Dual<U>) -> impl Iterator<Item = (T, U)> {
         self.iter().filter_map(move |one| Some((one, others.get(one.family())?)))
     }
 
-    /// Those of these families, in their order.
+    /// The values of these families, in the order of `families`.
     ///
     /// # Errors
-    /// The family of which there is none.
+    /// The family that has no value.
     pub fn select(self, families: Dual<Family>) -> Result<Self, Family> {
         let get = |family| self.get(family).ok_or(family);
         let primary = get(families.primary)?;
         Ok(Dual { primary, secondary: families.secondary.map(get).transpose()? })
     }
 
-    /// Where a server of these families listens that was told `address`: "everywhere" is that in both of them.
+    /// The bind address for a server that is configured with `address`. With IPv6, an unspecified address becomes `::`,
+    /// which covers both families.
     pub fn listen_address(self, address: IpAddr) -> IpAddr {
         match address.is_unspecified() && self.has(Family::V6) {
             true => Ipv6Addr::UNSPECIFIED.into(),

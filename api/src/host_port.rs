@@ -1,20 +1,19 @@
-//! Ports of a node's own addresses: two pods on a node can't have the same one.
+//! Host ports and their conflicts: two pods on a node cannot use the same one.
 
 use k8s_openapi::api::core::v1::PodSpec;
 
-/// A port of the node's own addresses.
+/// A `hostPort` with its address and protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostPort {
     /// `0.0.0.0` takes the port on all addresses.
     pub ip: String,
     /// `TCP`, `UDP` or `SCTP`
     pub protocol: String,
-    /// The number.
     pub port: i32,
 }
 
 impl HostPort {
-    /// Those that a pod takes for as long as it runs.
+    /// The host ports of a pod's containers and sidecars.
     pub fn of(spec: &PodSpec) -> Vec<HostPort> {
         let sidecars = spec.init_containers.iter().flatten();
         let sidecars = sidecars.filter(|c| c.restart_policy.as_deref() == Some("Always"));
@@ -29,7 +28,7 @@ impl HostPort {
             .collect()
     }
 
-    /// Whether only one of the two can be had.
+    /// Whether the two ports conflict.
     pub fn collides(&self, other: &HostPort) -> bool {
         let any = |port: &HostPort| port.ip == "0.0.0.0" || port.ip == "::";
         self.port == other.port

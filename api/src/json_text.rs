@@ -1,14 +1,14 @@
-//! JSON of what a server makes itself, with its keys in the order of Go's structures. Clients that
-//! compare texts expect that order of a `Status`; stored objects have theirs in the alphabet's.
+//! Serializes server-generated objects with their keys in the order of the Go structs. Clients that compare text expect
+//! that order in a `Status`. Stored objects have their keys in alphabetical order.
 
 use serde::{Serialize, Serializer};
 use serde_json::Value;
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-/// The keys of each kind behind `kind` and `apiVersion`; what a key holds stands in braces.
+/// The keys of each kind after `kind` and `apiVersion`. Nested keys are in braces.
 const KINDS: &[(&str, &str)] = &[
-    // What `/version` says has no kind.
+    // The response of `/version` has no kind.
     ("", "major minor gitVersion gitCommit gitTreeState buildDate goVersion compiler platform"),
     (
         "Status",
@@ -72,7 +72,7 @@ const ACCESS: &str = "metadata spec { resourceAttributes { namespace verb group 
     subresource name fieldSelector labelSelector } nonResourceAttributes { path verb } user groups
     extra uid } status { allowed denied reason evaluationError }";
 
-/// The text of a value. Kinds that are not made here keep the alphabet's order.
+/// Serializes a value. Kinds that are not listed here keep alphabetical order.
 pub fn to_string(value: &Value) -> String {
     static ORDERS: LazyLock<HashMap<&str, Order>> = LazyLock::new(|| {
         let every = ["kind", "apiVersion"].into_iter();
@@ -87,14 +87,14 @@ pub fn to_string(value: &Value) -> String {
     }
 }
 
-/// Keys, each with the order of what it holds. Others follow in the alphabet's order.
+/// Keys in order, each with the order of its value. Unlisted keys follow alphabetically.
 #[derive(Default)]
 struct Order(Vec<(&'static str, Order)>);
 
 static NONE: Order = Order(Vec::new());
 
 impl Order {
-    /// Up to the brace that closes it.
+    /// Parses keys up to the closing brace.
     fn read(words: &mut dyn Iterator<Item = &'static str>) -> Self {
         let mut keys: Vec<(&str, Order)> = Vec::new();
         while let Some(word) = words.next().filter(|word| *word != "}") {
@@ -111,7 +111,7 @@ impl Order {
     }
 }
 
-/// A value whose objects are written in an order; a list's items share it.
+/// A value that is serialized in a given key order. A list's items share the order.
 struct Ordered<'a> {
     value: &'a Value,
     order: &'a Order,

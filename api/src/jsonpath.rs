@@ -1,6 +1,5 @@
-//! kubectl's dialect of JSONPath: text with `{…}` in it, ranges, filters, wildcards, unions,
-//! slices, recursive descent. A key that is missing gives nothing; an index past the end is an
-//! error.
+//! kubectl's JSONPath dialect: text with `{…}` expressions, ranges, filters, wildcards, unions, slices and recursive
+//! descent. A missing key yields nothing; an index out of bounds is an error.
 
 use serde_json::Value;
 use std::cmp::Ordering;
@@ -10,11 +9,11 @@ use std::cmp::Ordering;
 pub struct Template {
     text: String,
     nodes: Vec<Node>,
-    /// Give results as one JSON list instead of text.
+    /// Renders the results as one JSON list instead of text.
     pub as_json: bool,
 }
 
-/// Why a template can't be read or does not fit an object.
+/// An error in parsing or evaluating a template.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct JsonPathError(String);
@@ -35,7 +34,7 @@ enum Expr {
 
 #[derive(Clone, Debug, Default)]
 struct Path {
-    /// Starts at the innermost range's item, not at the whole object, unless `$` says so.
+    /// The path starts with `$`, at the whole object. Otherwise it starts at the item of the innermost range.
     from_root: bool,
     steps: Vec<Step>,
 }
@@ -74,19 +73,19 @@ fn fail<T>(text: impl Into<String>) -> Result<T> {
 }
 
 impl Template {
-    /// Reads a template.
+    /// Parses a template.
     pub fn parse(text: &str) -> Result<Self> {
         let mut parser = Parser { rest: text };
         let nodes = parser.nodes(0)?;
         Ok(Template { text: text.into(), nodes, as_json: false })
     }
 
-    /// As it was written.
+    /// The source text.
     pub fn text(&self) -> &str {
         &self.text
     }
 
-    /// The text for an object.
+    /// Renders the template for an object.
     pub fn render(&self, object: &Value) -> Result<String> {
         if self.as_json {
             let found = self.find(object)?;
@@ -347,7 +346,7 @@ struct Parser<'a> {
 }
 
 impl Parser<'_> {
-    /// Nodes up to the end, or to the `{end}` of the range that they stand in.
+    /// Parses nodes up to the end of the input or the `{end}` of the enclosing range.
     fn nodes(&mut self, depth: usize) -> Result<Vec<Node>> {
         let mut nodes = Vec::new();
         loop {

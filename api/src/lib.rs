@@ -1,9 +1,8 @@
 //! Kubernetes objects, without any I/O.
 //!
-//! A kind is declared, not coded: its types stand in one table ([`schema`]), its names, columns and
-//! rules in one [`registry`] entry. Decoding, defaulting, validation, patches, tables, OpenAPI and
-//! protobuf all follow from those two. This crate has no clock, no randomness, no async and no
-//! files: what needs a time or a uid is handed one.
+//! A kind is declared, not coded: its types are in one table ([`schema`]), and its names, columns and rules in one
+//! [`registry`] entry. Decoding, defaulting, validation, patches, tables, OpenAPI and protobuf are all derived from
+//! those two. This crate uses no clock, randomness, async or files: callers pass in times and UIDs.
 
 pub mod affinity;
 pub mod amounts;

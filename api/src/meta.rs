@@ -55,7 +55,7 @@ impl fmt::Display for GroupVersionKind {
     }
 }
 
-/// A string in `metadata`, empty if it is missing or no string.
+/// A string field of `metadata`; empty if it is missing or not a string.
 pub fn metadata_str<'a>(object: &'a Value, field: &str) -> &'a str {
     object.get("metadata").and_then(|m| m.get(field)).and_then(Value::as_str).unwrap_or("")
 }
@@ -65,7 +65,7 @@ pub fn at<'a>(object: &'a Value, path: &[&str]) -> Option<&'a Value> {
     path.iter().try_fold(object, |v, key| v.get(key))
 }
 
-/// The same, to be changed.
+/// Like [`at`], but mutable.
 pub fn at_mut<'a>(object: &'a mut Value, path: &[&str]) -> Option<&'a mut Value> {
     path.iter().try_fold(object, |v, key| v.get_mut(key))
 }

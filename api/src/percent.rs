@@ -1,6 +1,6 @@
-//! `25%`, which may stand where a number of pods does.
+//! Percentages such as `25%`, which the API accepts in place of a pod count.
 
-/// The number before the sign; None if the text is no whole percentage.
+/// Parses the number before `%`; None if the text is not an integer percentage.
 pub fn parse(text: &str) -> Option<i64> {
     let digits = text.strip_suffix('%')?;
     digits.bytes().all(|b| b.is_ascii_digit()).then(|| digits.parse().ok())?

@@ -1,14 +1,14 @@
-//! What one object uses of what quotas limit, and which quotas are about it. Pure.
+//! Computes an object's quota usage and which ResourceQuotas apply to it. Pure.
 
 use crate::amounts::{Amounts, add, amounts};
 use crate::quantity::Quantity;
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Amounts by the names that quotas have for them.
+/// Quantities by quota resource name.
 pub type Usage = Amounts;
 
-/// The names that are counted for a resource under its plain name too.
+/// The resources that are also counted under their plain name, without `count/`.
 const PLAIN_COUNTS: [&str; 7] = [
     "configmaps",
     "persistentvolumeclaims",
@@ -18,20 +18,20 @@ const PLAIN_COUNTS: [&str; 7] = [
     "secrets",
     "services",
 ];
-/// What of a container is measured.
+/// The compute resources of a container that quotas track.
 const MEASURES: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
 const OF_CLASS: &str = ".storageclass.storage.k8s.io/";
 const OF_DEVICE_CLASS: &str = ".deviceclass.resource.k8s.io/devices";
-/// ResourceClaims in the store's keys.
+/// The storage resource name of ResourceClaims.
 pub const RESOURCE_CLAIMS: &str = "resourceclaims.resource.k8s.io";
-/// What a request for all devices counts as: the most that a claim can hold.
+/// The count for `allocationMode: All`: the maximum number of devices in a claim.
 const MAX_DEVICES: i64 = 32;
 
 fn one() -> Quantity {
     Quantity::from_i64(1)
 }
 
-/// Whether this is counted in wholes.
+/// Whether the quota resource is an object count.
 pub fn is_count(name: &str) -> bool {
     PLAIN_COUNTS.contains(&name) || is_of_services(name)
 }
@@ -41,8 +41,7 @@ fn is_of_services(name: &str) -> bool {
     matches!(name, "services.nodeports" | "services.loadbalancers")
 }
 
-/// The resource (as in the store's keys) whose objects use up what a quota calls `name`; None if
-/// nobody counts it.
+/// The storage resource whose objects consume the quota resource `name`; None if it is not tracked.
 pub fn source(name: &str) -> Option<&str> {
     if let Some(counted) = name.strip_prefix("count/") {
         return Some(counted);
@@ -71,7 +70,7 @@ pub fn is_measured(resource: &str) -> bool {
     matches!(resource, "pods" | "services" | "persistentvolumeclaims" | RESOURCE_CLAIMS)
 }
 
-/// What an object of a resource uses.
+/// The quota usage of one object.
 pub fn of(resource: &str, object: &Value) -> Usage {
     let mut usage = Usage::from([(format!("count/{resource}"), one())]);
     match resource {
@@ -88,7 +87,7 @@ pub fn of(resource: &str, object: &Value) -> Usage {
     usage
 }
 
-/// A pod that has ended holds nothing any more.
+/// A pod in a terminal phase consumes no resources.
 fn is_over(pod: &Value) -> bool {
     matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"))
 }
@@ -137,7 +136,7 @@ pub fn total(spec: &Value, list: &str) -> Usage {
     let mut sum = container_total(spec, list);
     sum.extend(amounts(&spec["resources"][list]));
     let overhead = amounts(&spec["overhead"]);
-    // Overhead adds to the limits that containers have and makes none of its own.
+    // Overhead is added only to limits that are already set.
     let counted = overhead.into_iter().filter(|(k, _)| list == "requests" || sum.contains_key(k));
     let counted: Usage = counted.collect();
     add(&mut sum, &counted);
@@ -176,7 +175,7 @@ fn claim(usage: &mut Usage, object: &Value) {
         usage.insert(format!("{class}{OF_CLASS}persistentvolumeclaims"), one());
     }
     let requested = Quantity::from_value(&spec["resources"]["requests"]["storage"]).ok();
-    // A claim that asks for less once growing has failed may have got more.
+    // After a failed expansion, the allocated size can exceed the reduced request.
     let allocated = Quantity::from_value(&object["status"]["allocatedResources"]["storage"]).ok();
     if let Some(amount) = requested.map(|amount| allocated.into_iter().fold(amount, Quantity::max))
     {
@@ -206,7 +205,7 @@ fn devices(usage: &mut Usage, spec: &Value) {
     }
 }
 
-/// Whether a quota is about an object: all its scopes hold.
+/// Whether an object matches all scopes of a quota.
 pub fn in_scope(quota_spec: &Value, resource: &str, object: &Value) -> bool {
     let scopes = quota_spec["scopes"].as_array().into_iter().flatten();
     let all_named =
@@ -278,7 +277,7 @@ fn is_best_effort(spec: &Value) -> bool {
     !asks(&spec["resources"]) && !all.any(|c| asks(&c["resources"]))
 }
 
-/// Whether a term of a pod's affinity names other namespaces.
+/// Whether a pod affinity term refers to other namespaces.
 fn reaches_out(affinity: &Value) -> bool {
     match affinity {
         Value::Object(map) => {
@@ -291,7 +290,7 @@ fn reaches_out(affinity: &Value) -> bool {
     }
 }
 
-/// What containers of a pod have to say because a quota limits it, and don't; None if nothing.
+/// The error message for requests and limits that a quota requires but containers omit; None if none is missing.
 pub fn unsaid(names: &BTreeSet<String>, spec: &Value) -> Option<String> {
     let mut missing: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     let fields = ["containers", "initContainers"];
@@ -316,7 +315,7 @@ pub fn unsaid(names: &BTreeSet<String>, spec: &Value) -> Option<String> {
     (!parts.is_empty()).then(|| format!("must specify {}", parts.join("; ")))
 }
 
-/// Adds up what a namespace uses of what a quota limits. `objects` gives those of a resource.
+/// Sums a namespace's usage of the resources that a quota limits. `objects` lists the objects of a resource.
 pub fn measure<O: AsRef<[Value]>>(quota_spec: &Value, objects: impl Fn(&str) -> O) -> Usage {
     let names = quota_spec["hard"].as_object().into_iter().flatten().map(|(name, _)| name);
     let sources: BTreeSet<&str> = names.clone().filter_map(|name| source(name)).collect();
@@ -330,7 +329,7 @@ pub fn measure<O: AsRef<[Value]>>(quota_spec: &Value, objects: impl Fn(&str) -> 
     names.map(|n| (n.clone(), sum.get(n).copied().unwrap_or(Quantity::ZERO))).collect()
 }
 
-/// The status of a quota of which so much is used.
+/// Builds a quota's status from its usage.
 pub fn status(quota_spec: &Value, used: &Usage) -> Value {
     let Some(hard) = quota_spec["hard"].as_object() else { return json!({}) };
     let used: Map<String, Value> = hard

@@ -6,7 +6,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// A selector that can't be read, in upstream's words. As an [`ApiError`] it is a 400.
+/// A selector parse error, with upstream's message. As an [`ApiError`] it is a 400.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct SelectorError(pub String);
@@ -77,7 +77,7 @@ pub enum Operator {
 }
 
 impl Operator {
-    /// By the word that an object's selector has for it; `Gt` and `Lt` are for nodes alone.
+    /// Parses the `operator` of a match expression. `Gt` and `Lt` are valid only in node selectors.
     pub fn of_word(word: &str) -> Option<Self> {
         Some(match word {
             "In" => Operator::In,
@@ -346,7 +346,7 @@ fn symbol(rest: &str) -> (Token, usize) {
     }
 }
 
-/// Recursive descent over the tokens. `in` and `notin` are words where a value may stand.
+/// A recursive descent parser. `in` and `notin` are ordinary words where a value is expected.
 struct Parser<'a> {
     tokens: Vec<(Token, &'a str)>,
     next: usize,
@@ -483,8 +483,7 @@ fn check_key(key: &str, path: &str) -> Result<(), SelectorError> {
     }
 }
 
-/// What is wrong with a qualified name (`[prefix/]name`), in upstream's words; faults are joined
-/// by `; `.
+/// Validates a qualified name (`[prefix/]name`). Returns upstream's messages joined by `; `.
 pub fn qualified_name_fault(name: &str) -> Option<String> {
     const WHOLE: &str = "a valid label key must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]') with an optional DNS subdomain prefix and '/' (e.g. 'example.com/MyName')";
     const NAME: &str = "name part must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')";
@@ -510,7 +509,7 @@ pub fn qualified_name_fault(name: &str) -> Option<String> {
     (!faults.is_empty()).then(|| faults.join("; "))
 }
 
-/// What is wrong with a label's value, in upstream's words.
+/// Validates a label value. Returns upstream's message.
 pub fn label_value_fault(value: &str) -> Option<String> {
     const FORM: &str = "a valid label must be an empty string or consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyValue',  or 'my_value',  or '12345', regex used for validation is '(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?')";
     if value.len() > 63 {
@@ -588,7 +587,7 @@ impl FieldSelector {
         self.terms.is_empty()
     }
 
-    /// The value that this field must have exactly, if the selector asks for one.
+    /// The exact value that the selector requires for this field, if any.
     pub fn exact(&self, field: &str) -> Option<&str> {
         self.terms.iter().find(|t| t.equal && t.field == field).map(|t| t.value.as_str())
     }

@@ -1,13 +1,12 @@
-//! The text in a file's bytes, however an editor or a shell saved it.
+//! Decodes a file's bytes to text, in any Unicode encoding that an editor or shell may have used.
 //!
-//! Windows' own programs write UTF-16 or put a byte-order mark in front. UTF-8, UTF-16 and UTF-32
-//! tell themselves apart by that mark or, where there is none, by where the first character has its
-//! zeros, as YAML's specification describes it. Older encodings can't be told from each other, so
-//! they are refused and never guessed.
+//! Windows programs write UTF-16 or add a byte-order mark. UTF-8, UTF-16 and UTF-32 are detected by that mark or,
+//! without one, by the zero bytes of the first character, as the YAML specification describes. Legacy encodings cannot
+//! be distinguished, so they are rejected rather than guessed.
 
 use std::string::FromUtf8Error;
 
-/// Why bytes are no text that can be read.
+/// Why bytes cannot be decoded as text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}, column {column}: {why}")]
 pub struct NotText {
@@ -27,13 +26,13 @@ impl NotText {
     }
 }
 
-/// The text, without a byte-order mark; its ends of lines stay as they are.
+/// Decodes the text and strips a byte-order mark. Line endings are preserved.
 ///
 /// # Errors
-/// If the bytes are in another encoding, or broken.
+/// If the bytes are invalid or in another encoding.
 pub fn decode(bytes: Vec<u8>) -> Result<String, NotText> {
     let mut text = match bytes.as_slice() {
-        // First, as the mark of UTF-16 begins it.
+        // Check UTF-32 first, because its mark starts with that of UTF-16.
         [0xff, 0xfe, 0, 0, ..] | [1..=255, 0, 0, 0, ..] => utf_32(&bytes, u32::from_le_bytes),
         [0, 0, 0xfe, 0xff, ..] | [0, 0, 0, 1..=255, ..] => utf_32(&bytes, u32::from_be_bytes),
         [0xff, 0xfe, ..] | [1..=255, 0, ..] => utf_16(&bytes, u16::from_le_bytes),
@@ -47,7 +46,7 @@ pub fn decode(bytes: Vec<u8>) -> Result<String, NotText> {
 }
 
 fn utf_16(bytes: &[u8], order: fn([u8; 2]) -> u16) -> Result<String, NotText> {
-    // Half of a unit at the end is as wrong as half of a pair.
+    // A trailing half code unit is treated as an unpaired surrogate.
     let half = 0xd800;
     let units = bytes.chunks(2).map(|unit| unit.try_into().map_or(half, order));
     gather(char::decode_utf16(units).map(Result::ok), "UTF-16")
@@ -87,7 +86,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// A text as each encoding has it, little-endian ones first.
+    /// The text in each supported encoding.
     fn saved(text: &str) -> [Vec<u8>; 5] {
         let units = |order: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(order).collect();
         let wide = |order: fn(u32) -> [u8; 4]| text.chars().flat_map(|c| order(c as u32)).collect();

@@ -1,4 +1,4 @@
-//! Secrets that hold a certificate with its key.
+//! Parses TLS Secrets, which hold a certificate and its key.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use k8s_openapi::api::core::v1::Secret;
@@ -8,7 +8,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 
-/// Their type.
+/// The type of a TLS Secret.
 pub const TYPE: &str = "kubernetes.io/tls";
 
 /// Encodes a DER certificate as PEM.
@@ -17,10 +17,10 @@ pub fn to_pem(der: &[u8]) -> String {
     format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
 }
 
-/// What a server needs to show the certificate.
+/// Loads the certificate chain and key that a server presents.
 ///
 /// # Errors
-/// What is wrong with the Secret.
+/// If an entry is missing or invalid.
 pub fn read(secret: &Secret) -> Result<CertifiedKey, String> {
     let part = |key: &str| {
         let data = secret.data.as_ref().and_then(|data| data.get(key));
@@ -29,10 +29,10 @@ pub fn read(secret: &Secret) -> Result<CertifiedKey, String> {
     from_pem(part("tls.crt")?, part("tls.key")?)
 }
 
-/// The same of its two entries.
+/// Like [`read`], from the contents of `tls.crt` and `tls.key`.
 ///
 /// # Errors
-/// What is wrong with them.
+/// If either is invalid or they do not match.
 pub fn from_pem(chain: &[u8], key: &[u8]) -> Result<CertifiedKey, String> {
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain).collect();
     let chain = chain.map_err(|error| format!("cannot parse tls.crt: {error}"))?;

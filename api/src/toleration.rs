@@ -1,4 +1,4 @@
-//! Taints of nodes and what pods tolerate of them.
+//! Matches pod tolerations against node taints.
 
 use k8s_openapi::api::core::v1::{Taint, Toleration};
 

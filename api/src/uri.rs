@@ -1,4 +1,4 @@
-//! Text as a part of a path or a query.
+//! Escapes text for URL paths and queries, and resolves path segments.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
@@ -24,7 +24,7 @@ pub fn resolved_segments(path: &str) -> Vec<&str> {
     segments
 }
 
-/// A host and a port as they stand in a URL: an address of IPv6 in brackets.
+/// Formats a host and port for a URL, with an IPv6 address in brackets.
 pub fn authority(host: &str, port: impl std::fmt::Display) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }

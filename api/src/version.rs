@@ -1,4 +1,4 @@
-//! Which version of Kubernetes is spoken here. To raise it, raise the feature of `k8s-openapi` too.
+//! The Kubernetes version that rkube implements. To raise it, also raise the feature of `k8s-openapi`.
 
 /// `1`
 pub const MAJOR: &str = "1";
@@ -6,7 +6,7 @@ pub const MAJOR: &str = "1";
 pub const MINOR: &str = "37";
 /// The API's version.
 pub const API: &str = "v1.37.0";
-/// The API's version and rkube's own, as servers and nodes tell it.
+/// The API version with rkube's version, as servers and nodes report it.
 pub const FULL: &str = concat!("v1.37.0+rkube.", env!("CARGO_PKG_VERSION"));
 
 #[cfg(test)]

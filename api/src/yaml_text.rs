@@ -1,6 +1,5 @@
-//! YAML as kubectl and the API server print it: keys in natural order, lists not indented, text
-//! quoted wherever a YAML 1.1 reader would take it for something else, several lines as a literal
-//! block.
+//! Prints YAML as kubectl and the API server do: keys in natural order, lists not indented, strings quoted wherever a
+//! YAML 1.1 parser would infer another type, and multi-line strings as literal blocks.
 
 use serde_json::{Map, Value};
 use std::cmp::Ordering;
@@ -12,14 +11,14 @@ pub fn to_string(value: &Value) -> String {
     out
 }
 
-/// Where a node stands, which decides how it begins.
+/// The context of a node, which determines how it starts.
 #[derive(Clone, Copy, PartialEq)]
 enum Place {
     /// At the start of a line.
     Top,
-    /// Behind `key:`.
+    /// After `key:`.
     Value,
-    /// Behind `- `.
+    /// After `- `.
     Item,
 }
 
@@ -31,7 +30,7 @@ fn node(out: &mut String, value: &Value, indent: usize, place: Place) {
             if place == Place::Value {
                 out.push(' ');
             }
-            // A block's lines stand two deeper than the key or the dash before it.
+            // A block scalar is indented by two more columns than its key or dash.
             let inner = if place == Place::Item { indent } else { indent + 2 };
             scalar(out, leaf, inner);
             out.push('\n');
@@ -84,7 +83,7 @@ fn scalar(out: &mut String, value: &Value, indent: usize) {
     }
 }
 
-/// What a string's characters allow.
+/// The scalar styles that a string's characters allow.
 #[derive(Default)]
 struct Traits {
     multiline: bool,
@@ -110,7 +109,7 @@ fn text(out: &mut String, s: &str, indent: usize, key: bool) {
     }
 }
 
-/// Whether a reader takes the bare characters for a string.
+/// Whether the text parses as a string when unquoted.
 fn resolves_to_text(s: &str) -> bool {
     let bare = match s {
         "" | "<<" => false,
@@ -133,7 +132,7 @@ fn is_number_or_word(s: &str) -> bool {
     }
 }
 
-/// `12:30:45` was a number once.
+/// YAML 1.1 reads `12:30:45` as a base 60 number.
 fn is_base60(s: &str) -> bool {
     let (whole, fraction) = s.split_once('.').unwrap_or((s, ""));
     let mut parts = whole.split(':');
@@ -151,7 +150,7 @@ fn is_base60(s: &str) -> bool {
         && fraction.bytes().all(|b| b.is_ascii_digit() || b == b'_')
 }
 
-/// `2006-1-2`, alone or with a time behind `T`, `t` or a space.
+/// `2006-1-2`, alone or with a time after `T`, `t` or a space.
 fn is_timestamp(s: &str) -> bool {
     let Some((date, time)) = (match s.find(['T', 't', ' ']) {
         Some(at) => Some((&s[..at], Some((s.as_bytes()[at], &s[at + 1..])))),

@@ -1,5 +1,5 @@
-//! An API server alone, for trying things out: `serve DIR PORT`. Its kubeconfig is
-//! `DIR/admin.kubeconfig`; Ctrl-C ends it.
+//! A standalone API server for experiments: `serve DIR PORT`. Its kubeconfig is `DIR/admin.kubeconfig`, and Ctrl-C
+//! stops it.
 
 use rkube_apiserver::{ApiServer, ApiServerConfig};
 use tokio_util::sync::CancellationToken;

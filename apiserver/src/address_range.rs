@@ -1,4 +1,4 @@
-//! A range of addresses, as Services are given them.
+//! The CIDR ranges from which cluster IPs of Services are allocated.
 
 use ipnet::IpNet;
 use rkube_api::family::nth;
@@ -9,7 +9,7 @@ use std::net::IpAddr;
 /// The resource of ServiceCIDRs in the store.
 pub const SERVICE_CIDRS: &str = "servicecidrs.networking.k8s.io";
 
-/// The Services' addresses of one family.
+/// A Service CIDR of one IP family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Range(pub IpNet);
 
@@ -19,16 +19,16 @@ impl Range {
         nth(self.0, offset)
     }
 
-    /// Whether the address may be given out: in the range, but neither its first one nor that for broadcasts.
+    /// Whether the address is allocatable: in the range, and neither the network address nor the broadcast address.
     pub fn contains(self, address: IpAddr) -> bool {
         let is_broadcast = address.is_ipv4() && address == self.0.broadcast();
         self.0.contains(&address) && address != self.0.network() && !is_broadcast
     }
 
-    /// The offsets of the dynamic band, from which free addresses are allocated. The lower part is left to
-    /// those who ask for an address, as upstream: a sixteenth, between 16 and 256.
+    /// The offsets of the dynamic band, from which free addresses are allocated. As in upstream, the lower band is left
+    /// to Services that request a specific address: a sixteenth of the range, between 16 and 256 addresses.
     pub fn dynamic_band(self) -> std::ops::Range<u32> {
-        // No cluster uses up more.
+        // Cap the size: no cluster needs more addresses.
         let size = 1u32 << (self.0.max_prefix_len() - self.0.prefix_len()).min(31);
         let reserved = (size / 16).clamp(16, 256).min(size / 2);
         reserved.max(1)..size - 1

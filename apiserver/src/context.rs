@@ -1,4 +1,4 @@
-//! What the handlers of one request share.
+//! The per-request context that handlers share.
 
 use crate::audit::Notes;
 use crate::http::negotiate::{self, Accepted};
@@ -13,17 +13,17 @@ use rkube_api::schema::FieldValidation;
 use rkube_api::{ApiError, FieldError};
 use std::sync::Arc;
 
-/// The header in which a component of the control plane names the leader's term that it writes in
-/// (`rkube_runtime::client::LEADER_TERM`). It counts in this process alone: to whom a request came
-/// over the network it means nothing.
+/// The header in which a control plane component passes the leader term that it writes in
+/// (`rkube_runtime::client::LEADER_TERM`). It is honoured only for in-process requests and ignored for requests from
+/// the network.
 pub const LEADER_TERM: &str = "rkube-leader-term";
 
-/// The leader's term of a request, as an extension of it.
+/// The leader term of a request, stored as a request extension.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaderTerm(pub u64);
 
 impl LeaderTerm {
-    /// What a request from inside says. A term that can't be read is over.
+    /// Reads the term of an in-process request. An invalid value counts as an expired term.
     pub fn of<B>(request: &Request<B>) -> Option<Self> {
         let value = request.headers().get(LEADER_TERM)?;
         Some(LeaderTerm(value.to_str().ok().and_then(|v| v.parse().ok()).unwrap_or(0)))
@@ -32,34 +32,28 @@ impl LeaderTerm {
 
 /// One request, authenticated and parsed.
 pub struct Cx {
-    /// What it is about.
+    /// The verb, resource and name.
     pub info: RequestInfo,
-    /// Who asks.
+    /// The requesting user.
     pub identity: Identity,
-    /// The query.
     pub query: Query,
-    /// The headers.
     pub headers: HeaderMap,
-    /// The representation that is wanted.
+    /// The negotiated response format.
     pub accepted: Accepted,
     /// The time of the request.
     pub now: Timestamp,
-    /// The leader's term that a component of the control plane writes in: a write is refused once
-    /// it is over.
+    /// The leader term that a control plane component writes in. The write is rejected once that term has ended.
     pub term: Option<u64>,
-    /// The kind that it is about, if there is one.
+    /// The kind of the requested resource, if any.
     pub kind: Option<Arc<Kind>>,
-    /// For the audit log.
+    /// The data for the request's audit events.
     pub audit: Notes,
     /// Texts for `Warning` headers.
     warnings: Mutex<Vec<String>>,
 }
 
 impl Cx {
-    /// The context of a write by this server itself.
-    ///
-    /// # Errors
-    /// Never, but for the shape of [`Cx::new`].
+    /// The context of a write by this server itself. Never fails; it returns a `Result` only because [`Cx::new`] does.
     pub fn own(
         (group, version, plural): (&str, &str, &str),
         namespace: &str,
@@ -107,10 +101,11 @@ impl Cx {
         })
     }
 
-    /// The same with the kind that the request is about. Custom objects have no protobuf form.
+    /// Sets the kind of the request. Custom objects have no protobuf encoding.
     ///
     /// # Errors
-    /// 406 if nothing else is acceptable.
+    ///
+    /// 406 if the client accepts nothing else.
     pub fn of_kind(self, kind: Option<Arc<Kind>>) -> Result<Self, ApiError> {
         let accepted = match kind.as_ref().is_some_and(|k| k.custom.is_some()) {
             true => negotiate::accepted_of_custom(Some(self.header(header::ACCEPT)))?,
@@ -119,12 +114,12 @@ impl Cx {
         Ok(Cx { kind, accepted, ..self })
     }
 
-    /// The same for a write of a leader's term.
+    /// Sets the leader term of the request.
     pub fn in_term(self, term: Option<u64>) -> Self {
         Cx { term, ..self }
     }
 
-    /// The same with the notes of its audit events.
+    /// Sets the audit context of the request.
     pub fn audited(self, audit: Notes) -> Self {
         Cx { audit, ..self }
     }
@@ -134,7 +129,7 @@ impl Cx {
         self.headers.get(name).and_then(|v| v.to_str().ok()).unwrap_or("")
     }
 
-    /// Adds texts for `Warning` headers; each goes out once.
+    /// Adds texts for `Warning` headers, without duplicates.
     pub fn warn(&self, texts: impl IntoIterator<Item = String>) {
         let mut warnings = self.warnings.lock();
         for text in texts {
@@ -149,10 +144,11 @@ impl Cx {
         std::mem::take(&mut self.warnings.lock())
     }
 
-    /// Whether nothing may be kept. `options` names the kind of options in the refusal.
+    /// Whether the request is a dry run. `options` is the options kind named in the error.
     ///
     /// # Errors
-    /// 422 for anything but `All`, and for a field manager that is none.
+    ///
+    /// 422 for a value other than `All`, or for an invalid field manager.
     pub fn dry_run(&self, options: &str) -> Result<bool, ApiError> {
         if let Some(fault) = manager_fault(self.query.get("fieldManager").unwrap_or("")) {
             return Err(invalid_option(options, fault));
@@ -160,10 +156,11 @@ impl Cx {
         check_dry_run(self.query.all("dryRun"), options)
     }
 
-    /// How unknown fields are taken.
+    /// How unknown fields are handled.
     ///
     /// # Errors
-    /// 422 for anything but the three known words.
+    ///
+    /// 422 for a value other than `Ignore`, `Warn` or `Strict`.
     pub fn field_validation(&self, options: &str) -> Result<FieldValidation, ApiError> {
         let text = self.query.get("fieldValidation").unwrap_or("");
         FieldValidation::parse(text).ok_or_else(|| {
@@ -178,7 +175,7 @@ impl Cx {
         })
     }
 
-    /// Who the fields of this write belong to: the parameter, else the user agent up to its slash.
+    /// The field manager of this write: the query parameter, or else the user agent up to its first slash.
     pub fn field_manager(&self) -> String {
         if let Some(manager) = self.query.text("fieldManager") {
             return manager.to_owned();
@@ -208,10 +205,11 @@ fn manager_fault(manager: &str) -> Option<FieldError> {
     manager.contains(char::is_control).then_some(FieldError::Invalid { path, value, detail })
 }
 
-/// Whether `dryRun` asks to keep nothing.
+/// Whether the `dryRun` values request a dry run.
 ///
 /// # Errors
-/// 422 for anything but `All`.
+///
+/// 422 for a value other than `All`.
 pub fn check_dry_run<'a>(
     values: impl Iterator<Item = &'a str>,
     options: &str,
@@ -236,7 +234,7 @@ pub fn check_dry_run<'a>(
     Ok(dry)
 }
 
-/// 422 for a parameter, worded as upstream.
+/// 422 for an invalid query parameter, with upstream's message.
 pub fn invalid_option(options: &str, error: FieldError) -> ApiError {
     ApiError::invalid("meta.k8s.io", options, "", &[error])
 }

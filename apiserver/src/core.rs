@@ -1,5 +1,5 @@
-//! What an API server has: settings, keys, the store, the kinds that it serves. What is done with it
-//! lies in the modules above.
+//! The shared state of an API server: configuration, keys, the store and the served kinds. The behaviour lives in the
+//! modules that depend on it.
 
 use crate::admission::Chain;
 use crate::audit::Audit;
@@ -33,62 +33,58 @@ use tokio_util::sync::CancellationToken;
 
 /// An API server's data, which all requests share.
 pub struct Core {
-    /// The settings.
     pub config: Arc<ApiServerConfig>,
     /// The keys and certificates.
     pub keys: Keyring,
-    /// What all members go by.
+    /// The cluster-wide settings that all members follow.
     pub settings: Settings,
-    /// The way to kubelets.
+    /// The client for kubelets.
     pub kubelets: Kubelets,
-    /// What nodes use.
+    /// The resource usage of nodes.
     pub usages: Usages,
-    /// The way to what stands behind Services.
+    /// Connects to the endpoints of Services.
     pub dialer: Dialer,
-    /// Decides what a user may do.
     pub authorizer: Authorizer,
-    /// The store.
     pub storage: Storage,
     /// How far back its revisions may be read.
     pub retention: Retention,
     /// The kinds that are compiled in.
     pub registry: &'static Registry,
-    /// The types.
+    /// The schemas of the built-in types.
     pub schema: &'static Schema,
-    /// What every write goes through.
+    /// The admission chain.
     pub admission: Chain,
-    /// The servers behind this one.
+    /// The state of API aggregation.
     pub aggregation: Aggregation,
     /// Connections to webhooks.
     pub webhooks: Arc<WebhookClient>,
     /// The audit log, if there is one.
     pub audit: Option<Audit>,
-    /// Whose requests are due.
+    /// Flow control between users.
     pub fairness: Fairness,
-    /// Renewals of leases that wait for each other.
+    /// Batches lease renewals.
     pub heartbeats: Heartbeats,
     /// Authenticates bearer tokens.
     pub authenticator: Authenticator,
-    /// What is counted.
     pub metrics: Metrics,
-    /// Components of the same process.
+    /// The health and metrics of other components in this process.
     pub diagnostics: Diagnostics,
     /// Cancelled when watches must end.
     pub stopping: CancellationToken,
-    /// What is served besides, and what tells of it.
+    /// The served kinds, including custom ones, and their discovery documents.
     pub served: Arc<Served>,
     /// The OpenAPI documents.
     pub openapi: OpenApi,
-    /// Whether this member hears of a leader.
+    /// Whether this member is in contact with a leader.
     pub contact: Contact,
-    /// Whether it has once known all that its cluster had.
+    /// Whether this member has caught up with the cluster since it started.
     pub caught_up: CaughtUp,
-    /// How other members are asked, once there is a way.
+    /// Queries the status of other members. Set once the peer transport is running.
     pub peers: OnceLock<Arc<dyn PeerStatuses>>,
 }
 
 impl Core {
-    /// The present CAs and certificates.
+    /// The current CAs and certificates.
     pub fn pki(&self) -> Arc<Pki> {
         Arc::clone(&self.keys.now().pki)
     }

@@ -1,4 +1,4 @@
-//! What is served: the documents below `/api` and `/apis`, made once from the registry.
+//! API discovery: the documents under `/api` and `/apis`, built once per registry.
 
 use crate::http::body::Body;
 use crate::http::negotiate::{Clause, Encoding, PLAIN, clauses, not_acceptable};
@@ -20,17 +20,12 @@ pub fn served_verbs<'a>(kind: &Kind, subresource: &str, verbs: &'a [String]) -> 
     verbs.iter().map(String::as_str).filter(|_| !unserved).collect()
 }
 
-/// A resource that has no objects: what is posted to it is answered, not kept.
+/// A resource without stored objects: a POST gets a response, but nothing is persisted.
 pub struct Virtual {
-    /// The group.
     pub group: &'static str,
-    /// The plural.
     pub plural: &'static str,
-    /// The singular.
     pub singular: &'static str,
-    /// The kind.
     pub kind: &'static str,
-    /// Below a namespace.
     pub namespaced: bool,
 }
 
@@ -87,7 +82,7 @@ pub const VIRTUALS: [Virtual; 7] = [
     },
 ];
 
-/// A document and its tag.
+/// A document and its ETag.
 struct Document {
     body: Bytes,
     etag: HeaderValue,
@@ -165,7 +160,7 @@ impl Discovery {
         Discovery { plain, aggregated }
     }
 
-    /// The paths of all documents, and these others, in order.
+    /// The sorted paths of all documents, together with `others`.
     pub fn paths(&self, others: &[String]) -> Vec<String> {
         let mut paths: Vec<String> = self.plain.keys().chain(others).cloned().collect();
         paths.sort();
@@ -207,7 +202,7 @@ impl Discovery {
         }
         let fits = clause.param("as") == "APIGroupDiscoveryList"
             && clause.param("g") == "apidiscovery.k8s.io"
-            // A profile that is not known must not be answered with the plain document.
+            // An unknown profile must not get the aggregated document without a profile.
             && matches!(clause.param("profile"), "" | "nopeer");
         let (version, content_type) = AGGREGATED.iter().find(|(v, _)| *v == clause.param("v"))?;
         let document = self.aggregated.get(&(path.to_owned(), *version))?;
@@ -215,9 +210,9 @@ impl Discovery {
     }
 }
 
-/// A document that nobody asked for as JSON: in the encoding that was asked for, if there is one.
+/// Serves the legacy document when no JSON form matched, in the requested encoding if it is supported.
 fn plain_form(document: &Document, accept: &str, wanted: &[Clause<'_>]) -> Response<Body> {
-    // Who asks for an aggregated form that is unknown gets the plain document, as upstream.
+    // As in upstream, a request for an unknown aggregated form gets the legacy document.
     let served = wanted.iter().find_map(|c| Encoding::of(c.media_type));
     let encoding = match served {
         Some(encoding) => encoding,
@@ -368,13 +363,13 @@ impl Resource {
         }
     }
 
-    /// Upstream's hash of the version in which the objects are kept; here it is the one that is asked.
+    /// Upstream's `storageVersionHash`, computed here from the served version.
     fn storage_version_hash(&self) -> String {
         let digest = Sha256::digest(format!("{}/{}/{}", self.group, self.version, self.kind));
         STANDARD.encode(&digest[..8])
     }
 
-    /// The entries of an `APIResourceList`: the resource, then what hangs below it.
+    /// The entries of an `APIResourceList`: the resource, then its subresources.
     fn plain(&self) -> Vec<Value> {
         let mut main = json!({
             "name": self.plural, "singularName": self.singular, "namespaced": self.namespaced,

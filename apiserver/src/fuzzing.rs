@@ -1,6 +1,6 @@
-//! One function for every parser that takes bytes from outside, with the laws that hold for it
-//! whatever the bytes are. The targets in `fuzz/` call them, and a test here does so with the seeds
-//! that lie there. None of them may panic, hang, or grow beyond a small multiple of its input.
+//! Fuzz entry points for the API server's parsers, with the properties that must hold for any input. The targets in
+//! `fuzz/` call them, and a test here runs them on the seeds stored there. None of them may panic, hang, or use more
+//! memory than a small multiple of its input.
 
 use crate::authn::users::jwt::Jwt;
 use crate::http::negotiate;
@@ -22,7 +22,7 @@ fn pod() -> TypeId {
     schema::builtin().id("core.v1.Pod").expect("the table has pods")
 }
 
-/// What was decoded is in canonical form: it goes through again unchanged, and survives protobuf.
+/// Asserts that a decoded value is canonical: it decodes again unchanged and survives a protobuf round trip.
 fn is_canonical(value: &Value) {
     let schema = schema::builtin();
     let again = schema::check(schema, pod(), value.clone(), FieldValidation::Strict);
@@ -93,7 +93,7 @@ fn object() -> Value {
     })
 }
 
-/// Patches of all kinds on one pod; what comes out is read again.
+/// Patches of every type, applied to one pod. The result is decoded again.
 pub fn patches(bytes: &[u8]) {
     let schema = schema::builtin();
     if let Ok(operations) = json::read(schema, bytes) {
@@ -110,7 +110,7 @@ pub fn patches(bytes: &[u8]) {
     assert_eq!(once, twice, "merging is idempotent");
 }
 
-/// Configurations to apply: a second time changes nothing.
+/// Server-side apply configurations: applying twice changes nothing.
 pub fn apply(bytes: &[u8]) {
     use rkube_api::patch::{Writer, apply};
     let schema = schema::builtin();
@@ -135,7 +135,7 @@ pub fn apply(bytes: &[u8]) {
     assert_eq!(once, twice, "applying is idempotent");
 }
 
-/// Label and field selectors: what they print means the same.
+/// Label and field selectors: a printed selector parses to itself.
 pub fn selectors(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     if let Ok(selector) = LabelSelector::parse(text) {
@@ -146,7 +146,7 @@ pub fn selectors(bytes: &[u8]) {
     let _ = FieldSelector::parse(text);
 }
 
-/// Quantities: the canonical form is canonical.
+/// Quantities: a printed quantity parses to itself.
 pub fn quantity(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     if let Ok(quantity) = text.parse::<Quantity>() {
@@ -156,7 +156,7 @@ pub fn quantity(bytes: &[u8]) {
     }
 }
 
-/// Expressions: whatever compiles ends within its budget.
+/// CEL expressions: every program that compiles terminates within its budget.
 pub fn cel(bytes: &[u8]) {
     use rkube_cel::{Activation, Budget, Env, Program, Type};
     let Ok(text) = std::str::from_utf8(bytes) else { return };
@@ -177,8 +177,7 @@ pub fn jsonpath(bytes: &[u8]) {
     }
 }
 
-/// A request's line: `METHOD path?query`. What is accepted has no segment that could mean another
-/// place in the store.
+/// Request lines (`METHOD path?query`): no accepted segment can address another key in the store.
 pub fn url(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     let (method, target) = text.split_once(' ').unwrap_or(("GET", text));
@@ -196,7 +195,7 @@ pub fn url(bytes: &[u8]) {
     }
 }
 
-/// Continue tokens: none leads out of its list.
+/// Continue tokens: no token can escape the scope of its list.
 pub fn continue_token(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     if let Ok((_, key)) = rest::read_continue(text, &Scope::namespace("pods", "ns")) {

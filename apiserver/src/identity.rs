@@ -1,9 +1,9 @@
-//! Who is asking.
+//! The identity of the client that makes a request.
 //!
-//! A client is known by its certificate: the common name is the user, the organizations are the
-//! groups. The chain is verified once a connection (see `tls`), the end of its validity is compared
-//! with the clock at every request. Who shows none may show a bearer token: one of a service account
-//! (see `service_account`), a bootstrap token, or one that somebody else vouches for (see `users`).
+//! In a client certificate, the common name is the user and the organizations are the groups. The chain is verified
+//! once per connection (see `tls`), and its expiry is checked on every request. A client without a certificate may
+//! present a bearer token: a service account token (see `service_account`), a bootstrap token, or a token of an
+//! external authenticator (see `users`).
 
 use jiff::Timestamp;
 use rkube_api::{ApiError, Reason};
@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// Where a request comes from, among its extensions.
+/// A request extension with the client's address.
 #[derive(Clone, Copy, Debug)]
 pub struct Peer(pub SocketAddr);
 
@@ -24,11 +24,11 @@ pub const MASTERS: &str = "system:masters";
 pub const NODES: &str = "system:nodes";
 const NODE_PREFIX: &str = "system:node:";
 
-/// The group of everybody who proved who he is.
+/// The group of all authenticated users.
 pub const AUTHENTICATED: &str = "system:authenticated";
-/// The group of everybody else.
+/// The group of anonymous requests.
 pub const UNAUTHENTICATED: &str = "system:unauthenticated";
-/// The name of everybody else.
+/// The user name of anonymous requests.
 pub const ANONYMOUS: &str = "system:anonymous";
 
 /// A user and the groups it is in.
@@ -40,7 +40,7 @@ pub struct Identity {
     pub groups: Vec<String>,
     /// The uid of a service account; else empty.
     pub uid: String,
-    /// What else is known, by key: the pod that a token was made for, say.
+    /// Extra attributes, such as the pod that a token is bound to.
     pub extra: BTreeMap<String, Vec<String>>,
 }
 
@@ -49,7 +49,7 @@ pub fn service_account_user(namespace: &str, name: &str) -> String {
     format!("system:serviceaccount:{namespace}:{name}")
 }
 
-/// The groups that a user's name puts it in if it is a service account's; else none.
+/// The implicit groups of a service account user; empty for other users.
 pub fn service_account_groups(user: &str) -> Vec<String> {
     let parts = user.strip_prefix("system:serviceaccount:").and_then(|p| p.split_once(':'));
     parts.map_or_else(Vec::new, |(namespace, _)| {
@@ -58,7 +58,7 @@ pub fn service_account_groups(user: &str) -> Vec<String> {
 }
 
 impl Identity {
-    /// Somebody who proved nothing.
+    /// The identity of a client without credentials.
     pub fn anonymous() -> Self {
         Identity {
             user: ANONYMOUS.into(),
@@ -67,12 +67,12 @@ impl Identity {
         }
     }
 
-    /// Somebody whose certificate is not believed: less than a stranger, in no group at all.
+    /// The identity of a client with invalid credentials. Unlike the anonymous user, it is in no group.
     pub fn refused() -> Self {
         Identity::default()
     }
 
-    /// A user with the groups given and the one that everybody authenticated is in.
+    /// An authenticated user in the given groups and in `system:authenticated`.
     pub fn new(user: impl Into<String>, groups: impl IntoIterator<Item = String>) -> Self {
         let mut groups: Vec<String> = groups.into_iter().collect();
         groups.push(AUTHENTICATED.into());
@@ -110,12 +110,11 @@ impl Identity {
         info
     }
 
-    /// Proved who it is.
     pub fn is_authenticated(&self) -> bool {
         self.is_in(AUTHENTICATED)
     }
 
-    /// Whether all its requests are to be answered 401.
+    /// Whether all requests of this identity get 401.
     pub fn is_refused(&self) -> bool {
         self.groups.is_empty()
     }
@@ -131,22 +130,21 @@ impl Identity {
     }
 }
 
-/// Whom the client of a connection is taken for.
+/// The result of authenticating a connection's client certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Caller {
-    /// As its certificate says, or anonymous.
+    /// The identity in the certificate, or anonymous.
     Known {
-        /// Who.
         identity: Identity,
         /// The last second of the certificate's validity; None without a certificate.
         until: Option<UnixTime>,
     },
-    /// It showed a certificate that is not believed, for this reason.
+    /// The certificate was rejected for this reason.
     Refused(String),
 }
 
 impl Caller {
-    /// A client that showed nothing, or a certificate that names nobody.
+    /// A client without a certificate, or with one that has no common name.
     pub fn anonymous() -> Self {
         Caller::Known { identity: Identity::anonymous(), until: None }
     }
@@ -159,10 +157,11 @@ impl Caller {
         }
     }
 
-    /// Who makes a request at a time.
+    /// The identity for a request at `now`.
     ///
     /// # Errors
-    /// Why nobody is believed to.
+    ///
+    /// If the certificate was rejected or has expired.
     pub fn at(&self, now: UnixTime) -> Result<&Identity, Cow<'_, str>> {
         match self {
             Caller::Known { identity, until: Some(until) } if *until < now => {
@@ -177,7 +176,7 @@ impl Caller {
     }
 }
 
-/// 401, worded as upstream.
+/// 401 with upstream's message.
 pub fn unauthorized() -> ApiError {
     ApiError::new(Reason::Unauthorized, "Unauthorized")
 }

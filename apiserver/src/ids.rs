@@ -1,10 +1,10 @@
-//! Ids: random names, and numbers as people see them.
+//! Random IDs and names, and the hexadecimal form of numeric IDs.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 const HEX: &[u8; 16] = b"0123456789abcdef";
 
-/// An id as people and JSON see it: 16 hexadecimal digits, since JSON's numbers lose the last ones.
+/// An ID that is displayed and serialized as 16 hexadecimal digits, because JSON numbers lose precision beyond 53 bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HexId(pub u64);
 

@@ -1,4 +1,5 @@
-//! What a server has made of the shared keys, replaced whole with each generation of them.
+//! The keys and TLS configurations derived from the cluster's shared keys. They are replaced as a whole with each
+//! generation.
 
 use crate::config::ApiServerConfig;
 use crate::pki::shared_keys::SharedKeys;
@@ -12,21 +13,20 @@ use std::time::SystemTime;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// One generation.
+/// One generation of keys.
 pub struct Keys {
-    /// Its number.
     pub generation: u64,
     /// CAs and certificates.
     pub pki: Arc<Pki>,
     /// Signs tokens.
     pub token_key: TokenKey,
-    /// Is believed too.
+    /// A second key whose tokens are accepted during a rotation.
     other_token_key: Option<TokenKey>,
-    /// Towards clients.
+    /// The TLS configuration for serving clients.
     pub tls: ServerTls,
-    /// Towards kubelets.
+    /// The TLS configuration for connecting to kubelets.
     pub kubelet_tls: Arc<ClientConfig>,
-    /// Cancelled once one of these keys is no longer believed.
+    /// Cancelled once one of these keys is retired.
     pub distrusted: CancellationToken,
 }
 
@@ -49,18 +49,18 @@ impl Keys {
         }))
     }
 
-    /// All keys whose tokens are believed.
+    /// All keys whose tokens are accepted.
     pub fn token_keys(&self) -> impl Iterator<Item = &TokenKey> {
         [&self.token_key].into_iter().chain(&self.other_token_key)
     }
 
-    /// What a token says if one of them has signed it.
+    /// The claims of a token, if one of the token keys has signed it.
     pub fn verify(&self, token: &str) -> Option<Arc<Claims>> {
         self.token_keys().find_map(|key| key.verify(token))
     }
 }
 
-/// The present generation; clones share it.
+/// The current generation of keys. Clones share it.
 #[derive(Clone)]
 pub struct Keyring(watch::Sender<Arc<Keys>>);
 
@@ -70,23 +70,23 @@ impl Keyring {
         Ok(Keyring(watch::Sender::new(Keys::open(config, CancellationToken::new())?)))
     }
 
-    /// The present generation.
+    /// The current generation.
     pub fn now(&self) -> Arc<Keys> {
         Arc::clone(&self.0.borrow())
     }
 
-    /// Ends at the first change after this call.
+    /// Completes at the first change after this call.
     pub fn changed(&self) -> impl Future<Output = ()> + Send + use<> {
         let sender = self.0.clone();
         let mut keys = sender.subscribe();
         async move {
-            // It can't fail while there is a sender.
+            // Cannot fail while a sender exists.
             let _ = keys.changed().await;
             drop(sender);
         }
     }
 
-    /// Saves the next generation and goes by it.
+    /// Saves the next generation of keys and switches to it.
     pub fn adopt(&self, config: &ApiServerConfig, next: &SharedKeys) -> Result<(), PkiError> {
         let last = self.now();
         let was = last.pki.shared_keys().rotation;

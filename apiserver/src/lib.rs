@@ -1,9 +1,8 @@
-//! The HTTP face of the cluster: discovery, REST, watch, authentication, authorization, admission.
+//! The Kubernetes API server: discovery, REST, watch, authentication, authorization and admission.
 //!
-//! A request goes authenticate → parse → authorize → decode → default → admit → validate →
-//! propose. What comes out are the store's own bytes wherever they fit. The server keeps no state
-//! of its own: what it knows stands in the store, in the files of the PKI, or is counted in
-//! metrics.
+//! A request goes through authenticate → parse → authorize → decode → default → admit → validate → propose. Responses
+//! reuse the store's bytes wherever possible. The server has no separate state: everything is in the store, in the PKI
+//! files or in metrics.
 
 mod address_range;
 mod admission;

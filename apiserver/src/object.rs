@@ -1,4 +1,4 @@
-//! Objects between the store's bytes, JSON values and responses.
+//! Converts objects between the store's bytes, JSON values and response encodings.
 
 use crate::authn::join_token;
 use crate::certificates;
@@ -15,7 +15,7 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// Slot of the protobuf message among an object's other encodings.
+/// The slot of the protobuf message among an object's cached encodings.
 const PROTOBUF: usize = 0;
 /// Slot of the metadata alone.
 const METADATA: usize = 2;
@@ -26,18 +26,16 @@ pub fn key_of(kind: &Kind, namespace: &str, name: &str) -> Key {
     Key::new(kind.store_resource().as_str(), namespace, name)
 }
 
-/// A stored object as a value of the kind.
+/// Decodes a stored object as the kind.
 ///
 /// # Errors
-/// 500 if the store holds what is no JSON.
+///
+/// 500 if the stored object is not valid JSON.
 pub fn value_of(kind: &Kind, object: &Object) -> Result<Value, ApiError> {
     read(kind, object, |json| serde_json::from_slice(json))
 }
 
-/// The same with packed managed fields, to be changed and written back.
-///
-/// # Errors
-/// 500 if the store holds what is no JSON.
+/// Like [`value_of`], but keeps the managed fields packed, for an object that will be written back.
 pub fn packed_of(kind: &Kind, object: &Object) -> Result<Value, ApiError> {
     read(kind, object, managed::parse)
 }
@@ -55,11 +53,12 @@ fn read(
     })
 }
 
-/// An object as it goes into the store; managed fields may be packed. A custom object has to be in
-/// its stored version already.
+/// Encodes an object for the store. Its managed fields may be packed. A custom object must already be in its storage
+/// version.
 ///
 /// # Errors
-/// 400 if it is nested too deeply, 500 if it can't be encoded.
+///
+/// 400 if it is nested too deeply, 500 if it cannot be encoded.
 pub fn encode(
     kind: &Kind,
     value: &Value,
@@ -109,7 +108,7 @@ fn is_too_deep(json: &[u8]) -> bool {
     false
 }
 
-/// What the store knows of an object without reading it.
+/// The metadata that the store can use without parsing the object.
 fn header(kind: &Kind, value: &Value, now: Timestamp, event_ttl: Duration) -> Header {
     let metadata = &value["metadata"];
     let selectable = match &kind.custom {
@@ -136,13 +135,13 @@ pub fn labels(value: &Value) -> Box<[(Box<str>, Box<str>)]> {
     labels.into()
 }
 
-/// Texts as a header holds them.
+/// Converts strings to the representation used in a header.
 pub fn boxed(list: Vec<String>) -> Box<[Box<str>]> {
     list.into_iter().map(String::into_boxed_str).collect()
 }
 
-/// When an object's time is over: an event's some time after its last write, a join token's when
-/// it says so, a certificate request's when it is settled or nobody cared.
+/// When an object expires: an Event some time after its last write, a join token at its expiration, and a
+/// CertificateSigningRequest some time after it finished or has been pending too long.
 fn expires_at(kind: &Kind, value: &Value, now: Timestamp, event_ttl: Duration) -> Option<i64> {
     match kind.store_resource().as_str() {
         "events" => Some(now.as_second().saturating_add(event_ttl.as_secs() as i64)),
@@ -153,9 +152,6 @@ fn expires_at(kind: &Kind, value: &Value, now: Timestamp, event_ttl: Duration) -
 }
 
 /// The JSON of a stored object as the kind.
-///
-/// # Errors
-/// 500 if the store holds what is no JSON.
 pub fn json_of(kind: &Kind, object: &Object) -> Result<Bytes, ApiError> {
     match &kind.stored_as {
         None => Ok(object.json()),
@@ -163,10 +159,11 @@ pub fn json_of(kind: &Kind, object: &Object) -> Result<Bytes, ApiError> {
     }
 }
 
-/// The protobuf message of a stored object, kept with it.
+/// The protobuf message of a stored object, which is cached with it.
 ///
 /// # Errors
-/// 406 if the kind has no such form.
+///
+/// 406 if the kind has no protobuf encoding.
 pub fn message_of(kind: &Kind, object: &Object) -> Result<Bytes, ApiError> {
     let schema = kind.schema();
     if kind.stored_as.is_some() {
@@ -192,10 +189,7 @@ pub fn message_of(kind: &Kind, object: &Object) -> Result<Bytes, ApiError> {
     }
 }
 
-/// The metadata of a stored object, as JSON, kept with it.
-///
-/// # Errors
-/// 500 if the store holds what is no JSON.
+/// The metadata of a stored object as JSON, which is cached with it.
 pub fn partial_of(kind: &Kind, object: &Object, meta_version: &str) -> Result<Bytes, ApiError> {
     if meta_version != "v1" {
         return Ok(partial(&value_of(kind, object)?, meta_version).to_string().into());

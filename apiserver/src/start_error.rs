@@ -1,4 +1,4 @@
-//! Why an API server does not start, or ends.
+//! The errors that prevent an API server from starting or make it stop.
 
 use crate::config::file::SettingsError;
 use crate::ids::HexId;
@@ -7,19 +7,17 @@ use rkube_api::ApiError;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// Why an API server did not start.
+/// Why an API server did not start, or stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// Keys or certificates.
     #[error("failed to load the cluster's keys and certificates")]
     Pki(#[from] PkiError),
-    /// A file of settings.
+    /// An invalid configuration file.
     #[error(transparent)]
     Settings(#[from] SettingsError),
-    /// The store.
     #[error("failed to open the store")]
     Store(#[source] Box<dyn std::error::Error + Send + Sync>),
-    /// An object that every cluster has could not be made.
+    /// A bootstrap object could not be created.
     #[error("failed to create the bootstrap objects: {0}")]
     Bootstrap(ApiError),
     /// The member was removed from its cluster.
@@ -29,17 +27,12 @@ pub enum StartError {
          --delete-data; then join: rkube server --join URL --token TOKEN"
     )]
     Removed {
-        /// Its id.
+        /// The member's ID.
         id: HexId,
         /// The data directory.
         dir: PathBuf,
     },
-    /// The address to listen on.
+    /// The listen address could not be bound.
     #[error("failed to listen on {address}")]
-    Listen {
-        /// Where.
-        address: SocketAddr,
-        /// Why not.
-        source: std::io::Error,
-    },
+    Listen { address: SocketAddr, source: std::io::Error },
 }

@@ -1,17 +1,18 @@
-//! How far this machine's clock is from a server's, told by the `Date` of its answers. Certificates,
-//! leases and tokens depend on both.
+//! Detects clock skew between this machine and a server from the `Date` header of its responses. Certificates, leases
+//! and tokens depend on both clocks.
 
 use http::{HeaderMap, header};
 use jiff::Timestamp;
 use jiff::fmt::rfc2822::DateTimeParser;
 use tokio::sync::watch;
 
-/// Seconds that are nothing to speak of: an answer takes a while, and dates are whole seconds.
+/// The largest negligible skew in seconds. A response takes some time, and dates have whole seconds.
 const MOST: i64 = 5;
-/// So many answers in a row have to say so: one may have waited while this machine slept.
+/// The number of consecutive responses that must show the skew. A single one may have been delayed while this machine
+/// was suspended.
 const SURE: u32 = 3;
 
-/// By how many seconds the server's clock is ahead; 0 while there is nothing to speak of.
+/// How many seconds the server's clock is ahead; 0 while the skew is negligible.
 pub struct Clock {
     ahead: watch::Sender<i64>,
     doubts: u32,
@@ -24,12 +25,12 @@ impl Default for Clock {
 }
 
 impl Clock {
-    /// The difference now and later.
+    /// A receiver for the current skew and its changes.
     pub fn subscribe(&self) -> watch::Receiver<i64> {
         self.ahead.subscribe()
     }
 
-    /// Takes an answer that came now.
+    /// Records the headers of a response that arrived at `now`.
     pub fn hear(&mut self, answer: &HeaderMap, now: Timestamp) {
         let date = answer.get(header::DATE).and_then(|date| date.to_str().ok());
         let Some(date) = date.and_then(|d| DateTimeParser::new().parse_timestamp(d).ok()) else {

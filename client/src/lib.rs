@@ -1,13 +1,12 @@
-//! A client of an API server of several members: it speaks to one of them and goes on to the next
-//! when that one can't be reached or has no leader.
+//! An API client with failover: it uses one control-plane member and switches to the next when that member is
+//! unreachable or has no leader.
 //!
-//! Every member has a connection pool of its own, so what runs on one that is left may end by
-//! itself. A member that is cut off or stopped is noticed by HTTP/2 pings within seconds. What
-//! surely was not sent, and what only reads, is sent anew to another member, and so is what one refuses
-//! for now; a write that may have arrived is not.
+//! Each member has its own connection pool, so requests in flight on the previous member can finish. HTTP/2 pings
+//! detect a partitioned or stopped member within seconds. Reads, requests that were certainly not sent, and requests
+//! rejected with `Retry-After` are retried on another member. A write that may have arrived is not retried.
 //!
-//! A kubeconfig names one server. Our own name the other members in an extension of the cluster's
-//! entry, in the order in which they are tried ([`members`]):
+//! A kubeconfig names one server. rkube's kubeconfigs list the other members in an extension of the cluster entry, in
+//! failover order ([`members`]):
 //!
 //! ```yaml
 //! clusters:
@@ -33,15 +32,15 @@ use std::error::Error as StdError;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// The name that the certificates of all members carry.
+/// The DNS name in every member's serving certificate.
 pub const SERVER_NAME: &str = "kubernetes";
 
-/// The extension of a kubeconfig's cluster that names its members.
+/// The name of the kubeconfig cluster extension that lists the members.
 const MEMBERS: &str = "rkube.dev/members";
-/// A member that refuses this often in a row for want of a leader is left.
+/// The client fails over after this many consecutive 503 responses, which indicate a member without a leader.
 const REFUSALS: u32 = 2;
 
-/// The servers beside the one that a cluster's entry in a kubeconfig names.
+/// Returns the additional servers listed in a kubeconfig's cluster entry.
 pub fn members(cluster: &Value) -> Vec<String> {
     let extensions = cluster["extensions"].as_array().into_iter().flatten();
     let found = extensions.filter(|e| e["name"] == MEMBERS);
@@ -49,10 +48,10 @@ pub fn members(cluster: &Value) -> Vec<String> {
     servers.filter_map(Value::as_str).filter(|s| !s.is_empty()).map(str::to_owned).collect()
 }
 
-/// Makes a client of one member.
+/// Creates a client for one member.
 type Make = Box<dyn Fn(&str) -> Result<kube::Client, kube::Error> + Send + Sync>;
 
-/// The members' API servers, the one in use among them; clones are the same.
+/// The members' API servers and which of them is in use. Clones share their state.
 #[derive(Clone)]
 pub struct Endpoints {
     shared: Arc<Shared>,
@@ -65,7 +64,7 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
-    /// In the order in which they are tried; never empty.
+    /// In failover order. Never empty.
     list: Vec<Endpoint>,
     current: usize,
     refusals: u32,
@@ -74,42 +73,42 @@ struct State {
 
 struct Endpoint {
     url: String,
-    /// Told at the start, so never forgotten.
+    /// Configured at startup, and therefore never removed.
     given: bool,
     client: Option<kube::Client>,
 }
 
 impl Endpoints {
-    /// Speaks to the members at these URLs with the identity and trust of `config`, whose own URL
-    /// does not count. Their certificates are checked for [`SERVER_NAME`].
+    /// Connects to the members at `urls` with the credentials and CA of `config`, whose own URL is ignored. Server
+    /// certificates are verified against [`SERVER_NAME`].
     ///
     /// # Errors
-    /// If keys or certificates can't be read, or no URL is given.
+    /// If keys or certificates cannot be read, or `urls` is empty.
     pub fn new(config: kube::Config, urls: &[String]) -> Result<Self, kube::Error> {
         Self::over(urls, move |url| member_client(&config, url))
     }
 
-    /// Makes further requests with another identity; those under way end as they began.
+    /// Uses new credentials for future requests. Requests in flight are not affected.
     pub fn reconnect(&self, config: kube::Config) {
         *self.shared.make.lock() = Box::new(move |url| member_client(&config, url));
         self.shared.state.lock().list.iter_mut().for_each(|endpoint| endpoint.client = None);
     }
 
-    /// The same by clients of another make; each but the first is made when it is first needed.
+    /// Like [`Self::new`], with a custom client factory. All clients but the first are created on first use.
     ///
     /// # Errors
-    /// If the first one can't be made, or no URL is given.
+    /// If the first client cannot be created, or `urls` is empty.
     pub fn over(
         urls: &[String],
         make: impl Fn(&str) -> Result<kube::Client, kube::Error> + Send + Sync + 'static,
     ) -> Result<Self, kube::Error> {
         let endpoints = Self::lazy(urls, make);
-        // Faults of the configuration show now, not at the first request.
+        // Report configuration errors now instead of at the first request.
         endpoints.current()?;
         Ok(endpoints)
     }
 
-    /// The same, but the first client too is made when it is first needed.
+    /// Like [`Self::with_factory`], but the first client is also created on first use.
     pub fn lazy(
         urls: &[String],
         make: impl Fn(&str) -> Result<kube::Client, kube::Error> + Send + Sync + 'static,
@@ -123,25 +122,23 @@ impl Endpoints {
         Endpoints { shared: Arc::new(Shared { make: Mutex::new(make), state: Mutex::new(state) }) }
     }
 
-    /// Learns which members there are, in place of what was learned before. The one in use stays in
-    /// use.
+    /// Replaces the list of discovered members. The current member stays in use.
     pub fn learn(&self, urls: &[String]) {
         self.shared.state.lock().learn(urls);
     }
 
-    /// All URLs, those given at the start first.
+    /// All URLs, starting with the configured ones.
     pub fn urls(&self) -> Vec<String> {
         self.shared.state.lock().list.iter().map(|e| e.url.clone()).collect()
     }
 
-    /// By how many seconds the servers' clocks are ahead of this machine's, now and later; 0 while that
-    /// is nothing to speak of.
+    /// Watches how many seconds the servers' clocks are ahead of the local clock. A negligible skew is 0.
     pub fn clock(&self) -> watch::Receiver<i64> {
         self.shared.state.lock().clock.subscribe()
     }
 
-    /// A client that speaks to whichever member answers. Its watches are told by an event that their
-    /// revision is gone, whatever form the server gives that.
+    /// Returns a client that uses any reachable member. A watch whose revision has expired always receives an ERROR
+    /// event, even if the server responds with status 410.
     pub fn client(&self) -> kube::Client {
         let endpoints = self.clone();
         let send = move |request| {
@@ -158,11 +155,10 @@ impl Endpoints {
         kube::Client::new(tower::service_fn(send), "default")
     }
 
-    /// Sends a request to the first member that can be reached. A write that may have arrived at one
-    /// is not sent to another.
+    /// Sends a request to the first reachable member. A write that may have arrived is not retried.
     ///
     /// # Errors
-    /// Of the last member that was tried.
+    /// The error of the last member that was tried.
     pub async fn send(&self, mut request: Request<Body>) -> Result<Response<Body>, kube::Error> {
         let mut left = self.shared.state.lock().list.len();
         loop {
@@ -207,7 +203,7 @@ impl Endpoints {
 }
 
 impl From<kube::Client> for Endpoints {
-    /// One server, by a client that is there already.
+    /// Wraps an existing client for a single server.
     fn from(client: kube::Client) -> Self {
         let only = Endpoint { url: String::new(), given: true, client: Some(client.clone()) };
         let state = State { list: vec![only], ..State::default() };
@@ -238,8 +234,8 @@ impl State {
         self.current = at.unwrap_or(0);
     }
 
-    /// A member answered. The one in use has no leader if it refuses again and again; what comes
-    /// late of one that was left counts for nothing.
+    /// Records a response. Repeated 503s from the current member trigger a failover. Late responses from a previous
+    /// member are ignored.
     fn answered(&mut self, url: &str, status: StatusCode) {
         if self.in_use() != Some(url) {
             return;
@@ -251,7 +247,7 @@ impl State {
         }
     }
 
-    /// Goes on to the next, unless somebody else has done so.
+    /// Switches to the next member, unless another request has already done so.
     fn leave(&mut self, url: &str) {
         if self.in_use() == Some(url) {
             self.current = (self.current + 1) % self.list.len();
@@ -265,8 +261,8 @@ fn is_watch(request: &Request<Body>) -> bool {
     query.split('&').any(|pair| matches!(pair, "watch=true" | "watch=1"))
 }
 
-/// A refused watch as the stream of one ERROR event that it should have been: kube's watcher lists
-/// anew on that alone, and asks for ever after a refusal.
+/// Converts a 410 response to a watch into a stream with one ERROR event. kube's watcher relists only after such an
+/// event, and would retry a rejected watch forever.
 async fn gone_as_event(answer: Response<Body>) -> Result<Response<Body>, kube::Error> {
     let text = answer.into_body().collect_bytes().await?;
     let status = serde_json::from_slice(&text).ok().filter(|status: &Value| status["code"] == 410);
@@ -278,14 +274,14 @@ async fn gone_as_event(answer: Response<Body>) -> Result<Response<Body>, kube::E
     Ok(Response::new(Body::from(format!("{event}\n").into_bytes())))
 }
 
-/// Whether a member has done nothing and says that it may be tried again: its disk is full, or it was
+/// Whether the member rejected the request without executing it and allows a retry, because its disk is full or it was
 /// removed.
 fn sends_on(answer: &Response<Body>) -> bool {
     answer.status() == StatusCode::SERVICE_UNAVAILABLE
         && answer.headers().contains_key(http::header::RETRY_AFTER)
 }
 
-/// The request once more, if its body is at hand.
+/// Clones a request if its body is in memory.
 fn copy_of(request: &Request<Body>) -> Option<Request<Body>> {
     let mut copy = Request::new(request.body().try_clone()?);
     *copy.method_mut() = request.method().clone();
@@ -298,7 +294,7 @@ fn may_repeat(method: &Method, error: &kube::Error) -> bool {
     matches!(*method, Method::GET | Method::HEAD) || was_not_sent(error)
 }
 
-/// Whether no connection came about.
+/// Whether the error occurred before a connection was established.
 fn was_not_sent(error: &kube::Error) -> bool {
     let mut next: Option<&(dyn StdError + 'static)> = Some(error);
     while let Some(cause) = next {
@@ -310,7 +306,7 @@ fn was_not_sent(error: &kube::Error) -> bool {
     false
 }
 
-/// An error with all that caused it, each once, and what helps where that is known.
+/// Formats an error with its causes, without duplicates, and appends a remedy if one is known.
 pub fn chain(error: &(dyn StdError + 'static)) -> String {
     let mut text = said(error);
     let mut next = error.source();
@@ -327,7 +323,7 @@ pub fn chain(error: &(dyn StdError + 'static)) -> String {
     text
 }
 
-/// What an error says; of a server's refusal its message, without the structure that held it.
+/// Returns an error's text. For an API error, this is only the `Status` message.
 fn said(error: &(dyn StdError + 'static)) -> String {
     let status = match error.downcast_ref::<kube::Error>() {
         Some(kube::Error::Api(status)) => Some(status),
@@ -339,13 +335,13 @@ fn said(error: &(dyn StdError + 'static)) -> String {
     }
 }
 
-/// A client of one member alone. Requests name [`SERVER_NAME`]; the connection goes to `url`.
+/// Creates a client for one member. Requests are addressed to [`SERVER_NAME`], but the connection goes to `url`.
 fn member_client(config: &kube::Config, url: &str) -> Result<kube::Client, kube::Error> {
     let to: Uri = url.parse().map_err(|e| kube::Error::Service(format!("{url}: {e}").into()))?;
     let mut config = config.clone();
     config.cluster_url = Uri::from_static("https://kubernetes");
     config.connect_timeout = Some(connect::CONNECT_TIMEOUT);
-    // The next member is tried instead.
+    // Failover replaces kube's retries.
     config.default_retry = false;
     connect::connect_to(to, config, Route::Internal, Protocol::Http2)
 }
@@ -363,7 +359,7 @@ mod tests {
         assert_eq!(chain(&kube::Error::Api(status.boxed())), "no such token");
     }
 
-    /// What the members answer: a status, or no answer at all.
+    /// Each member's response status, or `None` for a connection error.
     type Script = Arc<Mutex<HashMap<String, Option<u16>>>>;
 
     fn scripted(script: &[(&str, Option<u16>)]) -> (Endpoints, Script, Arc<Mutex<Vec<String>>>) {

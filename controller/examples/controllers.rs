@@ -1,5 +1,5 @@
-//! The controllers alone against any API server: `controllers KUBECONFIG [GRACE_SECONDS]`. They lead
-//! while they hold the Lease kube-system/rkube-controllers; Ctrl-C ends them.
+//! Runs only the controllers, against any API server: `controllers KUBECONFIG [GRACE_SECONDS]`. They run while they
+//! hold the Lease kube-system/rkube-controllers; Ctrl-C stops them.
 
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use rkube_controller::{ControllersConfig, Parts};

@@ -1,4 +1,4 @@
-//! ClusterRoles that are put together out of others, wherever labels say so.
+//! The ClusterRole aggregation controller: fills a role's rules from the roles that its `aggregationRule` selects.
 
 use crate::{
     claim::{of_version, unless_gone},
@@ -13,20 +13,17 @@ use rkube_runtime::{ActError, Change, Controller, ObjectKey, Plan, Reconcile, St
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// Give a role these rules.
+/// Sets the role's rules.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Gather(Value);
 
-/// A role and all roles, in the order of names.
+/// A role and all roles, sorted by name.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// The role.
     pub role: Arc<ClusterRole>,
-    /// All roles.
     pub all: Vec<Value>,
 }
 
-/// The rule.
 #[derive(Clone, Debug)]
 pub struct Rule;
 
@@ -53,7 +50,7 @@ pub(crate) async fn start(ctx: Context) {
     let roles = ctx.caches.store::<ClusterRole>();
     roles.wait_synced().await;
     let all = roles.clone();
-    // Any role may be part of any that aggregates.
+    // Any role may be selected by any aggregating role.
     queue.feed(&roles, move |_: &Change<ClusterRole>| {
         let aggregates = |role: &Arc<ClusterRole>| role.aggregation_rule.is_some();
         let roles = all.list().into_iter().filter(aggregates);

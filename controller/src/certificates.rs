@@ -1,4 +1,4 @@
-//! CertificateSigningRequests: what needs no person is approved, what is approved is signed.
+//! The CertificateSigningRequest controller: auto-approves kubelet client certificates and signs approved requests.
 
 use crate::{
     claim::{of_version, unless_gone},
@@ -22,7 +22,7 @@ use std::sync::Arc;
 const GROUP: &str = "certificates.k8s.io";
 const PLURAL: &str = "certificatesigningrequests";
 
-/// The rule: the authority knows what it signs.
+/// Delegates the decision to the signing authority.
 #[derive(Clone)]
 pub struct Rule(Arc<dyn Authority>);
 
@@ -58,7 +58,7 @@ pub(crate) async fn start(ctx: Context, keys: Arc<dyn Authority>) {
 }
 
 impl Requests {
-    /// Whether who asks may create a subresource of requests.
+    /// Whether the requester is authorized to create this subresource of CertificateSigningRequests.
     async fn may(&self, request: &Request, subresource: &str) -> Result<bool, kube::Error> {
         let spec = &request.spec;
         let resource = ResourceAttributes {
@@ -85,7 +85,7 @@ impl Requests {
         Ok(answer.status.is_some_and(|status| status.allowed))
     }
 
-    /// Approval is a subresource of its own.
+    /// Approves the request through the `approval` subresource.
     async fn approve(&self, request: &Request, own: bool) -> Result<(), ActError> {
         let own = if own { "self " } else { "" };
         let message =
@@ -102,7 +102,7 @@ impl Requests {
         }
     }
 
-    /// The conditions of a request and one more.
+    /// A status with the request's conditions and one more.
     fn with(&self, request: &Request, (kind, reason, message): (&str, &str, &str)) -> Value {
         let conditions =
             request.status.iter().flat_map(|status| status.conditions.iter().flatten());

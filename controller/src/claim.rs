@@ -1,5 +1,5 @@
-//! Which objects a controller owns, adopts and lets go: an object that its selector matches and
-//! nobody controls is adopted, one that it controls and its selector no longer matches is released.
+//! Adoption and release of owned objects, and write preconditions. An orphan that matches a controller's selector is
+//! adopted; an owned object that no longer matches is released.
 
 use crate::common::{controller_of, namespace, uid};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{
@@ -11,18 +11,15 @@ use rkube_runtime::{Cached, Client, ClientError, ObjectKey, Store, Stored};
 use serde_json::{Value, json};
 use std::{collections::HashSet, sync::Arc};
 
-/// A controller's share of the objects that it might own.
+/// The candidates that a controller owns, should adopt and should release.
 #[derive(Debug)]
 pub struct Claim<K> {
-    /// Its own.
     pub owned: Vec<Arc<K>>,
-    /// To be made its own.
     pub adopt: Vec<Arc<K>>,
-    /// To be let go.
     pub release: Vec<Arc<K>>,
 }
 
-/// Sorts `candidates` for `owner`. An owner that is going away adopts nothing.
+/// Classifies `candidates` for `owner`. A terminating owner adopts nothing.
 pub fn claim<K: Stored>(
     owner: &ObjectMeta,
     selector: &LabelSelector,
@@ -44,8 +41,7 @@ pub fn claim<K: Stored>(
     claim
 }
 
-/// The owners of a kind that an object may concern: its own, or, for one that nobody controls, those whose
-/// selector matches.
+/// The owners of kind `O` to enqueue for an object: its controller or, for an orphan, those whose selector matches.
 pub fn owners_of<O: Cached>(
     owners: &Store<O>,
     meta: &ObjectMeta,
@@ -61,27 +57,27 @@ pub fn owners_of<O: Cached>(
     matching.map(|owner| ObjectKey::of(owner.object_meta())).collect()
 }
 
-/// The selector of a spec. One that does not parse selects nothing; the API server lets none pass.
+/// The selector of a spec. An invalid one selects nothing; the API server rejects those anyway.
 pub fn selector_of(typed: &TypedSelector) -> LabelSelector {
     LabelSelector::from_typed(typed).unwrap_or(LabelSelector::nothing())
 }
 
-/// Deletes only the object that was seen, whatever has become of it.
+/// Delete precondition: the same uid, in any version.
 pub fn this_object(meta: &ObjectMeta) -> Preconditions {
     Preconditions { uid: meta.uid.clone(), resource_version: None }
 }
 
-/// Deletes the object only as it was seen: nobody has written it since.
+/// Delete precondition: the same uid and resource version.
 pub fn this_version(meta: &ObjectMeta) -> Preconditions {
     Preconditions { resource_version: meta.resource_version.clone(), ..this_object(meta) }
 }
 
-/// The patch that makes an object `owner`'s, if it still is the object that was seen.
+/// The patch that adds `owner` to an object, on condition that its uid is unchanged.
 fn adoption(object_uid: &str, owner: &OwnerReference) -> Patch<Value> {
     Patch::Strategic(json!({ "metadata": { "uid": object_uid, "ownerReferences": [owner] } }))
 }
 
-/// Whether the API server says that an owner still is and stays. Only then does it adopt.
+/// Whether a live read shows that the owner still exists and is not being deleted.
 pub async fn stays<O: Cached>(client: &Client, owner: &ObjectMeta) -> Result<bool, ClientError> {
     let live = client.get_live::<O>(&ObjectKey::of(owner)).await?;
     Ok(live.is_some_and(|live| {
@@ -90,7 +86,7 @@ pub async fn stays<O: Cached>(client: &Client, owner: &ObjectMeta) -> Result<boo
     }))
 }
 
-/// Makes an object `owner`'s, as long as that stays.
+/// Adopts an object, unless a live read shows that the owner is gone or being deleted.
 pub async fn adopt<O: Cached, K: Cached>(
     client: &Client,
     owner: &ObjectMeta,
@@ -104,7 +100,7 @@ pub async fn adopt<O: Cached, K: Cached>(
     Ok(())
 }
 
-/// The patch that takes an owner away from an object.
+/// The patch that removes an owner reference.
 pub fn release(object_uid: &str, owner_uid: &str) -> Patch<Value> {
     Patch::Strategic(json!({ "metadata": {
         "uid": object_uid,
@@ -112,25 +108,25 @@ pub fn release(object_uid: &str, owner_uid: &str) -> Patch<Value> {
     } }))
 }
 
-/// The merge patch as one of the object that was seen: a later object of its name stays untouched.
+/// A merge patch with a uid precondition, so that a recreated object of the same name is not modified.
 pub fn of_seen(meta: &ObjectMeta, mut patch: Value) -> Patch<Value> {
     patch["metadata"]["uid"] = uid(meta).into();
     Patch::Merge(patch)
 }
 
-/// The merge patch as one of the version that was seen: it fails if anybody has written since.
+/// A merge patch with a resource version precondition: it fails if the object has changed since it was read.
 pub fn of_version(meta: &ObjectMeta, mut patch: Value) -> Patch<Value> {
     patch["metadata"]["resourceVersion"] = meta.resource_version.clone().into();
     of_seen(meta, patch)
 }
 
-/// The patch that lets go of the version that was seen, as far as this finalizer holds it.
+/// The patch that removes a finalizer, with a resource version precondition.
 pub fn without_finalizer(meta: &ObjectMeta, finalizer: &str) -> Patch<Value> {
     let left: Vec<_> = meta.finalizers.iter().flatten().filter(|f| *f != finalizer).collect();
     of_version(meta, json!({"metadata": {"finalizers": left}}))
 }
 
-/// That an object is gone already is as good as having changed it.
+/// Treats `NotFound` as success.
 pub fn unless_gone<T>(done: Result<T, ClientError>) -> Result<(), ClientError> {
     match done {
         Err(error) if !error.is_not_found() => Err(error),
@@ -138,7 +134,7 @@ pub fn unless_gone<T>(done: Result<T, ClientError>) -> Result<(), ClientError> {
     }
 }
 
-/// That an object is there already is as good as having made it.
+/// Treats `AlreadyExists` as success.
 pub fn unless_there<T>(done: Result<T, ClientError>) -> Result<(), ClientError> {
     match done {
         Err(error) if !error.is_already_exists() => Err(error),
@@ -146,7 +142,7 @@ pub fn unless_there<T>(done: Result<T, ClientError>) -> Result<(), ClientError> 
     }
 }
 
-/// Whether nobody knows what became of a request: there was no answer, or one that does not say.
+/// Whether the outcome of a request is unknown: there was no response, or a 5xx one.
 pub fn is_unknown(error: &ClientError) -> bool {
     match error.source.as_ref() {
         kube::Error::Api(status) => status.code >= 500,
@@ -154,8 +150,8 @@ pub fn is_unknown(error: &ClientError) -> bool {
     }
 }
 
-/// The refusal of what was decided from a cache that lags behind. It is tried again like one that the
-/// API server made.
+/// A `Conflict` error for an action that was planned from a stale cache. It is retried like a conflict from the API
+/// server.
 pub fn overtaken<K: Cached>(key: &ObjectKey) -> ClientError {
     let status = kube::core::Status::failure("the cache is stale", "Conflict");
     ClientError::of::<K>("act on", key)(kube::Error::Api(status.boxed()))
@@ -163,7 +159,7 @@ pub fn overtaken<K: Cached>(key: &ObjectKey) -> ClientError {
 
 /// The names that a new object of this owner could collide with.
 pub fn taken_names<K: Cached>(objects: &Store<K>, owner: &ObjectKey) -> HashSet<String> {
-    // A long name is cut for a suffix and a job's index, but never shorter than this.
+    // A long name is truncated to fit a suffix and a Job's index, but never below this length.
     const KEPT: usize = 40;
     objects.names(&owner.namespace, &owner.name[..owner.name.floor_char_boundary(KEPT)])
 }

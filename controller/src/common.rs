@@ -1,4 +1,4 @@
-//! What several controllers need: owners, conditions of pods, names, patches. Pure.
+//! Pure helpers shared by several controllers: owners, pod conditions, names and patches.
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::{
@@ -25,7 +25,7 @@ pub fn name(meta: &ObjectMeta) -> &str {
     meta.name.as_deref().unwrap_or("")
 }
 
-/// The namespace, empty for objects of the cluster.
+/// The namespace, empty for cluster-scoped objects.
 pub fn namespace(meta: &ObjectMeta) -> &str {
     meta.namespace.as_deref().unwrap_or("")
 }
@@ -52,17 +52,17 @@ pub fn controlled_by(owner: &ObjectMeta, api_version: &str, kind: &str) -> Owner
     }
 }
 
-/// Whole seconds, as the API's times are.
+/// Truncates to whole seconds, the precision of API timestamps.
 pub fn seconds(at: Timestamp) -> Time {
     Time(Timestamp::from_second(at.as_second()).unwrap_or(at))
 }
 
-/// The duration of a number of seconds that a spec names.
+/// Converts seconds from a spec to a duration.
 pub fn spec_seconds(seconds: i64) -> SignedDuration {
     SignedDuration::from_secs(seconds)
 }
 
-/// `at` plus `by`, at the end of time at the latest.
+/// `at` plus `by`, saturating at `Timestamp::MAX`.
 pub fn after(at: Timestamp, by: SignedDuration) -> Timestamp {
     at.saturating_add(by).unwrap_or(Timestamp::MAX)
 }
@@ -77,17 +77,17 @@ pub fn phase(pod: &Pod) -> &str {
     pod.status.as_ref().and_then(|s| s.phase.as_deref()).unwrap_or("")
 }
 
-/// Whether the pod counts as a replica: neither ended nor going away.
+/// Whether the pod counts as a replica: neither terminal nor being deleted.
 pub fn is_active(pod: &Pod) -> bool {
     !is_terminal(pod) && pod.metadata.deletion_timestamp.is_none()
 }
 
-/// Whether the pod is going away and has not ended yet.
+/// Whether the pod is being deleted and is not terminal yet.
 pub fn is_terminating(pod: &Pod) -> bool {
     !is_terminal(pod) && pod.metadata.deletion_timestamp.is_some()
 }
 
-/// Whether the pod serves.
+/// Whether the pod's `Ready` condition is true.
 pub fn is_ready(pod: &Pod) -> bool {
     pod_condition(pod, "Ready").is_some_and(|c| c.status == "True")
 }
@@ -117,7 +117,7 @@ pub fn fnv32<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> u32 {
     bytes.fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193))
 }
 
-/// The letters of generated names: no vowels, so that no words come out, nothing that looks alike.
+/// The alphabet of generated names: no vowels, so that no words are formed, and no confusable characters.
 const LETTERS: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
 
 /// A number in letters that suit a name, at most ten of them.
@@ -129,7 +129,7 @@ pub fn letters_of(number: u32) -> String {
         .collect()
 }
 
-/// Five letters that follow from a number, as API servers append to generated names.
+/// A five-letter suffix derived from a number, like the one that API servers append for `generateName`.
 pub fn suffix_of(mut number: u32) -> String {
     let mut suffix = String::with_capacity(5);
     for _ in 0..5 {

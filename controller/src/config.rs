@@ -1,4 +1,4 @@
-//! What can be set about the controllers.
+//! Configuration of the controllers.
 
 use std::time::Duration;
 
@@ -9,13 +9,13 @@ pub struct ControllersConfig {
     pub controllers: Vec<String>,
     /// A node that has not posted its status or renewed its lease for this long is NotReady.
     pub node_monitor_grace_period: Duration,
-    /// How often nodes are looked at when nothing changes; deadlines are kept besides.
+    /// How often nodes are checked when nothing changes; deadlines trigger additional checks.
     pub node_monitor_period: Duration,
-    /// The pods' addresses, one range a family; each node gets a share. Empty leaves pod CIDRs to others.
+    /// The pod CIDRs, one per IP family; each node gets a subnet. Empty disables pod CIDR allocation.
     pub cluster_cidr: String,
-    /// The prefix length of a node's share of IPv4; of IPv6 it gets a /64.
+    /// The prefix length of a node's IPv4 subnet; its IPv6 subnet is a /64.
     pub node_cidr_mask_size: u8,
-    /// How many ended pods are kept before the oldest are deleted.
+    /// How many terminated pods are kept before the oldest are deleted.
     pub terminated_pod_gc_threshold: usize,
     /// How long a node must be gone before its pods are deleted.
     pub gone_node_quarantine: Duration,
@@ -36,7 +36,7 @@ impl Default for ControllersConfig {
 }
 
 impl ControllersConfig {
-    /// Whether a controller runs; what is said of it by name counts.
+    /// Whether a controller is enabled; an entry with its name overrides `*`.
     pub fn runs(&self, name: &str) -> bool {
         let said = |what: &str| self.controllers.iter().any(|entry| entry == what);
         !said(&format!("-{name}")) && (said(name) || said("*"))

@@ -1,4 +1,4 @@
-//! What every controller's shell is given.
+//! The shared handles that every controller is started with.
 
 use crate::ControllersConfig;
 use rkube_runtime::{Caches, Client, Clock, Controller, Metrics, Recorder, WorkQueue};
@@ -21,7 +21,7 @@ impl Context {
         Recorder::new(client, component, "", self.metrics.clone())
     }
 
-    /// Works off a queue until the future is dropped.
+    /// Processes a queue until the future is dropped.
     pub async fn run<C: Controller>(
         &self,
         controller: C,

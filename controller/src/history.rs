@@ -1,8 +1,8 @@
-//! ControllerRevisions: the pod templates that a StatefulSet or DaemonSet has had.
+//! ControllerRevisions: the past pod templates of a StatefulSet or DaemonSet.
 //!
-//! A revision's data is the patch that brings its template back, so that `kubectl rollout undo` sends
-//! it as it is. It never changes. A template that comes back raises the number of the revision that it
-//! had; only a new one makes a new object.
+//! A revision's data is the patch that restores its template, so that `kubectl rollout undo` can send it unchanged. The
+//! data never changes. Returning to an earlier template renumbers its revision; only a new template creates a new
+//! object.
 
 use crate::{
     claim::{self, unless_gone},
@@ -23,9 +23,9 @@ use std::sync::Arc;
 /// A kind that keeps revisions.
 #[derive(Debug, PartialEq)]
 pub struct Keeper {
-    /// As owner references have it.
+    /// The kind, as in owner references.
     pub kind: &'static str,
-    /// The label under which a revision tells its hash.
+    /// The label that holds a revision's hash.
     pub hash_label: &'static str,
 }
 
@@ -35,45 +35,43 @@ pub const STATEFUL_SET: &Keeper =
 /// DaemonSets, whose pods carry the revision's hash under the same label as the revision.
 pub const DAEMON_SET: &Keeper = &Keeper { kind: "DaemonSet", hash_label: POD_LABEL };
 
-/// The label that tells a pod's revision: its name for StatefulSets, its hash for DaemonSets.
+/// The label with a pod's revision: its name for StatefulSets, its hash for DaemonSets.
 pub const POD_LABEL: &str = "controller-revision-hash";
 
-/// What can be done about a history.
+/// A change to a revision history.
 #[derive(Debug, PartialEq)]
 pub enum Change {
-    /// Make a revision the set's own.
+    /// Adopt a revision.
     Adopt(Arc<ControllerRevision>),
-    /// Let a revision go.
+    /// Release a revision.
     Release(Arc<ControllerRevision>),
     /// Create the revision of a new template.
     Create(Box<ControllerRevision>),
-    /// Give a revision this number, since its template is the present one again.
+    /// Give a revision this number, since its template is current again.
     Renumber(Arc<ControllerRevision>, i64),
-    /// Delete a revision that nobody needs any more.
+    /// Delete a revision that is no longer needed.
     Delete(Arc<ControllerRevision>),
 }
 
-/// A set as far as its history is concerned.
+/// The fields of a StatefulSet or DaemonSet that its history depends on.
 #[derive(Clone, Copy, Debug)]
 pub struct Owner<'a> {
-    /// Its kind.
     pub keeper: &'static Keeper,
-    /// Its metadata.
     pub meta: &'a ObjectMeta,
-    /// Its present template.
+    /// The current template.
     pub template: &'a PodTemplateSpec,
-    /// How often the name of a new revision was taken, as its status has it.
+    /// `status.collisionCount`
     pub collisions: i32,
 }
 
-/// The revision of the present template.
+/// The revision of the current template.
 #[derive(Debug)]
 pub struct Present {
-    /// As it is once `change` is carried out.
+    /// The revision as it is once `change` has been executed.
     pub revision: Arc<ControllerRevision>,
-    /// What makes it the newest.
+    /// The change that makes it the newest revision.
     pub change: Option<Change>,
-    /// For the set's status.
+    /// The new `status.collisionCount`.
     pub collisions: i32,
 }
 
@@ -82,7 +80,7 @@ pub struct Present {
 pub struct History(Vec<Arc<ControllerRevision>>);
 
 impl History {
-    /// The history that these revisions make.
+    /// Sorts the revisions.
     pub fn new(mut revisions: Vec<Arc<ControllerRevision>>) -> Self {
         revisions.sort_by(|a, b| order(a).cmp(&order(b)));
         History(revisions)
@@ -93,7 +91,7 @@ impl History {
         self.0.iter().find(|revision| name(&revision.metadata) == wanted)
     }
 
-    /// The revision of the set's template. `nearby` are the namespace's revisions, whoever's they are.
+    /// The revision of the owner's template. `nearby` holds all revisions of the namespace, whatever their owner.
     pub fn present(&self, owner: &Owner, nearby: &[Arc<ControllerRevision>]) -> Present {
         let data = data_of(owner.template);
         let number = self.0.last().and_then(|newest| newest.revision).unwrap_or(0) + 1;
@@ -108,8 +106,8 @@ impl History {
         Present { revision: Arc::new(raised), change, collisions }
     }
 
-    /// Deletes the oldest revisions beyond those `kept`. One that `is_live` neither goes nor counts: the
-    /// present one, and those that a pod still has.
+    /// Deletes the oldest revisions beyond `kept`. Live revisions (the current one and those that a pod uses) are
+    /// neither deleted nor counted.
     pub fn surplus(
         &self,
         is_live: impl Fn(&ControllerRevision) -> bool,
@@ -126,14 +124,14 @@ fn order(revision: &ControllerRevision) -> (i64, Option<Timestamp>, &str) {
     (revision.revision.unwrap_or(0), created, name(&revision.metadata))
 }
 
-/// The patch that brings a template back.
+/// The patch that restores a template.
 fn data_of(template: &PodTemplateSpec) -> RawExtension {
     let mut template = json!(template);
     template["$patch"] = "replace".into();
     RawExtension(json!({ "spec": { "template": template } }))
 }
 
-/// The template of a revision; none if its data is not of our making.
+/// The template of a revision; `None` if its data has another format.
 pub fn template_of(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
     serde_json::from_value(revision.data.0.pointer("/spec/template")?.clone()).ok()
 }
@@ -145,8 +143,8 @@ pub fn pod_label<'a>(keeper: &Keeper, revision: &'a ControllerRevision) -> &'a s
     hash.map_or_else(|| name(&revision.metadata), String::as_str)
 }
 
-/// A revision under the first name that is free. One that a former set of this name left is as good
-/// as new: its pods bear its name, and once it is collected it will be made again.
+/// A new revision under the first free name. An identical one left by a former owner of the same name is reused: its
+/// pods carry its name, and it is recreated if it is garbage collected.
 fn new_revision(
     owner: &Owner,
     data: RawExtension,
@@ -189,7 +187,7 @@ fn revision_of(
     let mut labels = labels.unwrap_or_default();
     labels.insert(owner.keeper.hash_label.into(), hash.clone());
     let metadata = ObjectMeta {
-        // No longer than a label may be, since pods tell it in one.
+        // At most as long as a label value, since pods carry it in a label.
         name: Some(generated_name(name(owner.meta), &hash)),
         namespace: Some(namespace(owner.meta).into()),
         labels: Some(labels),
@@ -200,7 +198,7 @@ fn revision_of(
     ControllerRevision { metadata, data: data.clone(), revision: Some(number) }
 }
 
-/// Carries out a change of `set`'s history.
+/// Executes a change to `set`'s history.
 pub async fn act<K: Cached>(
     client: &Client,
     set: &K,
@@ -218,7 +216,7 @@ pub async fn act<K: Cached>(
             let key = ObjectKey::of(&revision.metadata);
             unless_gone(client.patch::<ControllerRevision>(&key, patch).await)
         }
-        // A name that is taken already is an error: the next look shows by whom.
+        // A name collision is an error; the next sync sees the existing revision.
         Change::Create(revision) => client.create(revision.as_ref()).await.map(drop),
         Change::Renumber(revision, number) => {
             let patch = claim::of_version(&revision.metadata, json!({ "revision": number }));
@@ -226,7 +224,7 @@ pub async fn act<K: Cached>(
             client.patch::<ControllerRevision>(&key, patch).await.map(drop)
         }
         Change::Delete(revision) => {
-            // Whoever has taken it up again since has written it.
+            // If the revision has been reused meanwhile, its resource version has changed.
             let seen = claim::this_version(&revision.metadata);
             let params = DeleteParams::default().preconditions(seen);
             let key = ObjectKey::of(&revision.metadata);
@@ -256,7 +254,7 @@ mod tests {
         }
     }
 
-    /// The present revision of `image`'s template after `before`, and what it takes.
+    /// The revision for `image`'s template, given the history `before`.
     fn present(before: &[Arc<ControllerRevision>], image: &str) -> Present {
         let (meta, template) = (meta(), template(image));
         let owner = Owner { keeper: STATEFUL_SET, meta: &meta, template: &template, collisions: 0 };

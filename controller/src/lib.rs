@@ -1,8 +1,8 @@
-//! The controllers: each a pure reconcile over a view, one module per kind.
+//! The built-in controllers, one module each.
 //!
-//! A module's rule decides from a view of the caches and a time; its shell feeds the rule and carries
-//! out the actions. Controllers patch what is theirs and never put a whole object back. They know
-//! nothing of our API server: any Kubernetes API server will do.
+//! A module's reconciler is a pure function of a view of the caches and the time; its controller builds the view and
+//! executes the actions. Controllers patch the fields they own and never write back a whole object. They do not depend
+//! on rkube's API server: any Kubernetes API server will do.
 
 pub mod aggregation;
 mod attach;

@@ -1,5 +1,5 @@
-//! A small model of an API server: objects of one namespace and of the cluster, their history, preconditions and
-//! finalizers, with the server's own patches. It can lose a request, lose an answer, or die.
+//! A small model API server for simulations: cluster-scoped objects and those of one namespace, with history,
+//! preconditions, finalizers and the real patch code. It can lose a request, lose a response, or break the connection.
 
 use jiff::{SignedDuration, Timestamp};
 use kube::client::Body;
@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, sync::Arc};
 
-/// Random numbers from a seed.
+/// A seeded random number generator.
 #[derive(Debug)]
 pub struct Dice(pub u64);
 
@@ -23,13 +23,13 @@ impl Dice {
         ((mixed ^ (mixed >> 31)) % sides as u64) as usize
     }
 
-    /// True once in so many times.
+    /// True with a probability of 1 in `times`.
     pub fn once_in(&mut self, times: usize) -> bool {
         self.roll(times) == 0
     }
 }
 
-/// What a write did: the kind, and the object; whether it is gone.
+/// One write: the kind, the object, and whether it was removed.
 pub type Event = (String, Value, bool);
 
 /// The server's state; clones of a [`Model`] share it.
@@ -40,14 +40,13 @@ pub struct State {
     pub history: Vec<Event>,
     /// The time of day.
     pub now: Timestamp,
-    /// Requests and answers are lost once in so many times; 0 loses none.
+    /// Requests and responses are each lost with a probability of 1 in this; 0 loses none.
     pub loses: usize,
-    /// So many requests are served before the connection breaks for good.
+    /// How many more requests are served before the connection breaks permanently.
     pub life: usize,
     dice: Dice,
 }
 
-/// See the module.
 #[derive(Clone)]
 pub struct Model(pub Arc<Mutex<State>>);
 
@@ -78,12 +77,12 @@ impl Model {
         of_kind.map(|(_, object)| object.clone()).collect()
     }
 
-    /// Time goes by.
+    /// Advances the clock.
     pub fn pass(&self, seconds: i64) {
         self.0.lock().now += SignedDuration::from_secs(seconds);
     }
 
-    /// Nothing is lost from now on.
+    /// Stops injecting faults.
     pub fn heal(&self) {
         let mut state = self.0.lock();
         (state.loses, state.life) = (0, usize::MAX);
@@ -191,7 +190,7 @@ impl State {
         Ok(if new == old { old } else { self.write(key.clone(), new) })
     }
 
-    /// A pod goes once its kubelet has ended it, anything once no finalizer holds it.
+    /// A pod is removed once it is terminal, and any object once it has no finalizers.
     fn delete(&mut self, key: &(String, String), options: &Value) -> Answer {
         let mut object = self.objects.get(key).cloned().ok_or((404, "NotFound"))?;
         for field in ["uid", "resourceVersion"] {
@@ -207,7 +206,7 @@ impl State {
         Ok(object)
     }
 
-    /// Puts an object in the place of what was there.
+    /// Stores an object, replacing the previous version.
     pub fn write(&mut self, key: (String, String), mut object: Value) -> Value {
         object["metadata"]["resourceVersion"] = (self.history.len() + 1).to_string().into();
         let metadata = &object["metadata"];
@@ -223,7 +222,7 @@ impl State {
     }
 }
 
-/// Tells a cache what happened to objects of its kind.
+/// Delivers the events of one kind to its cache.
 pub fn tell<K: Stored + DeserializeOwned>(store: &Store<K>, kind: &str, news: &[Event]) {
     for (_, object, gone) in news.iter().filter(|(of, ..)| of == kind) {
         let object: K = serde_json::from_value(object.clone()).unwrap();
@@ -231,7 +230,7 @@ pub fn tell<K: Stored + DeserializeOwned>(store: &Store<K>, kind: &str, news: &[
     }
 }
 
-/// Looks at one object as a controller does; what fails is tried again at a later look.
+/// Reconciles one key as the runner does; a failed action is left for a later call.
 pub async fn look<C: Controller>(controller: &C, now: Timestamp, key: &C::Key) {
     let Some(view) = controller.view(key) else { return };
     for action in controller.rule().reconcile(&view, now).actions {

@@ -1,5 +1,5 @@
-//! Pods that nobody else ends: those of nodes that are gone or given up, those that go away without
-//! ever having had a node, and ended ones beyond a number.
+//! The pod garbage collector: deletes the pods of deleted nodes, terminating pods that are unscheduled or on
+//! out-of-service nodes, and terminal pods beyond a threshold.
 
 use crate::{
     claim::{of_seen, this_object, unless_gone},
@@ -23,22 +23,22 @@ use std::{
     time::Duration,
 };
 
-/// Pods are looked through at this pace.
+/// How often pods are checked.
 const PERIOD: Duration = Duration::from_secs(20);
 
 /// The pods and nodes that may need something done.
 #[derive(Clone, Debug, Default)]
 pub struct View {
-    /// The pods that have ended or are being deleted, and those of nodes that are gone.
+    /// The terminal and terminating pods, and the pods of deleted nodes.
     pub pods: Vec<Arc<Pod>>,
-    /// The nodes that are gone though pods name them, with when that was first seen.
+    /// The deleted nodes that pods still refer to, with when that was first seen.
     pub gone: HashMap<String, Timestamp>,
-    /// The nodes that are given up.
+    /// The out-of-service nodes.
     pub given_up: HashSet<String>,
 }
 
 impl View {
-    /// By the indices, so that pods which just run cost nothing. `gone` is kept from one look to the next.
+    /// Builds the view from the indexes, so that running pods cost nothing. `gone` is kept between syncs.
     fn of(
         pods: &Store<Pod>,
         nodes: &Store<Node>,
@@ -57,19 +57,17 @@ impl View {
     }
 }
 
-/// What can be done.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Make sure that the node is gone, then remove its pod.
+    /// Verify with a live read that the node is gone, then remove its pod.
     RemoveOrphan(Arc<Pod>),
-    /// Remove a pod that never ran, one whose end nobody will tell, or one that has ended long ago.
+    /// Remove a pod that never ran, that no kubelet will report on, or that is among the oldest terminal ones.
     Remove(Arc<Pod>),
 }
 
-/// The rule.
 #[derive(Clone, Debug)]
 pub struct Rule {
-    /// How many ended pods are kept.
+    /// How many terminal pods are kept.
     pub threshold: usize,
     /// How long a node must be gone.
     pub quarantine: Duration,
@@ -111,8 +109,8 @@ impl Reconcile for Rule {
     }
 }
 
-/// The status with which a pod ends that has not ended by itself. Its owner may wait for that: a job
-/// holds the pod until it knows how it ended.
+/// The patch that fails a non-terminal pod. Its owner may wait for that: a Job keeps its finalizer on the pod until it
+/// knows the outcome.
 fn end_of(pod: &Pod, orphaned: bool, now: Timestamp) -> Option<Patch<Value>> {
     let reason = ("DeletionByPodGC", "PodGC: node no longer exists");
     let patch = match orphaned {
@@ -158,7 +156,7 @@ pub(crate) async fn start(ctx: Context) {
 }
 
 impl PodGc {
-    /// Removes a pod at once: no kubelet is left to end it.
+    /// Force-deletes a pod, since no kubelet is left to terminate it.
     async fn remove(&self, pod: &Pod, orphaned: bool) -> Result<(), ClientError> {
         let key = ObjectKey::of(&pod.metadata);
         if let Some(patch) = end_of(pod, orphaned, self.ctx.clock.now()) {

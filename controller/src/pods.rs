@@ -1,4 +1,4 @@
-//! Creates and deletes the pods of an owner, and tells of it in the owner's events.
+//! Creates and deletes an owner's pods, and records events on the owner.
 
 use crate::{
     claim::{is_unknown, this_object, unless_there},
@@ -10,13 +10,13 @@ use kube::api::DeleteParams;
 use rkube_runtime::{Client, ClientError, EventType, ObjectKey, Pod, Recorder, Store};
 use std::sync::Arc;
 
-/// The first batch of creates; each that succeeds is followed by one twice its size, so that an owner
-/// whose pods are refused does not flood the API server.
+/// Slow start: each successful batch of creates is followed by one twice its size, so that an owner whose pods are
+/// rejected does not flood the API server.
 const FIRST_BATCH: usize = 32;
-/// How often a pod is asked for of which nobody knows whether it was created.
+/// How often a live read is attempted for a pod whose creation had an unknown outcome.
 const LOOKUPS: usize = 3;
 
-/// Every pod is tried once, batch by batch; the first failure after that counts.
+/// Creates the pods batch by batch, and stops after the first batch with a failure.
 pub(crate) async fn in_batches<'a, F: Future<Output = Result<(), ClientError>>>(
     pods: &'a [Pod],
     create: impl Fn(&'a Pod) -> F,
@@ -38,7 +38,7 @@ pub(crate) struct PodControl {
 }
 
 impl PodControl {
-    /// Creates all in batches. One that is there was created by an earlier attempt.
+    /// Creates all pods in batches. An existing pod was created by an earlier attempt.
     pub async fn create(&self, owner: &ObjectReference, pods: &[Pod]) -> Result<(), ClientError> {
         let create = async |pod| {
             let done = self.create_one(owner, pod).await;
@@ -50,8 +50,7 @@ impl PodControl {
         in_batches(pods, create).await
     }
 
-    /// Puts a pod into the cache if it is there. Until a late watch told of it, its owner would miss it
-    /// and make another one.
+    /// Adds a pod to the cache if it exists. Otherwise its owner would create another one before the watch delivers it.
     async fn look_up(&self, pod: &Pod) {
         for _ in 0..LOOKUPS {
             if let Ok(live) = self.client.get_live::<Pod>(&ObjectKey::of(&pod.metadata)).await {
@@ -60,7 +59,7 @@ impl PodControl {
         }
     }
 
-    /// Creates a pod. That it is there already is an error of its own, and no news.
+    /// Creates a pod. `AlreadyExists` is returned as an error, but not recorded as an event.
     pub async fn create_one(&self, owner: &ObjectReference, pod: &Pod) -> Result<(), ClientError> {
         match self.client.create(pod).await {
             Ok(pod) => {
@@ -79,7 +78,7 @@ impl PodControl {
         }
     }
 
-    /// Deletes all at once, as far as they are the pods that were seen; the first failure counts.
+    /// Deletes the pods concurrently, with uid preconditions; returns the first failure.
     pub async fn delete(
         &self,
         owner: &ObjectReference,
@@ -88,7 +87,7 @@ impl PodControl {
         join_all(pods.iter().map(|pod| self.delete_one(owner, pod))).await.into_iter().collect()
     }
 
-    /// Deletes a pod, as far as it is the one that was seen.
+    /// Deletes a pod, with a uid precondition.
     pub async fn delete_one(&self, owner: &ObjectReference, pod: &Pod) -> Result<(), ClientError> {
         let params = DeleteParams::default().preconditions(this_object(&pod.metadata));
         let key = ObjectKey::of(&pod.metadata);

@@ -1,5 +1,5 @@
-//! Tells in a ValidatingAdmissionPolicy's status what its expressions get wrong of the kinds that it
-//! matches.
+//! Type-checks a ValidatingAdmissionPolicy's expressions against the kinds it matches, and writes the warnings to its
+//! status.
 
 use crate::{claim::unless_gone, common::name, context::Context};
 use async_trait::async_trait;
@@ -13,16 +13,14 @@ use rkube_runtime::{ActError, Change, Controller, ObjectKey, Plan, Reconcile, St
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// What can be done: check a spec and tell what is wrong with it.
+/// Type-check a spec and write the result.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Check {
     /// The generation of the spec.
     pub generation: i64,
-    /// The spec.
     pub spec: Value,
 }
 
-/// The rule.
 #[derive(Clone, Debug)]
 pub struct Rule;
 
@@ -59,8 +57,7 @@ pub(crate) async fn start(ctx: Context) {
 }
 
 impl Status {
-    /// The custom kinds that there are now. As upstream, those that come later count for later
-    /// generations.
+    /// The current custom kinds. As upstream, a kind that is added later only affects later generations.
     async fn customs(&self) -> Result<Vec<Custom>, kube::Error> {
         let kind = GroupVersionKind::gvk("apiextensions.k8s.io", "v1", "CustomResourceDefinition");
         let resource = ApiResource::from_gvk_with_plural(&kind, "customresourcedefinitions");
@@ -72,7 +69,7 @@ impl Status {
     }
 }
 
-/// What is written of a checked spec.
+/// The status for a checked spec.
 fn status(check: &Check, customs: &[Custom]) -> Value {
     let mut checking = json!({});
     let warnings = typecheck::warnings(&check.spec, customs);

@@ -1,5 +1,5 @@
-//! Lets go of claims and volumes that are to go and that nobody uses any more. A claim is used by pods
-//! that have a node and have not ended, a volume by a claim that is bound to it.
+//! The PVC and PV protection controllers: remove the finalizer of a terminating claim or volume once it is unused. A
+//! claim is used by scheduled, non-terminal pods; a volume by a bound claim.
 
 use crate::{
     claim::{unless_gone, without_finalizer},
@@ -17,25 +17,23 @@ use rkube_runtime::{
     ActError, Cached, Change, Controller, Index, ObjectKey, Plan, Pod, Reconcile, Store, WorkQueue,
 };
 
-/// What keeps a claim that is in use.
+/// The finalizer that protects a claim in use.
 const OF_CLAIMS: &str = "kubernetes.io/pvc-protection";
-/// What keeps a volume that is in use.
+/// The finalizer that protects a volume in use.
 const OF_VOLUMES: &str = "kubernetes.io/pv-protection";
 
-/// A claim or volume that may go.
+/// A claim or a volume.
 #[derive(Clone, Debug, Default)]
 pub struct View {
-    /// Its metadata.
     pub metadata: ObjectMeta,
-    /// Whether somebody uses it.
     pub is_used: bool,
 }
 
-/// Take away this finalizer.
+/// Remove this finalizer.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Release(&'static str);
 
-/// The rule, for objects that are kept by this finalizer.
+/// The reconciler for objects with this finalizer.
 #[derive(Clone, Debug)]
 pub struct Rule(&'static str);
 
@@ -63,7 +61,7 @@ fn claims_of(pod: &Pod) -> impl Iterator<Item = String> {
     uses.then(|| volume::claims_of(pod)).into_iter().flatten()
 }
 
-/// Whether the API server has a pod that uses a claim: the cache of pods may be behind that of claims.
+/// Whether a live list has a pod that uses the claim; the pod cache may lag behind the claim cache.
 async fn is_used_now(ctx: &Context, claim: &ObjectKey) -> Result<bool, kube::Error> {
     let pods: Api<Pod> = Api::namespaced(ctx.client.kube().clone(), &claim.namespace);
     Ok(pods.list(&ListParams::default()).await?.iter().any(|pod| uses(pod, &claim.name)))

@@ -1,8 +1,8 @@
-//! Keeps what quotas say to be used right: what deletions give back, and what a new quota finds.
+//! The resource quota controller: recomputes `status.used` after deletions and for new quotas.
 //!
-//! The API server charges a quota in the very write that uses it. The caches may not have seen that
-//! write yet, so they only say when to count: what is written was listed after the quota was read, and
-//! a charge that comes between makes the write fail.
+//! The API server charges a quota in the same write that uses it. The caches may not have seen that write yet, so they
+//! only trigger a recount. The written usage comes from a live list made after the quota was read, and a charge in
+//! between makes the write fail.
 
 use crate::claim::{of_version, unless_gone};
 use crate::common::merge_diff;
@@ -26,27 +26,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How soon a quota is looked at again while the objects that it limits are still being listed.
+/// The requeue delay while the objects that a quota limits are still being listed.
 const SOON: Duration = Duration::from_millis(50);
 
-/// A quota and what there is of what it limits.
+/// A quota and the objects that it limits.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// Its metadata.
     pub metadata: ObjectMeta,
-    /// Its spec.
     pub spec: Value,
-    /// Its status.
     pub status: Value,
     /// The objects of its namespace by resource; none while they are still being listed.
     pub objects: Option<BTreeMap<String, Vec<Value>>>,
 }
 
-/// Count what there is now, and write that.
+/// Recount the usage from live lists, and write it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Count;
 
-/// The rule.
 #[derive(Clone, Debug)]
 pub struct Rule;
 
@@ -67,7 +63,7 @@ impl Reconcile for Rule {
     }
 }
 
-/// What a quota's status has to say if there are these objects.
+/// A quota's status, given these objects.
 fn status(spec: &Value, objects: &BTreeMap<String, Vec<Value>>) -> Value {
     let of = |resource: &str| objects.get(resource).map_or(&[][..], Vec::as_slice);
     quota::status(spec, &quota::measure(spec, of))
@@ -80,7 +76,7 @@ fn limited(quota: &ResourceQuota) -> BTreeSet<String> {
     names.filter_map(|name| quota::source(name).map(str::to_owned)).collect()
 }
 
-/// What is served, by its name in the store's keys.
+/// The served resources, by their names in the store's keys.
 type Served = Arc<RwLock<BTreeMap<String, Resource>>>;
 
 struct Quotas {
@@ -92,7 +88,7 @@ struct Quotas {
     claims: Store<PersistentVolumeClaim>,
     resource_claims: Store<ResourceClaim>,
     served: Served,
-    /// The kinds of which only the number counts, as far as a quota has asked for them.
+    /// The kinds that are only counted, added when a quota first limits them.
     counted: Mutex<BTreeMap<String, Arc<dyn MetaSource>>>,
 }
 
@@ -124,7 +120,7 @@ pub(crate) async fn start(ctx: Context) {
     }
 }
 
-/// The store of a kind whose changes concern the quotas of their namespace.
+/// The store of a kind whose changes enqueue the quotas of their namespace.
 async fn fed<K: Cached>(
     ctx: &Context,
     queue: &WorkQueue<ObjectKey>,
@@ -141,7 +137,7 @@ fn all_in(quotas: &Store<ResourceQuota>, namespace: &str) -> Vec<ObjectKey> {
     quotas.in_namespace(namespace).iter().map(|quota| ObjectKey::of(&quota.metadata)).collect()
 }
 
-/// Learns what is served, and has all quotas looked at.
+/// Runs discovery and enqueues all quotas.
 async fn look(
     ctx: &Context,
     served: &Served,
@@ -161,8 +157,8 @@ impl Quotas {
         self.served.read().get(resource).map(|resource| resource.api.clone())
     }
 
-    /// The objects of a resource in a namespace; none while they are still being listed. Of a kind that
-    /// nobody serves there are none.
+    /// The objects of a resource in a namespace; `None` while they are still being listed. A resource that is not
+    /// served has no objects.
     fn objects(&self, resource: &str, namespace: &str) -> Option<Vec<Value>> {
         Some(match resource {
             "pods" => values(&self.pods, namespace),

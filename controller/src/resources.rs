@@ -1,6 +1,5 @@
-//! The kinds that an API server serves, as far as the controllers of whole namespaces and graphs
-//! care: discovered at the start, and again whenever a CustomResourceDefinition or an APIService
-//! comes, changes or goes.
+//! API discovery for the controllers that handle every kind. It runs at startup, and again whenever a
+//! CustomResourceDefinition or an APIService changes.
 
 use crate::context::Context;
 use kube::api::ApiResource;
@@ -19,7 +18,7 @@ pub struct Resource {
     pub api: ApiResource,
     /// Whether its objects live in namespaces.
     pub namespaced: bool,
-    /// Whether its collections can be deleted at once.
+    /// Whether it supports `deletecollection`.
     pub delete_collection: bool,
 }
 
@@ -29,7 +28,7 @@ impl Resource {
         format!("{}.{}", self.api.plural, self.api.group)
     }
 
-    /// Events expire by themselves and own nothing.
+    /// Events expire automatically and own nothing.
     pub fn is_event(&self) -> bool {
         self.api.plural == "events" && matches!(self.api.group.as_str(), "" | "events.k8s.io")
     }
@@ -40,18 +39,18 @@ impl Resource {
 pub(crate) struct Found {
     /// Every deletable kind, in the first version that has it.
     pub resources: Vec<Resource>,
-    /// The versions of groups (`metrics.k8s.io/v1beta1`) whose server does not say what it serves.
+    /// The group versions (`metrics.k8s.io/v1beta1`) whose discovery is stale.
     pub failed: Vec<String>,
 }
 
 impl Found {
-    /// Whether a kind that was known is served no more.
+    /// Whether a known kind is no longer served.
     pub fn lacks(&self, known: &Resource) -> bool {
         !self.resources.contains(known) && !self.failed.contains(&known.api.api_version)
     }
 }
 
-/// Asks what is served. The error says what discovery failed at.
+/// Runs aggregated discovery.
 pub(crate) async fn discover(client: &kube::Client) -> Result<Found, kube::Error> {
     let core = client.list_core_api_versions_aggregated().await?;
     let groups = client.list_api_groups_aggregated().await?;
@@ -108,7 +107,7 @@ fn resources(group: &str, number: &str, version: &APIVersionDiscovery) -> Vec<Re
     read.collect()
 }
 
-/// Wakes whenever what is served may have changed.
+/// Notifies whenever the served resources may have changed.
 pub(crate) fn changes(ctx: &Context) -> Arc<Notify> {
     let wake = Arc::new(Notify::new());
     for (group, kind, plural) in [
@@ -132,7 +131,7 @@ pub(crate) fn changes(ctx: &Context) -> Arc<Notify> {
     wake
 }
 
-/// Looks again whenever what is served may have changed, for ever; a failure is tried again.
+/// Calls `refresh` whenever the served resources may have changed, retrying failures. Never returns.
 pub(crate) async fn keep_looking<F>(changed: &Notify, who: &str, mut look: impl FnMut() -> F)
 where
     F: Future<Output = Result<(), kube::Error>>,

@@ -1,4 +1,5 @@
-//! The ConfigMap `kube-root-ca.crt` by which pods of every namespace know the API server.
+//! The root CA publisher: keeps the ConfigMap `kube-root-ca.crt`, with which pods verify the API server, in every
+//! namespace.
 
 use crate::claim::{unless_gone, unless_there};
 use crate::{
@@ -20,22 +21,20 @@ const ENTRY: &str = "ca.crt";
 /// A namespace and its ConfigMap.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// The namespace.
     pub namespace: Arc<Namespace>,
-    /// The ConfigMap, if it is there.
+    /// The ConfigMap, if it exists.
     pub map: Option<Arc<ConfigMap>>,
 }
 
-/// What can be done.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Make the ConfigMap.
+    /// Create the ConfigMap.
     Create,
-    /// Give it back what it has to hold.
+    /// Reset its data.
     Restore,
 }
 
-/// The rule: the authority's certificate, PEM.
+/// Holds the CA certificate, in PEM.
 #[derive(Clone, Debug)]
 pub struct Rule(pub String);
 

@@ -1,4 +1,4 @@
-//! Runs every controller while this process leads.
+//! Runs all controllers while this process is the leader.
 
 use crate::{
     ControllersConfig, aggregation, attach, autoscaler, balancer, certificates, context::Context,
@@ -17,15 +17,12 @@ use tokio_util::sync::CancellationToken;
 
 /// What the controllers are given besides client and caches.
 pub struct Parts {
-    /// Their settings.
     pub config: ControllersConfig,
-    /// When this process leads.
+    /// Decides when this process is the leader.
     pub scope: Arc<dyn LeaderScope>,
-    /// Their owner.
+    /// Supervises the controllers' tasks.
     pub tasks: Tasks,
-    /// Their metrics.
     pub metrics: Metrics,
-    /// The time of day.
     pub clock: Arc<dyn Clock>,
     /// The cluster's keys; without them the controllers that need them don't run.
     pub authority: Option<Arc<dyn Authority>>,
@@ -41,7 +38,7 @@ enum Start {
 type StartWithKeys = fn(Context, Arc<dyn Authority>) -> BoxFuture<'static, ()>;
 use Start::{Plain, WithKeys};
 
-/// The name of the controller that has nodes serve load balancers, which others may do instead.
+/// The name of the built-in load balancer controller, which can be disabled in favour of another.
 pub const SERVICE_LB: &str = "service-lb";
 
 /// Every controller with its name.
@@ -89,11 +86,10 @@ const CONTROLLERS: &[(&str, Start)] = &[
     ("validating-admission-policy-status", Plain(|ctx| Box::pin(policy::start(ctx)))),
 ];
 
-/// Runs the controllers whenever this process leads, until `shutdown`. A controller that ends or
-/// panics is started again. Losing the lead drops all of them, and
-/// their client sends nothing more.
+/// Runs the controllers whenever this process is the leader, until `shutdown`. A controller that exits or panics is
+/// restarted. Losing leadership drops all of them, and their client sends no more requests.
 ///
-/// Boxed, since a crate that awaits it would compile all controllers anew.
+/// Boxed, since a crate that awaits it would otherwise compile all controllers again.
 pub fn run(
     client: kube::Client,
     caches: Caches,
@@ -120,7 +116,7 @@ async fn lead_all(client: kube::Client, caches: Caches, parts: Parts, shutdown: 
     lead("kube-controller-manager", parts.scope.as_ref(), &metrics, &shutdown, work).await;
 }
 
-/// Starts a controller anew whenever the keys change, so that it looks at everything again.
+/// Restarts a controller whenever the keys change, so that it resyncs everything.
 async fn with_present_keys(start: StartWithKeys, ctx: Context, keys: Arc<dyn Authority>) {
     loop {
         tokio::select! {

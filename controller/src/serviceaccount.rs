@@ -1,4 +1,4 @@
-//! The ServiceAccount `default` that every namespace has.
+//! The ServiceAccount controller: creates the ServiceAccount `default` in every namespace.
 
 use crate::{claim::unless_there, common::name, context::Context};
 use async_trait::async_trait;
@@ -10,20 +10,17 @@ use std::sync::Arc;
 
 const DEFAULT: &str = "default";
 
-/// A namespace.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// The namespace.
     pub namespace: Arc<Namespace>,
     /// Whether it has the account.
     pub has_account: bool,
 }
 
-/// Make the account.
+/// Create the ServiceAccount.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Create;
 
-/// The rule.
 #[derive(Clone, Debug)]
 pub struct Rule;
 

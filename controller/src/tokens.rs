@@ -1,5 +1,5 @@
-//! Secrets of type `kubernetes.io/service-account-token`: filled with a token that has no end, for who
-//! asks for one by making such a Secret; filled anew when the keys change, gone with their account.
+//! The legacy token controller: fills Secrets of type `kubernetes.io/service-account-token` with a token that does not
+//! expire, refills them when the keys change, and deletes them with their ServiceAccount.
 
 use crate::{
     claim::{of_version, this_object, unless_gone},
@@ -28,24 +28,21 @@ const ENTRIES: [&str; 3] = ["token", "ca.crt", "namespace"];
 /// A Secret and the uid of the account that it names, if that is there.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// The Secret.
     pub secret: Arc<Secret>,
-    /// The uid.
+    /// The ServiceAccount's uid.
     pub account: Option<String>,
-    /// Whether its token or its CA is of earlier keys.
+    /// Whether its token or CA certificate comes from retired keys.
     pub is_outdated: bool,
 }
 
-/// What can be done.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Its account is not there, or another one by now.
+    /// Delete the Secret: its ServiceAccount is gone or has been recreated.
     Delete,
-    /// It lacks something; its account has this uid.
+    /// Fill in missing or outdated entries; holds the ServiceAccount's uid.
     Fill(String),
 }
 
-/// The rule.
 #[derive(Clone, Debug)]
 pub struct Rule;
 
@@ -110,7 +107,7 @@ impl Tokens {
         };
         let held = String::from_utf8_lossy(&held.0);
         match entry {
-            // What is no JWT is the user's own.
+            // A token that is not a JWT was set by the user.
             "token" => held.starts_with("eyJ") && !self.keys.is_current(&held),
             "ca.crt" => held != self.keys.certificate(),
             _ => false,

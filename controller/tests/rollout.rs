@@ -1,8 +1,7 @@
-//! Deployments and ReplicaSets under random pods: a rolling update keeps its bounds at every step and
-//! always arrives.
+//! Property tests of Deployments and ReplicaSets: a rolling update keeps its bounds at every step and always completes.
 //!
-//! The rules run over a world in memory. What happens next, a reconcile of either kind or a pod that
-//! becomes ready or is gone at last, is chosen at random.
+//! The reconcilers run against an in-memory cluster. Each step is chosen at random: a reconcile of either kind, or a
+//! pod that becomes ready or finishes terminating.
 
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -84,7 +83,7 @@ impl World {
         *self.deployment.metadata.generation.as_mut().unwrap() += 1;
     }
 
-    /// Says whether anything was done.
+    /// Returns whether there were any actions.
     fn reconcile_deployment(&mut self) -> bool {
         let view = deployment::View {
             deployment: Arc::new(self.deployment.clone()),
@@ -185,7 +184,7 @@ impl World {
         true
     }
 
-    /// A pod that was deleted is gone at last.
+    /// A terminating pod is removed.
     fn end_one(&mut self, choice: usize) -> bool {
         let deleted = |pod: &Pod| pod.metadata.deletion_timestamp.is_some();
         let deleted: Vec<_> =

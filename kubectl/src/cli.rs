@@ -1,4 +1,4 @@
-//! The command line: global flags and, from each verb's module, its own.
+//! The command line: global flags, and each command's flags from its module.
 
 mod examples;
 
@@ -161,8 +161,7 @@ impl Verb {
     }
 }
 
-/// clap's description of the command line, with kubectl's habit that each switch also takes
-/// `=true` and `=false`.
+/// clap's definition of the command line. As in kubectl, each boolean flag also accepts `=true` and `=false`.
 pub fn command() -> Command {
     fn switches_take_values(command: Command) -> Command {
         command
@@ -183,18 +182,18 @@ pub fn command() -> Command {
     switches_take_values(Cli::command())
 }
 
-/// Reads a command line.
+/// Parses a command line.
 pub fn parse(args: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli, clap::Error> {
     let matches = command().try_get_matches_from(args)?;
     let mut cli = Cli::from_arg_matches(&matches)?;
-    // For bindings it names who is bound, as with kubectl.
+    // For bindings, `--user` is the subject to bind, as in kubectl.
     if cli.verb.binds_users() {
         cli.global.user = None;
     }
     Ok(cli)
 }
 
-/// Whether a command line begins with a verb that isn't ours and so may be a plugin's.
+/// Whether a command line begins with an unknown command, which may be a plugin.
 pub fn unknown_verb(args: &[std::ffi::OsString]) -> bool {
     let Some(first) = args.get(1).map(|a| a.to_string_lossy()) else { return false };
     !first.starts_with('-') && command().find_subcommand(first.as_ref()).is_none()
@@ -286,14 +285,14 @@ pub fn explain_usage_error(error: &clap::Error, args: &[String]) -> Option<Strin
     }
 }
 
-/// Whether the verb works on what `-f` names.
+/// Whether the command accepts `-f`.
 fn takes_files(args: &[String]) -> bool {
     let root = command();
     let here = args.iter().fold(&root, |here, arg| here.find_subcommand(arg).unwrap_or(here));
     here.get_arguments().any(|arg| arg.get_long() == Some("filename"))
 }
 
-/// The refusal of words where a verb takes none, from `first` on.
+/// The error for unexpected positional arguments, starting at `first`.
 fn unexpected(args: &[String], first: &str, path: &str) -> String {
     let rest =
         args.iter().skip_while(|a| *a != first).take_while(|a| !a.starts_with('-') || *a == "-");
@@ -305,7 +304,7 @@ fn unexpected(args: &[String], first: &str, path: &str) -> String {
     )
 }
 
-/// The verbs that a mistyped one may stand for: two slips away, or longer.
+/// The commands that a mistyped one may mean: within an edit distance of two, or with it as a prefix.
 fn suggestions(args: &[String], typed: &str) -> Vec<String> {
     let root = command();
     let here = args
@@ -322,7 +321,7 @@ fn suggestions(args: &[String], typed: &str) -> Vec<String> {
     near
 }
 
-/// Levenshtein's distance.
+/// The Levenshtein distance.
 fn distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();
@@ -338,7 +337,7 @@ fn distance(a: &str, b: &str) -> usize {
     row[b.len()]
 }
 
-/// `rkubectl rollout status`: the names of the verbs on a command line.
+/// The command names on a command line, such as `rkubectl rollout status`.
 fn verb_path(args: &[String]) -> String {
     let root = command();
     let mut here = &root;
@@ -413,7 +412,7 @@ mod tests {
         assert!(args.wait());
     }
 
-    /// pflag lets every flag be repeated: the last value counts, lists add up.
+    /// pflag lets every flag be repeated: the last value wins, and lists accumulate.
     #[test]
     fn every_flag_may_be_repeated() {
         fn check(command: &Command, path: &[&str]) {

@@ -1,5 +1,4 @@
-//! Requests to the API server, over whatever `kube::Client` carries them, with kubectl's words for
-//! what goes wrong on the way.
+//! Requests to the API server over any `kube::Client`, with kubectl's messages for connection errors.
 
 use crate::error::{Error, Result, Status};
 use crate::flags::GlobalFlags;
@@ -20,7 +19,7 @@ use std::time::Duration;
 
 pub use rkube_api::uri::escape;
 
-/// For a connection to a server if there are others to try.
+/// The connect timeout when there are other servers to try.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Retries of an interrupted watch: enough to outlast an election of a new leader.
 const WATCH_RETRIES: u32 = 30;
@@ -41,7 +40,7 @@ pub enum PatchType {
     Json,
     /// RFC 7386
     Merge,
-    /// Kubernetes' own
+    /// Strategic merge patch
     Strategic,
     /// Server-side apply
     Apply,
@@ -61,22 +60,21 @@ impl PatchType {
 /// A client for one API server, or for several of one cluster.
 #[derive(Clone)]
 pub struct Http {
-    /// By HTTP/2 where the server knows it, with pings.
+    /// Uses HTTP/2 with pings where the server supports it.
     servers: Endpoints,
-    /// By HTTP/1.1, which alone can upgrade connections; made when a verb needs it, since that may
-    /// run a command that gives credentials.
+    /// Uses HTTP/1.1, which upgrades require. Created on first use, because that may run a credential plugin.
     upgrades: Endpoints,
     io: Io,
     /// `https://127.0.0.1:6443`
     pub server: String,
-    /// What to check if nobody listens there.
+    /// The advice for a refused connection.
     advice: String,
     verbosity: u8,
     timeout: Option<Duration>,
 }
 
 impl Http {
-    /// Over a client that is there already.
+    /// Wraps an existing client.
     pub fn new(client: kube::Client, io: Io, server: &str) -> Self {
         let servers: Endpoints = client.into();
         let (upgrades, server) = (servers.clone(), server.to_owned());
@@ -84,7 +82,7 @@ impl Http {
         Http { servers, upgrades, io, server, advice, verbosity: 0, timeout: None }
     }
 
-    /// As kubeconfig and flags say.
+    /// Creates a client from the kubeconfig and the flags.
     pub async fn connect(config: &Kubeconfig, flags: &GlobalFlags, io: Io) -> Result<Self> {
         let chosen = config.choose(flags)?;
         let configured = chosen.cluster["server"].as_str().is_some_and(|s| !s.is_empty());
@@ -108,8 +106,8 @@ impl Http {
             })?;
             urls.push(other.trim_end_matches('/').to_owned());
         }
-        // kube would retry for minutes and could repeat a write that was carried out. A user wants
-        // to see the error instead.
+        // kube would retry for minutes and could repeat a write that was already executed. A user wants to see the
+        // error instead.
         kube_config.default_retry = false;
         let route = if !configured && in_cluster() { Route::Internal } else { Route::External };
         let client_by = |protocol: Protocol| {
@@ -129,7 +127,7 @@ impl Http {
         Ok(Http { servers, upgrades, io, server, advice, verbosity: flags.verbosity, timeout })
     }
 
-    /// The client itself, for what it does better (exec, port-forward).
+    /// The underlying client, for exec and port-forward.
     pub fn kube(&self) -> kube::Client {
         self.upgrades.client()
     }
@@ -250,7 +248,7 @@ impl Http {
         self.value(Method::DELETE, path, JSON, JSON, options.to_string().into_bytes()).await
     }
 
-    /// GET whose body comes in pieces (a log).
+    /// GET with a streamed body, such as a log.
     pub async fn stream(&self, path: &str) -> Result<impl Stream<Item = Result<Bytes>> + use<>> {
         let request = Request::get(path)
             .header("accept", "*/*")
@@ -264,7 +262,7 @@ impl Http {
             .map(move |piece| piece.map_err(|e| this.unreachable(&e))))
     }
 
-    /// A watch: one value an event. An `ERROR` event becomes an error.
+    /// A watch, with one value per event. An `ERROR` event becomes an error.
     pub async fn watch(
         &self,
         path: &str,
@@ -356,7 +354,7 @@ impl Http {
         ))
     }
 
-    /// Says which address was tried and what to check.
+    /// A connection error that names the address that was tried and what to check.
     fn unreachable(&self, e: &(dyn std::error::Error + 'static)) -> Error {
         let text = chain(e);
         let host = self.server.split("://").last().unwrap_or(&self.server).to_owned();
@@ -411,7 +409,7 @@ struct ResumingWatch {
     http: Http,
     path: String,
     accept: String,
-    /// Of the last event.
+    /// The revision of the last event.
     revision: String,
     /// After a restart, objects that have not changed since this revision are skipped.
     known: u64,
@@ -612,7 +610,7 @@ async fn kube_config(
     };
     let whole = serde_json::from_value(whole).map_err(|e| wrong(&e))?;
     let mut config = rkube_client::load(whole).await.map_err(|e| wrong(&e))?;
-    // Some verbs write many small requests; a second of patience is enough on any network that works.
+    // Ten seconds are enough to connect on any working network.
     config.connect_timeout = Some(Duration::from_secs(10));
     impersonate(&mut config, flags)?;
     Ok(config)
@@ -739,7 +737,7 @@ mod tests {
         assert_eq!(text.as_deref(), Some("unknown field \"spec.x\""));
     }
 
-    /// A server whose history begins after revision 4, and which refuses in either form.
+    /// A server whose history begins after revision 4. It rejects older watches with an HTTP error or with an event.
     fn server_with_short_history(refuses_outright: bool) -> kube::Client {
         let send = move |request: Request<Body>| {
             let too_old = request.uri().query().is_some_and(|q| q.contains("resourceVersion=3"));

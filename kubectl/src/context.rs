@@ -1,4 +1,4 @@
-//! The context of a verb: flags, streams, the client, the resource types.
+//! The context of a command: flags, streams, the client and the resource types.
 
 use crate::client::Http;
 use crate::discovery::{self, ApiResource};
@@ -12,9 +12,9 @@ use tokio::sync::OnceCell;
 
 /// One run of rkubectl.
 pub struct Context {
-    /// The flags that every verb takes.
+    /// The global flags.
     pub flags: GlobalFlags,
-    /// Where it reads and prints.
+    /// The standard streams.
     pub io: Io,
     http: OnceCell<Http>,
     kubeconfig: OnceCell<Kubeconfig>,
@@ -26,7 +26,7 @@ pub struct Context {
 }
 
 impl Context {
-    /// A run that connects when a verb first needs the server.
+    /// Creates a context that connects when a command first needs the server.
     pub fn new(flags: GlobalFlags, io: Io) -> Self {
         Context {
             flags,
@@ -40,22 +40,22 @@ impl Context {
         }
     }
 
-    /// A run over a connection that is there already.
+    /// Creates a context with an existing client.
     pub fn with_http(flags: GlobalFlags, io: Io, http: Http) -> Self {
         Context { http: OnceCell::new_with(Some(http)), ..Context::new(flags, io) }
     }
 
-    /// The same run at a given time.
+    /// Fixes the current time.
     pub fn at(self, now: Timestamp) -> Self {
         Context { now: Some(now), ..self }
     }
 
-    /// The kubeconfig in force.
+    /// The effective kubeconfig.
     pub async fn kubeconfig(&self) -> Result<&Kubeconfig> {
         self.kubeconfig.get_or_try_init(|| async { Kubeconfig::load(&self.flags) }).await
     }
 
-    /// The way to the server.
+    /// The API client, created on first use.
     pub async fn http(&self) -> Result<&Http> {
         self.http
             .get_or_try_init(|| async {
@@ -64,7 +64,7 @@ impl Context {
             .await
     }
 
-    /// The namespace that is meant where none is named.
+    /// The namespace from the flags or the kubeconfig, or else `default`.
     pub async fn namespace(&self) -> Result<String> {
         if let Some(ns) = &self.flags.namespace {
             return Ok(ns.clone());
@@ -76,19 +76,19 @@ impl Context {
         Ok(if chosen.namespace.is_empty() { "default".into() } else { chosen.namespace })
     }
 
-    /// The time, for ages.
+    /// The current time, for ages.
     pub fn now(&self) -> Timestamp {
         self.now.unwrap_or_else(Timestamp::now)
     }
 
-    /// Everything the server serves.
+    /// All resources that the server serves.
     pub async fn resources(&self) -> Result<&[ApiResource]> {
         let http = self.http().await?;
         let found = self.discovered.get_or_try_init(|| discovery::discover(http)).await?;
         Ok(found)
     }
 
-    /// The resource that a user typed.
+    /// Resolves a resource name from the command line.
     pub async fn resource(&self, typed: &str) -> Result<ApiResource> {
         if let Some(found) = discovery::find(&self.known, typed) {
             return Ok(found);
@@ -106,7 +106,7 @@ impl Context {
         Ok(members.filter(|r| seen.insert(r.qualified())).cloned().collect())
     }
 
-    /// The resource that serves a kind. `file` is named if there is none.
+    /// The resource that serves a kind. The error names `file` if there is none.
     pub async fn resource_of_kind(
         &self,
         api_version: &str,

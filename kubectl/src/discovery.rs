@@ -21,9 +21,9 @@ pub struct ApiResource {
     pub short_names: Vec<String>,
     /// `all`
     pub categories: Vec<String>,
-    /// Lives in a namespace.
+    /// Whether the resource is namespaced.
     pub namespaced: bool,
-    /// What can be done with it.
+    /// The supported verbs.
     pub verbs: Vec<String>,
 }
 
@@ -47,7 +47,7 @@ impl ApiResource {
         dotted(&self.plural, &self.group)
     }
 
-    /// `deployment.apps/web`, as verbs report what they did.
+    /// `deployment.apps/web`, as commands report an object.
     pub fn named(&self, name: &str) -> String {
         format!("{}/{name}", dotted(&self.kind.to_lowercase(), &self.group))
     }

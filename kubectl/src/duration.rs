@@ -1,11 +1,11 @@
-//! Go's durations as flags take them.
+//! Parses Go durations in flag values.
 
 use std::time::Duration;
 
 pub use rkube_api::duration::parse_flag;
 pub use rkube_api::registry::human_duration as human;
 
-/// `1h30m`, `500ms`, `0`; None if it is none or negative.
+/// Parses `1h30m`, `500ms` or `0`; `None` if the text is invalid or negative.
 pub fn parse(text: &str) -> Option<Duration> {
     parse_flag(text).ok()
 }

@@ -3,40 +3,39 @@
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// A verb's failure. `Display` is the text for stderr, as kubectl prints it, without a last newline.
+/// A command's failure. `Display` is the text for stderr, as kubectl prints it, without a trailing newline.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The server refused.
+    /// The server returned an error status.
     #[error("{}", shown_status(.0))]
     Status(Box<Status>),
-    /// No answer from the server.
+    /// The server did not respond.
     #[error("{0}")]
     Unreachable(String),
-    /// A fault found here.
+    /// A client-side error.
     #[error("error: {0}")]
     Message(String),
-    /// The whole text stands as it is.
+    /// A message that is printed without a prefix.
     #[error("{0}")]
     Plain(String),
-    /// Several at once, a line each.
+    /// Several errors, one per line.
     #[error("{}", joined(.0))]
     Many(Vec<Error>),
-    /// Nothing to say, only an exit code to end with.
+    /// No message, only an exit code.
     #[error("exit status {0}")]
     Exit(u8),
 }
 
-/// The result of a verb.
+/// The result of a command.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// A server's `Status`, as far as it is shown.
+/// The parts of a server's `Status` that are shown.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Status {
-    /// HTTP's code.
+    /// The HTTP status code.
     pub code: u16,
     /// `NotFound`, …
     pub reason: String,
-    /// The sentence.
     pub message: String,
     /// `details.kind`
     pub kind: String,
@@ -46,12 +45,12 @@ pub struct Status {
     pub causes: Vec<(String, String)>,
     /// `details.retryAfterSeconds`
     pub retry_after_seconds: u64,
-    /// Whether the body was a `Status` at all.
+    /// Whether the body was a `Status` object.
     pub proper: bool,
 }
 
 impl Status {
-    /// From an answer's code and body.
+    /// Parses a response's code and body.
     pub fn parse(code: u16, body: &[u8]) -> Self {
         match serde_json::from_slice::<Value>(body) {
             Ok(v) if v["kind"] == "Status" => Self::from_value(&v, code),
@@ -109,12 +108,12 @@ impl Status {
 }
 
 impl Error {
-    /// A fault found here.
+    /// Creates a client-side error.
     pub fn msg(text: impl Into<String>) -> Self {
         Error::Message(text.into())
     }
 
-    /// The server's refusal, if it is one.
+    /// The server's `Status`, if this error is one.
     pub fn status(&self) -> Option<&Status> {
         match self {
             Error::Status(s) => Some(s),
@@ -122,17 +121,17 @@ impl Error {
         }
     }
 
-    /// Whether the server said that the thing does not exist.
+    /// Whether the server returned NotFound.
     pub fn is_not_found(&self) -> bool {
         self.status().is_some_and(|s| s.code == 404)
     }
 
-    /// Whether the server said that somebody else was faster.
+    /// Whether the server returned a conflict.
     pub fn is_conflict(&self) -> bool {
         self.status().is_some_and(|s| s.reason == "Conflict")
     }
 
-    /// Whether the name is taken.
+    /// Whether the object already exists.
     pub fn is_already_exists(&self) -> bool {
         self.status().is_some_and(|s| s.reason == "AlreadyExists")
     }
@@ -142,7 +141,7 @@ impl Error {
         self.status().is_some_and(|s| s.code == 404 && s.name.is_empty())
     }
 
-    /// Says what was being done to which file.
+    /// Adds the operation and the manifest file to the message.
     pub fn in_source(self, verb: &str, source: &str) -> Self {
         if source.is_empty() {
             return self;
@@ -165,7 +164,7 @@ impl Error {
         }
     }
 
-    /// One error from none, one or several.
+    /// Combines any number of errors into one result.
     pub fn collect(mut errors: Vec<Error>) -> Result<()> {
         match errors.len() {
             0 => Ok(()),
@@ -203,7 +202,7 @@ fn shown_status(s: &Status) -> String {
     }
 }
 
-/// `The Pod "x" is invalid: ` and each fault once.
+/// `The Pod "x" is invalid: ` followed by each distinct cause.
 fn invalid(s: &Status) -> String {
     let head = match s.kind.as_str() {
         "" => "The request is invalid".to_owned(),

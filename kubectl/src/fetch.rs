@@ -5,10 +5,10 @@ use http_body_util::{BodyExt, Limited};
 use kube::client::Body;
 use rkube_client::{Protocol, Route, chain};
 
-/// As upstream; files of GitHub releases take one or two.
+/// The same limit as upstream. GitHub release files need one or two redirects.
 const MAX_REDIRECTS: usize = 10;
 
-/// The content of a URL of at most so many bytes, or why there is none.
+/// Downloads a URL, up to a size limit.
 pub async fn fetch(url: &str, most: usize) -> Result<Vec<u8>, String> {
     let mut uri: Uri = url.parse().map_err(|e| format!("{e}"))?;
     for _ in 0..=MAX_REDIRECTS {
@@ -42,7 +42,7 @@ fn host(uri: &Uri) -> &str {
     uri.authority().map_or("", |authority| authority.as_str())
 }
 
-/// Where a redirect leads: to a whole URL, or to another path of the same server.
+/// Resolves a redirect target: an absolute URL, or a path on the same server.
 fn target(from: &Uri, to: &str) -> Result<Uri, String> {
     let scheme = from.scheme_str().unwrap_or("https");
     let folder = from.path().rsplit_once('/').map_or("", |(folder, _)| folder);

@@ -1,4 +1,4 @@
-//! The flags that every verb takes.
+//! The global flags, which every command accepts.
 
 use clap::Args;
 

@@ -1,4 +1,4 @@
-//! Where a verb reads and prints, so that a test can stand in for the terminal.
+//! The standard streams of a command, which tests can replace with in-memory buffers.
 
 use rkube_api::text;
 use std::collections::HashSet;
@@ -23,13 +23,13 @@ pub struct Io {
     shown_warnings: Arc<Mutex<HashSet<String>>>,
     /// stderr is a terminal.
     err_is_terminal: bool,
-    /// A line that says what is waited for stands on the terminal.
+    /// Whether a progress line is currently shown on the terminal.
     waiting: Arc<AtomicBool>,
 }
 
 type Sink = Arc<Mutex<Box<dyn Write + Send>>>;
 
-/// What a test's run has printed.
+/// Output that was captured for a test.
 #[derive(Clone, Default)]
 pub struct Captured(Arc<Mutex<Vec<u8>>>);
 
@@ -70,7 +70,7 @@ impl Io {
         }
     }
 
-    /// Streams in memory: what is read, and what was printed to stdout and stderr.
+    /// Creates in-memory streams with `input` as stdin. Also returns the captured stdout and stderr.
     pub fn memory(input: &str) -> (Self, Captured, Captured) {
         let (out, err) = (Captured::default(), Captured::default());
         let io = Io {
@@ -87,7 +87,7 @@ impl Io {
         (io, out, err)
     }
 
-    /// Prints to stdout, as it is. A reader that went away ends the process quietly.
+    /// Prints to stdout verbatim. A broken pipe ends the process silently.
     pub fn print(&self, text: impl AsRef<[u8]>) {
         self.done_waiting();
         write_or_exit(&self.out, text.as_ref());
@@ -103,8 +103,7 @@ impl Io {
         self.print_err(format!("{}\n", text.as_ref()));
     }
 
-    /// Says on a person's terminal what is waited for, in place of what it said before. Scripts see
-    /// nothing of it.
+    /// Shows a progress line on stderr, replacing the previous one. Does nothing if stderr is not a terminal.
     pub fn waiting(&self, text: &str) {
         if !self.err_is_terminal {
             return;
@@ -118,14 +117,14 @@ impl Io {
         let _ = lock(&self.err).write_all(format!("\r\x1b[2K{line}").as_bytes());
     }
 
-    /// Takes away what [`Self::waiting`] said.
+    /// Clears the progress line of [`Self::waiting`].
     pub fn done_waiting(&self) {
         if self.waiting.swap(false, Ordering::Relaxed) {
             let _ = lock(&self.err).write_all(b"\r\x1b[2K");
         }
     }
 
-    /// Prints a warning of the server's and counts it.
+    /// Prints a server warning, unless it was printed before, and counts it.
     pub fn warn(&self, text: &str) {
         self.warnings.fetch_add(1, Ordering::Relaxed);
         if !lock(&self.shown_warnings).insert(text.to_owned()) {
@@ -139,14 +138,14 @@ impl Io {
         self.warnings.load(Ordering::Relaxed)
     }
 
-    /// Prints to stderr, as it is.
+    /// Prints to stderr verbatim.
     pub fn print_err(&self, text: impl AsRef<[u8]>) {
         self.done_waiting();
         // If stderr is closed there is nowhere to report it.
         let _ = lock(&self.err).write_all(text.as_ref());
     }
 
-    /// One line of stdin.
+    /// Reads one line from stdin.
     pub fn read_line(&self) -> io::Result<String> {
         let mut bytes = Vec::new();
         let mut stdin = lock(&self.stdin);
@@ -157,7 +156,7 @@ impl Io {
         Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 
-    /// All of stdin.
+    /// Reads all of stdin.
     pub fn read_stdin(&self) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
         lock(&self.stdin).read_to_end(&mut bytes)?;
@@ -165,7 +164,7 @@ impl Io {
     }
 }
 
-/// The text of a file, however it was saved.
+/// Reads a text file in any supported encoding.
 pub fn read_text(path: impl AsRef<Path>) -> io::Result<String> {
     text::decode(fs::read(path)?).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))
 }
@@ -184,7 +183,7 @@ fn write_or_exit(out: &Sink, bytes: &[u8]) {
     if let Err(e) = written
         && e.kind() == io::ErrorKind::BrokenPipe
     {
-        // As a shell's SIGPIPE would: `rkubectl get pods | head -1` is no failure.
+        // Exit as if killed by SIGPIPE, so that `rkubectl get pods | head -1` prints no error.
         std::process::exit(141);
     }
 }

@@ -1,4 +1,4 @@
-//! Kubeconfig files: finding, merging, choosing, writing.
+//! Finds, merges and updates kubeconfig files, and selects the cluster and user.
 
 use crate::error::{Error, Result};
 use crate::flags::GlobalFlags;
@@ -9,14 +9,14 @@ use serde_json::{Map, Value, json};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-/// The admin's kubeconfig of a `rkube` on this machine.
+/// The admin kubeconfig of an `rkube` server on this machine.
 pub const ADMIN_KUBECONFIG: &str = "/var/lib/rkube/admin.kubeconfig";
 
 /// The lists of named entries, with the key of each entry's content.
 pub const SECTIONS: [(&str, &str); 3] =
     [("clusters", "cluster"), ("contexts", "context"), ("users", "user")];
 
-/// One kubeconfig from all files that count.
+/// The result of merging all applicable kubeconfig files.
 #[derive(Clone, Debug)]
 pub struct Kubeconfig {
     /// The merged content.
@@ -25,7 +25,7 @@ pub struct Kubeconfig {
     pub files: Vec<PathBuf>,
 }
 
-/// Which cluster, as whom.
+/// The selected cluster, user and namespace.
 #[derive(Clone, Debug, Default)]
 pub struct Chosen {
     /// The cluster's entry.
@@ -56,13 +56,12 @@ impl Kubeconfig {
         }
     }
 
-    /// From these and no others, as who names files means them; one that is missing counts as
-    /// empty.
+    /// Loads exactly these files, without a fallback. A missing file counts as empty.
     fn of_files(files: Vec<PathBuf>) -> Result<Self> {
         Ok(Kubeconfig { value: merged(&files)?, files })
     }
 
-    /// From the user's own file or, if that says nothing, what this machine's cluster left.
+    /// Loads the user's kubeconfig or, if that is empty, the admin kubeconfig of the local cluster.
     fn of_user(own: PathBuf, admin: PathBuf) -> Result<Self> {
         let own = Self::of_files(vec![own])?;
         if !is_empty(&own.value) {
@@ -72,7 +71,7 @@ impl Kubeconfig {
         Ok(found.unwrap_or(own))
     }
 
-    /// Refuses files that were named and are all missing.
+    /// Fails if files were specified explicitly and none of them exists.
     pub fn must_exist(&self) -> Result<()> {
         let own = [home_file()];
         if self.files == own || self.files.iter().any(|f| f.exists()) {
@@ -98,14 +97,14 @@ impl Kubeconfig {
         }
     }
 
-    /// The entry with this name of a section (`clusters`, …), without the name.
+    /// Returns the content of the named entry in a section (`clusters`, …).
     pub fn entry(&self, section: &str, name: &str) -> Option<&Value> {
         let key = SECTIONS.iter().find(|(s, _)| *s == section)?.1;
         let list = self.value[section].as_array()?;
         list.iter().find(|e| e["name"] == name).map(|e| &e[key])
     }
 
-    /// The current context's name; the flag goes first.
+    /// The current context's name. `--context` takes precedence.
     pub fn context_name(&self, flags: &GlobalFlags) -> String {
         flags
             .context
@@ -114,7 +113,7 @@ impl Kubeconfig {
             .unwrap_or_default()
     }
 
-    /// Cluster and user after all flags.
+    /// Selects the cluster and user and applies the flag overrides.
     pub fn choose(&self, flags: &GlobalFlags) -> Result<Chosen> {
         let name = self.context_name(flags);
         let context = match self.entry("contexts", &name) {
@@ -147,7 +146,8 @@ impl Kubeconfig {
         Ok(Chosen { cluster, user, namespace, context: name })
     }
 
-    /// The file that a change goes to: the one that has the entry, else the first.
+    /// The file to write a change to: the one that contains the entry, otherwise the first existing one, otherwise the
+    /// first.
     pub fn file_of(&self, section: &str, name: &str) -> PathBuf {
         let has = |path: &&PathBuf| {
             read(path).ok().flatten().is_some_and(|value| match section {
@@ -212,7 +212,7 @@ fn with_scheme(server: &str) -> String {
     if server.contains("://") { server.to_owned() } else { format!("http://{server}") }
 }
 
-/// A kubeconfig that says nothing.
+/// An empty kubeconfig.
 pub fn empty() -> Value {
     json!({"apiVersion": "v1", "kind": "Config", "preferences": {}, "current-context": "",
            "clusters": null, "contexts": null, "users": null})
@@ -237,7 +237,7 @@ fn merged(files: &[PathBuf]) -> Result<Value> {
     Ok(whole)
 }
 
-/// The first file that names something wins.
+/// Merges `next` into `whole`. The first file that defines an entry wins.
 fn merge(whole: &mut Value, next: &Value) {
     if whole["current-context"].as_str().is_none_or(str::is_empty)
         && let Some(current) = next["current-context"].as_str()
@@ -257,14 +257,14 @@ fn merge(whole: &mut Value, next: &Value) {
     }
 }
 
-/// A file's content with its relative paths made absolute; None if there is no such file.
+/// Reads a file and makes its relative paths absolute. Returns `None` if it does not exist.
 fn read(path: &Path) -> Result<Option<Value>> {
     let Some(mut value) = parsed(path)? else { return Ok(None) };
     absolute_paths(&mut value, path.parent().unwrap_or(Path::new("")));
     Ok(Some(value))
 }
 
-/// A file's content as it is; None if there is no such file.
+/// Parses a file without resolving paths. Returns `None` if it does not exist.
 fn parsed(path: &Path) -> Result<Option<Value>> {
     let wrong = |why: &dyn std::fmt::Display| {
         Error::msg(format!("error loading config file {path:?}: {why}"))
@@ -293,7 +293,7 @@ fn absolute_paths(value: &mut Value, base: &Path) {
                     *file = base.join(&*file).to_string_lossy().into_owned();
                 }
             }
-            // A bare name is looked for as any command is.
+            // A bare command name is looked up in `PATH`.
             if let Some(Value::String(command)) =
                 map.get_mut("exec").and_then(|e| e.get_mut("command"))
                 && command.contains('/')
@@ -305,21 +305,21 @@ fn absolute_paths(value: &mut Value, base: &Path) {
     }
 }
 
-/// Changes a file in place (mode 0600, replaced at once) and makes it if it is missing.
+/// Updates a file atomically with mode 0600, creating it if necessary.
 pub fn update(path: &Path, change: impl FnOnce(&mut Value) -> Result<()>) -> Result<()> {
     let mut value = parsed(path)?.unwrap_or_else(empty);
     change(&mut value)?;
     if let Some(parent) = path.parent() {
         std::fs::create_dir_all(parent)?;
     }
-    // A symbolic link stays, and its target changes.
+    // Keep a symbolic link and update its target.
     let path = if path.is_symlink() && path.exists() { path.canonicalize()? } else { path.into() };
     let replacement = Replacement::new(&path, PRIVATE)?;
     replacement.file().write_all(yaml::to_string(&value).as_bytes())?;
     Ok(replacement.commit()?)
 }
 
-/// The entry with this name, made if it is missing, sorted by name.
+/// Returns the named entry and whether it had to be created. Creating an entry sorts the section by name.
 pub fn named_entry<'a>(value: &'a mut Value, section: &str, name: &str) -> (&'a mut Value, bool) {
     let key = SECTIONS.iter().find(|(s, _)| *s == section).map_or("context", |(_, k)| k);
     if !value[section].is_array() {

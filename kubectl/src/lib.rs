@@ -1,8 +1,8 @@
-//! rkubectl: kubectl's verbs, flags and output for rkube and any Kubernetes cluster.
+//! rkubectl: kubectl's commands, flags and output for rkube and any Kubernetes cluster.
 //!
-//! A run is: parse the command line ([`cli`]), turn arguments and files into objects
-//! ([`resource`], [`manifest`]), talk to the server ([`client`]), print ([`printers`]). Objects stay
-//! `serde_json::Value` all the way, so nothing that this program doesn't know is lost.
+//! A run parses the command line ([`cli`]), turns arguments and files into objects ([`resource`], [`manifest`]), calls
+//! the server ([`client`]) and prints ([`printers`]). Objects stay `serde_json::Value` throughout, so unknown fields
+//! are preserved.
 
 mod archive;
 pub mod cli;
@@ -33,7 +33,7 @@ use io::Io;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-/// The whole program: runs a command line with the process's streams.
+/// The entry point: runs a command line with the process's streams.
 pub fn main(args: Vec<OsString>) -> ExitCode {
     rkube_transport::crypto::install();
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
@@ -44,7 +44,7 @@ pub fn main(args: Vec<OsString>) -> ExitCode {
         }
     };
     let code = runtime.block_on(run_line(args));
-    // A blocked read of stdin must not hold up the end.
+    // A blocked read of stdin must not delay the exit.
     runtime.shutdown_background();
     ExitCode::from(code)
 }
@@ -68,7 +68,7 @@ async fn run_line(args: Vec<OsString>) -> u8 {
     }
 }
 
-/// Reads a command line; what is wrong with it, or the help it asks for, is printed already.
+/// Parses a command line. On a usage error or a request for help, prints the text and returns the exit code as `Err`.
 pub fn parse(args: &[OsString], io: &Io) -> Result<cli::Cli, u8> {
     cli::parse(args.iter().cloned()).map_err(|e| {
         let texts: Vec<String> = args.iter().map(|a| a.to_string_lossy().into_owned()).collect();
@@ -77,7 +77,7 @@ pub fn parse(args: &[OsString], io: &Io) -> Result<cli::Cli, u8> {
                 io.note(text);
                 1
             }
-            // Help goes to stdout; it is a failure where a verb of verbs stands alone.
+            // Help goes to stdout. A command group without a subcommand also exits with an error.
             None => {
                 io.print(e.to_string());
                 u8::from(e.use_stderr() && args.len() > 1)
@@ -86,7 +86,7 @@ pub fn parse(args: &[OsString], io: &Io) -> Result<cli::Cli, u8> {
     })
 }
 
-/// Runs a verb, prints its failure, gives the exit code.
+/// Runs a command, prints its error if it fails, and returns the exit code.
 pub async fn run(context: &Context, verb: cli::Verb) -> u8 {
     let result = cmd::run(context, verb).await;
     context.io.done_waiting();

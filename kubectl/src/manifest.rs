@@ -1,4 +1,4 @@
-//! Manifests: from `-f` (files, folders, URLs, stdin) to objects with their places.
+//! Reads manifests from `-f` (files, directories, URLs, stdin) and keeps each object's source position.
 
 use crate::error::{Error, Result};
 use crate::io::Io;
@@ -6,9 +6,9 @@ use rkube_api::yaml::{self, Document};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 
-/// So much of a faulty line is shown.
+/// How many characters of a line are shown in an error.
 const WIDTH: usize = 100;
-/// Larger manifests are refused: an API server takes 3 MiB an object.
+/// Larger manifests are rejected. An API server accepts 3 MiB per object.
 const MAX_BYTES: usize = 64 << 20;
 
 /// The flags that name manifests.
@@ -26,14 +26,14 @@ pub struct FileFlags {
 }
 
 impl FileFlags {
-    /// Whether nothing is named.
+    /// Whether neither `-f` nor `-k` was given.
     pub fn is_empty(&self) -> bool {
         self.filename.is_empty() && self.kustomize.is_empty()
     }
 }
 
-/// A hint, on a line of its own, for who typed a manifest's name without `-f`; nothing for what
-/// can't be one.
+/// A hint on a separate line for a user who passed a manifest without `-f`. Empty if `typed` does not look like a
+/// manifest.
 pub fn forgotten_flag(typed: &str) -> String {
     let path = Path::new(typed);
     let is_url = typed.starts_with("https://") || typed.starts_with("http://");
@@ -55,20 +55,20 @@ pub struct Manifest {
     /// `deploy.yaml`, `STDIN` or a URL.
     pub source: String,
     document: Option<std::sync::Arc<Document>>,
-    /// The whole text, to show lines of.
+    /// The full source text, for quoting lines in errors.
     text: Option<std::sync::Arc<str>>,
     /// The object's path in the document: empty, or `items[3]`.
     at: String,
 }
 
 impl Manifest {
-    /// `deploy.yaml:12:5`, where a field (or what holds it) stands.
+    /// The position of a field, or of its closest ancestor, as in `deploy.yaml:12:5`.
     pub fn place(&self, field: &str) -> Option<String> {
         let p = self.position(field)?;
         Some(format!("{}:{}:{}", self.source, p.line, p.column))
     }
 
-    /// The line of a field with a caret below it, to stand under what is said about the field.
+    /// The source line of a field with a caret below it, to append to an error about that field.
     pub fn caret(&self, field: &str) -> String {
         match (self.position(field), &self.text) {
             (Some(p), Some(text)) => line_with_caret(text, p.line, p.column),
@@ -85,8 +85,8 @@ impl Manifest {
         self.document.as_ref()?.position(&path)
     }
 
-    /// Where the first field stands that has this path (without indexes) and this kind of value
-    /// (`string`, `number`, `bool`, `array`, `object`), and its path with indexes.
+    /// Finds the first field with this path (without indexes) whose value has this type (`string`, `number`, `bool`,
+    /// `array`, `object`). Returns its position and its path with indexes.
     pub fn place_of_mistyped(&self, field: &str, kind: &str) -> Option<(String, String)> {
         let mut paths = Vec::new();
         indexed_paths(
@@ -124,7 +124,7 @@ impl Manifest {
     }
 }
 
-/// All values at a path that leaves out lists' indexes.
+/// Collects all values at a path that omits list indexes, with their full paths.
 fn indexed_paths<'a>(
     value: &'a Value,
     path: String,
@@ -178,7 +178,7 @@ fn kustomized(flags: &FileFlags) -> Result<Vec<Manifest>> {
     Ok(objects.into_iter().map(made).collect())
 }
 
-/// Source and text of each file that a name stands for.
+/// Returns the source name and text of each file that a `-f` argument refers to.
 async fn texts(name: &str, recursive: bool, io: &Io) -> Result<Vec<Result<(String, String)>>> {
     if name == "-" {
         return Ok(vec![decoded("STDIN", io.read_stdin()?)]);
@@ -221,7 +221,7 @@ fn decoded(source: &str, bytes: Vec<u8>) -> Result<(String, String)> {
     }
 }
 
-/// The manifests of a folder, in the order of their names.
+/// Lists the manifest files in a directory, sorted by name.
 fn files_in(folder: &Path, recursive: bool) -> Result<Vec<PathBuf>> {
     let mut entries: Vec<PathBuf> = std::fs::read_dir(folder)
         .map_err(|e| Error::msg(format!("error reading {}: {e}", folder.display())))?
@@ -241,13 +241,12 @@ fn files_in(folder: &Path, recursive: bool) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// A line of a text with a caret below the place, each on a line of its own; nothing if there is
-/// no such line.
+/// Formats a line of `text` with a caret below `column`. Empty if the line does not exist.
 fn line_with_caret(text: &str, line: usize, column: usize) -> String {
     let Some(shown) = line.checked_sub(1).and_then(|at| text.lines().nth(at)) else {
         return String::new();
     };
-    // Of a long line only the part around the column is shown.
+    // Show only the part of a long line around the column.
     let from = column.saturating_sub(WIDTH / 2 + 1);
     let cut: String =
         shown.chars().skip(from).take(WIDTH).map(|c| if c == '\t' { ' ' } else { c }).collect();
@@ -255,7 +254,7 @@ fn line_with_caret(text: &str, line: usize, column: usize) -> String {
     format!("\n  {cut}\n  {}^", " ".repeat(place))
 }
 
-/// The objects of a text.
+/// Parses the objects in `text`.
 pub fn parse(source: &str, text: &str) -> Result<Vec<Manifest>> {
     let documents = yaml::parse_documents(text).map_err(|e| {
         Error::Plain(format!(

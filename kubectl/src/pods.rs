@@ -1,4 +1,4 @@
-//! The pod that is meant by `POD`, `TYPE/NAME` or a selector, and the container in it.
+//! Resolves `POD`, `TYPE/NAME` or a selector to pods, and selects a container.
 
 use crate::client::{JSON, escape};
 use crate::context::Context;
@@ -13,8 +13,8 @@ use std::time::Duration;
 /// The annotation with a pod's default container.
 const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
 
-/// The pods behind a name: the pod itself, or those that a workload or service selects, best first.
-/// If there is none yet, the first one is waited for.
+/// Resolves a name to the pod itself or to the pods that a workload or service selects, best first. Waits for the first
+/// pod if there is none yet.
 pub async fn resolve(ctx: &Context, typed: &str, timeout: Duration) -> Result<Vec<Info>> {
     let (kind, name) = typed.split_once('/').unwrap_or(("pods", typed));
     let resource = ctx.resource(kind).await?;
@@ -89,7 +89,7 @@ pub fn selector_of(info: &Info) -> Result<String> {
     Err(Error::msg(format!("cannot attach to {}: it selects no pods", info.shown())))
 }
 
-/// Running and ready pods first, then the oldest.
+/// The sort key: running and ready pods first, then the oldest.
 fn rank(pod: &Value) -> (Reverse<bool>, Reverse<bool>, String, String) {
     let ready = list(&pod["status"]["conditions"])
         .iter()
@@ -113,7 +113,7 @@ pub fn containers(pod: &Value, with_init: bool) -> Vec<String> {
     all
 }
 
-/// The container that is meant; says so on stderr if it had to choose.
+/// Selects the requested or default container. Reports on stderr if it defaulted to the first of several.
 pub fn container(ctx: &Context, pod: &Info, wanted: Option<&str>, quiet: bool) -> Result<String> {
     let all = containers(&pod.object, true);
     if let Some(wanted) = wanted {

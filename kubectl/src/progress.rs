@@ -1,9 +1,9 @@
-//! One line about what a long wait is waiting for. Pure functions.
+//! Formats the progress line that is shown during a long wait.
 
 use crate::describe::{list, number, text};
 use serde_json::Value;
 
-/// Why an object isn't gone yet.
+/// Describes why an object is not deleted yet.
 pub fn until_gone(named: &str, object: &Value) -> String {
     let metadata = &object["metadata"];
     if metadata["deletionTimestamp"].is_null() {
@@ -22,7 +22,7 @@ pub fn until_gone(named: &str, object: &Value) -> String {
     }
 }
 
-/// What an object that is waited for says about itself.
+/// Describes why an object is not ready yet, based on its status.
 pub fn until_ready(named: &str, object: &Value) -> String {
     let status = &object["status"];
     let waiting = list(&status["initContainerStatuses"])

@@ -1,4 +1,4 @@
-//! From what a user typed (`pods`, `deploy/web`, `pods a b`, `-f x.yaml`, `-l app=web`) to objects.
+//! Resolves command-line arguments (`pods`, `deploy/web`, `pods a b`, `-f x.yaml`, `-l app=web`) to objects.
 
 use crate::client::query;
 use crate::context::Context;
@@ -7,33 +7,31 @@ use crate::error::{Error, Result};
 use crate::manifest::{self, FileFlags, Manifest};
 use serde_json::Value;
 
-/// One object that a verb works on.
+/// An object that a command operates on.
 #[derive(Clone, Debug)]
 pub struct Info {
-    /// Its resource.
     pub resource: ApiResource,
-    /// Its namespace; None if it has none by nature.
+    /// `None` for a cluster-scoped object.
     pub namespace: Option<String>,
-    /// Its name.
     pub name: String,
-    /// The object: as the server has it, or as the manifest says.
+    /// The object, as fetched from the server or as read from the manifest.
     pub object: Value,
-    /// Where it was read from, if from a manifest.
+    /// The manifest that the object was read from, if any.
     pub manifest: Option<Manifest>,
 }
 
 impl Info {
-    /// Its path on the server.
+    /// The object's API path.
     pub fn path(&self) -> String {
         self.resource.path(self.namespace.as_deref(), &self.name)
     }
 
-    /// The path of its collection.
+    /// The API path of the object's collection.
     pub fn collection(&self) -> String {
         self.resource.collection(self.namespace.as_deref())
     }
 
-    /// Where its changes after one version are watched.
+    /// The API path that watches this object, starting at the resource version of `version`.
     pub fn watch_path(&self, version: &Value) -> String {
         format!(
             "{}?watch=true&fieldSelector=metadata.name%3D{}&resourceVersion={}",
@@ -48,13 +46,13 @@ impl Info {
         self.resource.named(&self.name)
     }
 
-    /// The manifest's file; empty for what was typed.
+    /// The manifest's file name; empty for an object from the command line.
     pub fn source(&self) -> &str {
         self.manifest.as_ref().map_or("", |m| &m.source)
     }
 }
 
-/// What the arguments mean.
+/// What the positional arguments select.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Selection {
     /// Objects by name.
@@ -74,7 +72,7 @@ pub struct SelectFlags {
     pub field_selector: Option<String>,
 }
 
-/// What `TYPE[,TYPE] [NAME…]`, `TYPE/NAME…` mean.
+/// Parses `TYPE[,TYPE] [NAME…]` or `TYPE/NAME…`.
 pub async fn parse_args(ctx: &Context, args: &[String]) -> Result<Option<Selection>> {
     let Some(first) = args.first() else { return Ok(None) };
     select(ctx, first, args).await.map(Some).map_err(|e| match manifest::forgotten_flag(first) {
@@ -130,15 +128,15 @@ async fn select(ctx: &Context, first: &str, args: &[String]) -> Result<Selection
     Ok(Selection::Named(named.collect()))
 }
 
-/// The objects of manifests, each with a name; none of them if one is at fault.
+/// Reads the objects from manifests. Fails if any of them is invalid or has no name.
 pub async fn from_files(ctx: &Context, flags: &FileFlags) -> Result<Vec<Info>> {
     let (infos, errors) = valid_from_files(ctx, flags).await?;
     Error::collect(errors)?;
     Ok(infos)
 }
 
-/// The objects of manifests that have a name, and the errors of the others: without a name an
-/// object's path would be its collection's.
+/// Returns the named objects from manifests, and errors for the rest: without a name, an object's path would be its
+/// collection's.
 pub async fn valid_from_files(ctx: &Context, flags: &FileFlags) -> Result<(Vec<Info>, Vec<Error>)> {
     let (infos, mut errors) = from_files_unnamed(ctx, flags).await?;
     let (named, nameless): (Vec<_>, Vec<_>) = infos.into_iter().partition(|i| !i.name.is_empty());
@@ -149,8 +147,8 @@ pub async fn valid_from_files(ctx: &Context, flags: &FileFlags) -> Result<(Vec<I
     Ok((named, errors))
 }
 
-/// The objects of manifests, with resource and namespace worked out, and what is wrong with the
-/// others. They may leave their name to the server.
+/// Returns the objects from manifests, with resource and namespace resolved, and errors for the invalid ones. An object
+/// may leave its name to the server.
 pub async fn from_files_unnamed(
     ctx: &Context,
     flags: &FileFlags,
@@ -166,7 +164,7 @@ pub async fn from_files_unnamed(
     Ok((infos, errors))
 }
 
-/// Those whose labels a selector selects.
+/// Keeps the objects whose labels match the selector.
 pub fn only_selected(mut infos: Vec<Info>, selector: Option<&str>) -> Result<Vec<Info>> {
     if let Some(selector) = selector {
         let selector = rkube_api::selector::LabelSelector::parse(selector)
@@ -179,7 +177,7 @@ pub fn only_selected(mut infos: Vec<Info>, selector: Option<&str>) -> Result<Vec
     Ok(infos)
 }
 
-/// One object of a manifest.
+/// Resolves the resource and namespace of a manifest's object.
 pub async fn from_manifest(ctx: &Context, manifest: Manifest) -> Result<Info> {
     let mut object = manifest.object.clone();
     let text = |field: &str| object[field].as_str().unwrap_or("").to_owned();
@@ -216,8 +214,8 @@ pub async fn from_manifest(ctx: &Context, manifest: Manifest) -> Result<Info> {
     Ok(Info { resource, namespace, name, object, manifest: Some(manifest) })
 }
 
-/// An object that was made from flags. In a client's dry run the server need not know its kind, nor
-/// even be reachable.
+/// Resolves an object that was built from flags. In a client-side dry run the server need not know the kind, or even be
+/// reachable.
 pub async fn from_object(ctx: &Context, object: Value, dry_run: bool) -> Result<Info> {
     let found = from_manifest(ctx, Manifest::from_object(object.clone())).await;
     if !dry_run || found.is_ok() {
@@ -244,7 +242,7 @@ pub async fn from_object(ctx: &Context, object: Value, dry_run: bool) -> Result<
     Ok(Info { resource, namespace, name, object, manifest: None })
 }
 
-/// Refuses names that are not strings: `name: y` is a boolean in YAML 1.1.
+/// Rejects names that are not strings: `name: y` is a boolean in YAML 1.1.
 fn check_name_types(manifest: &Manifest) -> Result<()> {
     for field in ["name", "namespace"] {
         let kind = match &manifest.object["metadata"][field] {
@@ -278,7 +276,7 @@ fn fill_names(e: Error, name: &str, namespace: &str) -> Error {
     }
 }
 
-/// What a verb is asked to work on.
+/// The arguments and flags that select a command's objects.
 #[derive(Clone, Debug, Default)]
 pub struct Wanted<'a> {
     /// `TYPE NAME`, `TYPE/NAME`
@@ -313,7 +311,7 @@ impl TargetFlags {
         self.resources.is_empty() && self.files.is_empty()
     }
 
-    /// What they name, in one namespace.
+    /// The selection, limited to one namespace.
     pub fn wanted(&self) -> Wanted<'_> {
         Wanted {
             args: &self.resources,
@@ -325,11 +323,10 @@ impl TargetFlags {
     }
 }
 
-/// kubectl's complaint when nothing was named.
+/// kubectl's error message when no resource is specified.
 pub const NOTHING_NAMED: &str = "You must provide one or more resources by argument or filename.\nExample resource specifications include:\n   '-f rsrc.yaml'\n   '--filename=rsrc.json'\n   '<resource> <name>'\n   '<resource>'";
 
-/// Fetches the objects that are wanted, as the server has them now. Objects that are missing are
-/// reported with the rest's result.
+/// Fetches the selected objects from the server. Missing objects are returned as errors beside the others.
 pub async fn fetch(ctx: &Context, wanted: &Wanted<'_>) -> Result<(Vec<Info>, Vec<Error>)> {
     let http = ctx.http().await?;
     let mut infos = Vec::new();
@@ -352,7 +349,7 @@ pub async fn fetch(ctx: &Context, wanted: &Wanted<'_>) -> Result<(Vec<Info>, Vec
     Ok((infos, errors))
 }
 
-/// A server without the resource answers 404 for its path: say which type it lacks.
+/// Turns the 404 for a resource that the server does not serve into an error that names the type.
 pub fn no_such_type(e: Error, resource: &ApiResource) -> Error {
     if e.is_no_route() && e.bare() == "the server could not find the requested resource" {
         return Error::msg(format!(
@@ -363,7 +360,7 @@ pub fn no_such_type(e: Error, resource: &ApiResource) -> Error {
     e
 }
 
-/// What kubectl says to names beside a selector.
+/// kubectl's error for names combined with a selector.
 pub fn named_and_selected(args: &[String]) -> Error {
     Error::msg(match args.iter().any(|arg| arg.contains('/')) {
         true => "selectors and the all flag cannot be used when passing resource/name arguments",
@@ -371,8 +368,8 @@ pub fn named_and_selected(args: &[String]) -> Error {
     })
 }
 
-/// The wanted objects without fetching them: objects by name, and types to list (with `true`), and
-/// the errors of manifests without a name.
+/// Resolves the selection without fetching it. Returns objects by name, types to list (marked `true`), and errors for
+/// manifests without a name.
 pub async fn targets(
     ctx: &Context,
     wanted: &Wanted<'_>,
@@ -423,7 +420,7 @@ pub async fn bare(ctx: &Context, resource: ApiResource, name: &str) -> Result<In
     Ok(Info { resource, namespace, name: name.into(), object: Value::Null, manifest: None })
 }
 
-/// The query that selects, page by page.
+/// Builds the query string for one page of a list.
 pub fn list_query(select: Option<&SelectFlags>, limit: u32, token: &str) -> String {
     let mut pairs = Vec::new();
     if let Some(select) = select {
@@ -444,7 +441,7 @@ pub fn list_query(select: Option<&SelectFlags>, limit: u32, token: &str) -> Stri
     query(&pairs)
 }
 
-/// All objects of a type that are selected.
+/// Lists all objects of a type that match the selectors.
 pub async fn list(
     ctx: &Context,
     resource: &ApiResource,
@@ -467,7 +464,7 @@ pub async fn list(
     }
 }
 
-/// An item of a list, with the type that lists leave out.
+/// Wraps a list item and adds the `apiVersion` and `kind` that lists omit.
 pub fn from_item(resource: &ApiResource, mut item: Value) -> Info {
     item["apiVersion"] = resource.api_version().into();
     item["kind"] = resource.kind.clone().into();

@@ -16,13 +16,12 @@ use tokio::sync::mpsc;
 /// The container and the streams to connect.
 #[derive(Clone, Debug, Default)]
 pub struct Streams {
-    /// The container.
     pub container: String,
-    /// Pass our stdin on.
+    /// Forward the local stdin.
     pub stdin: bool,
-    /// With a terminal on both sides.
+    /// Use a terminal on both sides.
     pub tty: bool,
-    /// Say nothing of our own.
+    /// Suppress rkubectl's own messages.
     pub quiet: bool,
 }
 
@@ -32,7 +31,7 @@ pub async fn api(ctx: &Context, pod: &Info) -> Result<Api<Pod>> {
     Ok(Api::namespaced(client, pod.namespace.as_deref().unwrap_or("default")))
 }
 
-/// Runs a command in a container; None attaches to what runs there.
+/// Runs a command in a container, or attaches to the running process if `command` is `None`.
 pub async fn start(
     ctx: &Context,
     pod: &Info,
@@ -60,7 +59,7 @@ pub async fn start(
     Ok(spdy::open(connection, Wanted { stdin, stdout: true, stderr: !tty, tty }))
 }
 
-/// Joins the streams until the process ends; the error carries its exit code.
+/// Copies the streams until the process exits. The error carries the exit code.
 pub async fn join(ctx: &Context, mut process: Process, streams: &Streams) -> Result<()> {
     let raw = if streams.tty && streams.stdin { RawTerminal::enter() } else { None };
     let mut helpers = tokio::task::JoinSet::new();
@@ -69,8 +68,7 @@ pub async fn join(ctx: &Context, mut process: Process, streams: &Streams) -> Res
     }
     if let Some(mut stdin) = process.stdin.take() {
         helpers.spawn(async move {
-            // The end of our stdin is the end of the process's; a process that reads no more
-            // ends the copying.
+            // EOF on the local stdin closes the process's stdin. Copying also stops when the process stops reading.
             let _ = tokio::io::copy(&mut tokio::io::stdin(), &mut stdin).await;
             let _ = stdin.shutdown().await;
         });
@@ -121,7 +119,7 @@ fn outcome(ctx: &Context, status: &Value, quiet: bool) -> Result<()> {
     Err(Error::msg(failure(status)))
 }
 
-/// Why a process did not end by itself.
+/// The error message for a process that has no exit code.
 pub fn failure(status: &Value) -> String {
     match text(&status["message"]) {
         "" => "the connection to the container was lost before the process exited".into(),

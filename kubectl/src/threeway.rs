@@ -1,5 +1,5 @@
-//! The patch that turns what the server has into what a manifest says, and removes what the
-//! manifest's last version had and this one lacks. Fields that neither mentions stay.
+//! Three-way patches: they turn the live object into what a manifest specifies, and remove the fields that the last
+//! applied manifest had and this one lacks. Fields that neither mentions are kept.
 //!
 //! Types that the schema knows get a strategic merge patch, others a JSON merge patch.
 
@@ -88,7 +88,7 @@ fn merge_diff(old: &Value, new: &Value, deletions: bool) -> Value {
     Value::Object(patch)
 }
 
-/// Lays one patch over another; nulls stay.
+/// Merges one patch into another, keeping nulls.
 fn overlay(under: &mut Value, over: Value) {
     match (under, over) {
         (Value::Object(under), Value::Object(over)) => {
@@ -109,7 +109,7 @@ struct Diff<'a> {
     schema: &'a Schema,
 }
 
-/// What the schema says about a field.
+/// A field's patch metadata from the schema.
 struct Meta {
     shape: Shape,
     merge: bool,
@@ -273,7 +273,7 @@ impl Diff<'_> {
         changed
     }
 
-    /// Lays the additions over the deletions.
+    /// Merges the additions into the deletions.
     fn merge(&self, mut under: Object, over: Object, shape: &Shape) -> Object {
         for (key, value) in over {
             let meta = self.meta(shape, &key);

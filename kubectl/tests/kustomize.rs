@@ -1,4 +1,4 @@
-//! Kustomizations and what kubectl 1.33 makes of them (`kustomize/*.expected`).
+//! Compares the output for kustomizations with that of kubectl 1.33 (`kustomize/*.expected`).
 
 use rkube_kubectl::context::Context;
 use rkube_kubectl::io::Io;

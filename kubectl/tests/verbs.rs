@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex};
 
 const RECORDED: &str = include_str!("recorded.json");
 
-/// What a run printed, sent and ended with.
+/// A run's exit code, output and write requests.
 struct Outcome {
     code: u8,
     out: String,
@@ -53,7 +53,7 @@ fn fake_response(recorded: &Value, method: &str, key: &str, body: &Value) -> (u1
     }
 }
 
-/// A kubelet refuses with plain text, an API server with a `Status`.
+/// A kubelet rejects with plain text, an API server with a `Status`.
 fn refuse_exec(key: &str) -> (u16, Value) {
     if key.contains("command=unassigned") {
         let message = "pod full does not have a host assigned";
@@ -71,7 +71,7 @@ fn not_found(key: &str) -> Value {
         "message": format!("{plural}{group} {name:?} not found"), "details": {"name": name}})
 }
 
-/// A daemon set of its second template, and its revisions.
+/// Adds a DaemonSet at its second revision, and its ControllerRevisions.
 fn add_daemon_set(recorded: &mut Value) {
     let template = |image: &str| {
         json!({"metadata": {"labels": {"app": "agent"}},
@@ -407,7 +407,7 @@ async fn nobody_listens() {
     assert!(text.contains("Tried http://127.0.0.1:1.") && text.contains("rkube up"), "{text}");
 }
 
-/// As if the server had a scale of config maps.
+/// The fake server claims that ConfigMaps have a scale subresource.
 #[tokio::test]
 async fn whatever_has_a_scale_is_autoscaled() {
     let made = run("-n t autoscale cm cm1 --max=2 --dry-run=client").await;

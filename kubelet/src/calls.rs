@@ -1,13 +1,13 @@
-//! Calls to plugins of the node: each has a limit, and an error that names it.
+//! gRPC calls to node plugins, with a timeout and an error that names the call.
 
 use std::time::Duration;
 use thiserror::Error;
 use tonic::{Code, Response, Status};
 
-/// How long a driver may take over one call, as upstream.
+/// The timeout of one call to a driver, as upstream.
 const LIMIT: Duration = Duration::from_secs(120);
 
-/// A call that did not succeed, in the words that upstream's users know.
+/// A failed call, formatted like upstream's gRPC errors.
 #[derive(Debug, Clone, Error, PartialEq, Eq)]
 #[error("{call}: rpc error: code = {code:?} desc = {message}")]
 pub struct CallError {
@@ -24,7 +24,7 @@ impl CallError {
         Self { call, code, message: status.message().to_owned() }
     }
 
-    /// Whether the driver has not answered: nothing is known of what became of the call.
+    /// Whether the driver did not respond, so the outcome of the call is unknown.
     pub fn is_unanswered(&self) -> bool {
         matches!(self.code, Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled)
     }
@@ -40,7 +40,7 @@ impl CallError {
     }
 }
 
-/// Waits for a plugin's answer.
+/// Waits for a plugin's response, up to the default timeout.
 pub async fn answer<T>(
     call: &'static str,
     asked: impl Future<Output = Result<Response<T>, Status>>,
@@ -48,7 +48,7 @@ pub async fn answer<T>(
     answer_within(LIMIT, call, asked).await
 }
 
-/// The same with a limit of the caller's.
+/// Waits for a plugin's response, up to `limit`.
 pub async fn answer_within<T>(
     limit: Duration,
     call: &'static str,

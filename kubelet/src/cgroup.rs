@@ -1,7 +1,7 @@
-//! The cgroup of each pod, on v1, hybrid and v2 alike.
+//! Manages the cgroup of each pod on cgroup v1, hybrid and v2 hosts.
 //!
-//! The runtime puts containers below the pod's cgroup but sets no limits on it and never removes
-//! it; both are done here: in its files, or by systemd where it is a slice.
+//! The runtime puts containers below the pod's cgroup but sets no limits on it and never removes it. This module does
+//! both: through cgroupfs, or through systemd if the cgroup is a slice.
 
 pub mod names;
 mod pressure;
@@ -21,7 +21,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// A killed process leaves its cgroup a moment after its end is known.
+/// A killed process leaves its cgroup shortly after its exit is reported.
 const REMOVE_ATTEMPTS: u32 = 20;
 const REMOVE_PAUSE: Duration = Duration::from_millis(10);
 
@@ -87,7 +87,7 @@ impl Cgroups {
         Ok(())
     }
 
-    /// Makes a pod's cgroup with its limits. Shares come later, see [`Cgroups::share`].
+    /// Creates a pod's cgroup with its limits. CPU shares are set later, see [`Cgroups::share`].
     pub fn create(&self, cgroup: &str, limits: &PodLimits) -> io::Result<()> {
         if names::slice(cgroup).is_some() {
             systemd::start(cgroup)?;
@@ -105,8 +105,8 @@ impl Cgroups {
         self.limit(cgroup, limits)
     }
 
-    /// Sets the limits of a pod's cgroup anew. The kernel refuses a share of the CPU that is smaller
-    /// than one of a cgroup below it. Less memory than is in use is refused here, since v2 would kill for it.
+    /// Updates the limits of a pod's cgroup. The kernel rejects a CPU quota below that of a child cgroup. A memory
+    /// limit below current usage is rejected here, because v2 would OOM-kill to meet it.
     pub fn limit(&self, cgroup: &str, limits: &PodLimits) -> io::Result<()> {
         if let Some(limit) = limits.memory
             && let Some(used) = self.usage(cgroup)
@@ -136,7 +136,7 @@ impl Cgroups {
     /// Limits the processes and threads in a pod's cgroup.
     ///
     /// # Errors
-    /// Also where no hierarchy counts them.
+    /// Also fails if no hierarchy has the pids controller.
     pub fn limit_pids(&self, cgroup: &str, most: i64) -> io::Result<()> {
         if let Some(slice) = names::slice(cgroup) {
             return systemd::set(slice, &[("TasksMax", Some(most))]);
@@ -148,9 +148,8 @@ impl Cgroups {
         fs::write(dir.join("pids.max"), most.to_string())
     }
 
-    /// Gives a pod its share of the CPU. Not before its containers have started: what the runtime
-    /// does for them runs in this cgroup, and a pod that asks for nothing would start last of all
-    /// on a busy node.
+    /// Sets a pod's CPU shares. Call it only after the containers have started: the runtime's work for them runs in
+    /// this cgroup, so a pod without CPU requests would start last on a busy node.
     pub fn share(&self, cgroup: &str, shares: i64) -> io::Result<()> {
         if let Some(slice) = names::slice(cgroup) {
             return systemd::set(slice, &[("CPUWeight", Some(weight(shares)))]);
@@ -166,10 +165,10 @@ impl Cgroups {
         }
     }
 
-    /// Removes a cgroup in every hierarchy, with the processes that somebody forgot in it.
+    /// Removes a cgroup from every hierarchy and kills any processes left in it.
     ///
     /// # Errors
-    /// When processes are still in it after a while.
+    /// Processes are still in it after all attempts.
     pub fn remove(&self, cgroup: &str) -> io::Result<()> {
         if let Some(slice) = names::slice(cgroup)
             && self.roots().any(|root| below(root, cgroup).exists())
@@ -203,7 +202,7 @@ impl Cgroups {
         self.children(pod).iter().map(|name| names::container_id(name).to_owned()).collect()
     }
 
-    /// Names of the cgroups right below one, in whichever hierarchy.
+    /// Names of the direct children of a cgroup, across all hierarchies.
     fn children(&self, cgroup: &str) -> BTreeSet<String> {
         let folders = self.roots().filter_map(|root| fs::read_dir(below(root, cgroup)).ok());
         let folders = folders.flatten().flatten().filter(is_dir);
@@ -217,13 +216,13 @@ impl Cgroups {
         pids.into_iter().collect()
     }
 
-    /// Whether the processes in a cgroup are in another process namespace: somebody else's, then.
+    /// Whether the processes in a cgroup are in another PID namespace, and therefore not this kubelet's.
     pub fn is_strangers(&self, cgroup: &str) -> bool {
         self.is_populated(cgroup) && self.processes(cgroup).is_empty()
     }
 
-    /// Whether there is a process in a cgroup or below it, be it visible or not. v2 is asked first,
-    /// in a hybrid too: v1 also counts the dead that nobody has reaped.
+    /// Whether a cgroup or its descendants contain a process, visible or not. v2 is checked first, also on hybrid
+    /// hosts, because v1 counts zombies too.
     fn is_populated(&self, cgroup: &str) -> bool {
         let read = |root: &Path, file| fs::read_to_string(below(root, cgroup).join(file)).ok();
         if let Some(events) = self.v2.as_ref().and_then(|root| read(root, "cgroup.events")) {
@@ -250,7 +249,7 @@ fn below(root: &Path, cgroup: &str) -> PathBuf {
 fn create_v2(root: &Path, cgroup: &str, limits: &PodLimits) -> io::Result<()> {
     let mut dir = root.to_owned();
     for part in Path::new(cgroup.trim_start_matches('/')) {
-        // A controller that the parent lacks can't be handed on; limits then fail below.
+        // A controller that the parent lacks cannot be delegated; setting the limits then fails below.
         for controller in ["+cpu", "+memory", "+pids", "+cpuset", "+io"] {
             let _ = fs::write(dir.join("cgroup.subtree_control"), controller);
         }
@@ -277,7 +276,7 @@ fn is_dir(entry: &fs::DirEntry) -> bool {
 
 fn collect_processes(dir: &Path, pids: &mut BTreeSet<i32>) {
     let own = fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
-    // 0 stands for one that can't be seen from here.
+    // A process in another PID namespace is listed as 0.
     pids.extend(own.lines().filter_map(|line| line.parse::<i32>().ok()).filter(|pid| *pid > 0));
     for entry in fs::read_dir(dir).into_iter().flatten().flatten().filter(is_dir) {
         collect_processes(&entry.path(), pids);

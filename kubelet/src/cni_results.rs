@@ -1,4 +1,4 @@
-//! The files in which the runtime notes what a network's plugins did for a sandbox. It reads them to undo that.
+//! The runtime's cache of CNI results, one file per sandbox interface. The runtime reads them to tear the network down.
 
 use crate::files::names;
 use serde::de::IgnoredAny;
@@ -9,13 +9,13 @@ use std::path::{Path, PathBuf};
 /// Shared by all networks of the machine.
 pub const DIR: &str = "/var/lib/cni/results";
 
-/// Removes those of a sandbox.
+/// Removes the cached results of a sandbox.
 pub fn forget(dir: &Path, sandbox: &str) -> io::Result<()> {
     of(dir, sandbox).try_for_each(fs::remove_file)
 }
 
-/// Removes those of a sandbox that are no whole JSON. They are not written atomically, and containerd never
-/// stops a sandbox with such a file (containerd#8197), while plugins do their part without any.
+/// Removes a sandbox's cached results that are not valid JSON. They are not written atomically, and containerd never
+/// stops a sandbox with such a file (containerd#8197), whereas plugins can tear down without one.
 pub fn forget_torn(dir: &Path, sandbox: &str) -> io::Result<()> {
     for file in of(dir, sandbox) {
         if serde_json::from_slice::<IgnoredAny>(&fs::read(&file)?).is_err() {
@@ -26,7 +26,7 @@ pub fn forget_torn(dir: &Path, sandbox: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Their names are `NETWORK-SANDBOX-INTERFACE`.
+/// The result files of a sandbox, which are named `NETWORK-SANDBOX-INTERFACE`.
 fn of(dir: &Path, sandbox: &str) -> impl Iterator<Item = PathBuf> {
     names(dir)
         .filter(move |name| name.split('-').any(|id| id == sandbox))

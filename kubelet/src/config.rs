@@ -1,4 +1,4 @@
-//! What a kubelet is told: flags, `RKUBE_…` environment variables and keys of the configuration file.
+//! Kubelet configuration: flags, `RKUBE_…` environment variables and keys of the configuration file.
 
 use crate::cgroup::names;
 use rkube_api::family::Dual;
@@ -8,14 +8,14 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The kubelet's folder, as nearly every driver's manifest names it.
+/// The kubelet root directory that nearly every driver's manifest expects.
 pub const KUBELET_ROOT: &str = "/var/lib/kubelet";
-/// What must be free if nothing else is said.
+/// The default hard eviction thresholds.
 const HARD: &str = "memory.available<100Mi,nodefs.available<10%,nodefs.inodesFree<5%,\
     imagefs.available<15%,imagefs.inodesFree<5%,pid.available<1000";
-/// The kernel takes no higher limit of processes.
+/// The highest PID limit that the kernel accepts.
 const PID_MAX_LIMIT: i64 = 1 << 22;
-/// Critical pods end last; both stages fit into the time that systemd gives a service.
+/// Critical pods terminate last; both stages fit into systemd's stop timeout for a service.
 const SHUTDOWN_GRACE: &str = "0=45,2000000000=15";
 /// Half of the timeout of a call that creates a sandbox or a container.
 const START_STALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -238,17 +238,17 @@ impl Default for KubeletConfig {
 }
 
 impl KubeletConfig {
-    /// Folder of all pods.
+    /// The directory that contains all pod directories.
     pub fn pods_dir(&self) -> PathBuf {
         self.data_dir.join("pods")
     }
 
-    /// Folder of everything that belongs to one pod.
+    /// The directory of one pod.
     pub fn pod_dir(&self, uid: &str) -> PathBuf {
         self.pods_dir().join(uid)
     }
 
-    /// Folder of all pods' logs.
+    /// The directory of all pod logs.
     pub fn log_root(&self) -> PathBuf {
         self.data_dir.join("logs")
     }
@@ -258,12 +258,12 @@ impl KubeletConfig {
         self.data_dir.join("log-links")
     }
 
-    /// Folder of one pod's logs.
+    /// The directory of one pod's logs.
     pub fn log_dir(&self, namespace: &str, name: &str, uid: &str) -> PathBuf {
         self.log_root().join(format!("{namespace}_{name}_{uid}"))
     }
 
-    /// Cgroup of one pod, below every hierarchy's mount point; empty if pods get none from us.
+    /// The cgroup of one pod, relative to each hierarchy's mount point; empty if the kubelet creates no pod cgroups.
     pub fn cgroup_of(&self, uid: &str) -> String {
         if self.cgroup_root.is_empty() {
             return String::new();
@@ -317,7 +317,7 @@ fn stage(text: &str) -> Result<(i32, u32), &'static str> {
     numbers.ok_or("expected the form PRIORITY=SECONDS")
 }
 
-/// Pairs, which are a map in the file.
+/// Serializes a list of pairs as a map in the configuration file.
 mod pairs {
     use super::BTreeMap;
     use serde::{Deserialize, Deserializer, Serialize, Serializer};

@@ -1,4 +1,4 @@
-//! What all parts of one kubelet share.
+//! State shared by all parts of one kubelet.
 
 use crate::allocations::Allocations;
 use crate::cgroup::Cgroups;
@@ -29,14 +29,14 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// What the node's network does for its pods.
+/// The node's per-pod network setup: host ports and network policies.
 #[async_trait]
 pub trait PodNetwork: Send + Sync + 'static {
-    /// Knows a pod by these addresses, and leads these ports of the node to it, instead of those it had.
+    /// Registers a pod's IPs and maps these host ports to it, replacing its previous ones.
     async fn set(&self, pod: &Pod, ips: &[IpAddr], ports: Vec<PortMapping>) -> Result<(), String>;
-    /// Returns once the pod can send and be sent only what policies allow.
+    /// Returns once network policies are enforced for the pod's ingress and egress.
     async fn guard(&self, pod_uid: &str) -> Result<(), String>;
-    /// Forgets the pod and takes away what it had.
+    /// Unregisters the pod and removes its host ports.
     async fn clear(&self, pod_uid: &str) -> Result<(), String>;
     /// Why the network could not be set up since the agent started.
     fn setup_error(&self) -> Option<String> {
@@ -44,7 +44,7 @@ pub trait PodNetwork: Send + Sync + 'static {
     }
 }
 
-/// Nothing at all, for where nothing may be changed on the machine.
+/// A no-op implementation, for when the host must not be modified.
 pub struct NoPodNetwork;
 
 #[async_trait]
@@ -67,47 +67,41 @@ impl PodNetwork for NoPodNetwork {
     }
 }
 
-/// Whether the node's machine shuts down.
+/// The state of a graceful node shutdown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Leaving {
-    /// It does not.
+    /// The node is not shutting down.
     #[default]
     No,
-    /// It does, and the node's status does not say so yet.
+    /// The node is shutting down, and its status does not report that yet.
     Untold,
-    /// The node's status says so.
+    /// The node's status reports the shutdown.
     Told,
 }
 
 /// Shared by workers, server and housekeeping.
 pub struct Context {
-    /// Settings.
     pub config: KubeletConfig,
-    /// The API.
     pub client: Client,
-    /// The container runtime.
     pub runtime: Arc<dyn Runtime>,
-    /// Events.
     pub recorder: Recorder,
-    /// Images.
     pub images: Images,
     /// ConfigMaps, Secrets, Services.
     pub objects: Arc<Objects>,
     /// The pods' cgroups.
     pub cgroups: Cgroups,
-    /// Folders for claims.
+    /// Local persistent volumes.
     pub volumes: Arc<Volumes>,
-    /// Storage drivers and their volumes.
+    /// CSI drivers and their volumes.
     pub csi: Arc<Csi>,
     /// Device plugins and their devices.
     pub devices: Arc<Devices>,
-    /// Claims for devices and their drivers.
+    /// ResourceClaims and their DRA drivers.
     pub dra: Dra,
-    /// What the node is short of, with what a person should know.
+    /// The node's current pressure conditions, each with its message.
     pub pressures: watch::Sender<BTreeMap<Pressure, String>>,
-    /// Whether the machine shuts down.
+    /// Whether the node is shutting down.
     pub leaving: watch::Sender<Leaving>,
-    /// What the node's network does for pods.
     pub network: Arc<dyn PodNetwork>,
     /// Probes and hooks.
     pub prober: Prober,
@@ -115,18 +109,17 @@ pub struct Context {
     pub probe_results: ProbeResults,
     /// The node's addresses and size.
     pub place: Place,
-    /// What the pods have taken of the node.
+    /// The resources allocated to pods.
     pub allocations: Allocations,
     /// Sandboxes and containers that are starting or queued.
     pub starts: Starts,
-    /// The owner of what runs for long.
+    /// Owns the long-running tasks.
     pub tasks: Tasks,
     /// Which pod a container or sandbox belongs to, by id.
     pub owners: Mutex<Owners>,
 }
 
 impl Context {
-    /// Joins the parts.
     pub fn new(
         config: KubeletConfig,
         client: Client,
@@ -167,8 +160,8 @@ impl Context {
         }
     }
 
-    /// Notes which pod a container or sandbox belongs to, so that its end reaches the right worker;
-    /// true if its end was told already.
+    /// Records which pod a container or sandbox belongs to, so that its exit event reaches the right worker. Returns
+    /// true if the exit was already reported.
     pub fn own(&self, id: &str, uid: &str) -> bool {
         self.owners.lock().own(id, uid)
     }

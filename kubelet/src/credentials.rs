@@ -1,8 +1,8 @@
-//! Registry credentials from a pod's pull secrets, and which of them are for an image.
+//! Reads registry credentials from a pod's image pull secrets and matches them to images.
 //!
-//! An entry names a registry as `HOST[:PORT][/PATH]`, with or without a scheme. In the host `*`
-//! stands for any text within one label; the path is how an image's path begins. All entries that
-//! fit are tried: a longer path before a shorter one, then a whole name before a pattern.
+//! An entry names a registry as `HOST[:PORT][/PATH]`, with or without a scheme. In the host, `*` matches any text
+//! within one label; the path is a prefix of the image's path. All matching entries are tried: longer paths first, then
+//! exact hosts before patterns.
 
 use crate::images;
 use base64::Engine;
@@ -22,7 +22,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// Where images come from: a registry, or a part of one.
+/// A registry, or a path prefix within one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Place {
     host: String,
@@ -31,7 +31,7 @@ struct Place {
     path: String,
 }
 
-/// A user of a registry.
+/// Credentials for one registry location.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Credential {
     place: Place,
@@ -54,10 +54,10 @@ struct Entry {
     identity_token: String,
 }
 
-/// All credentials of a Secret, in the form of `.docker/config.json` or of the older `.dockercfg`.
+/// All credentials of a Secret, in the format of `.docker/config.json` or of the older `.dockercfg`.
 ///
 /// # Errors
-/// Says what can't be read.
+/// Names the part that cannot be parsed.
 pub fn read(secret: &Secret) -> Result<Vec<Credential>, String> {
     let get = |key: &str| secret.data.as_ref()?.get(key).filter(|bytes| !bytes.0.is_empty());
     let entries = match (get(".dockerconfigjson"), get(".dockercfg")) {
@@ -76,7 +76,7 @@ pub fn read(secret: &Secret) -> Result<Vec<Credential>, String> {
     entries.into_iter().map(credential).collect()
 }
 
-/// What to try for an image, in this order.
+/// The credentials to try for an image, in order.
 pub fn for_image(mut all: Vec<Credential>, image: &str) -> Vec<AuthConfig> {
     let wanted = place_of_image(image);
     all.retain(|credential| credential.place.covers(&wanted));
@@ -103,7 +103,7 @@ impl Place {
     }
 }
 
-/// Whether a text is like a pattern in which `*` stands for any text.
+/// Whether a text matches a pattern in which `*` stands for any text.
 fn is_like(text: &str, pattern: &str) -> bool {
     let Some((start, rest)) = pattern.split_once('*') else { return text == pattern };
     let Some(left) = text.strip_prefix(start) else { return false };
@@ -114,7 +114,7 @@ fn is_like(text: &str, pattern: &str) -> bool {
 fn place_of_entry(key: &str) -> Place {
     let plain = key.trim_start_matches("https://").trim_start_matches("http://");
     let (address, path) = plain.split_at(plain.find('/').unwrap_or(plain.len()));
-    // The registry's API is at these paths, no image is.
+    // These prefixes are the registry's API paths, not image paths.
     let path = ["/v1", "/v2"]
         .into_iter()
         .find_map(|api| {
@@ -124,7 +124,7 @@ fn place_of_entry(key: &str) -> Place {
     Place::new(address, if path == "/" { "" } else { path })
 }
 
-/// An image's place without tag and digest; names without a registry belong to Docker Hub.
+/// An image's location without tag and digest; names without a registry belong to Docker Hub.
 fn place_of_image(image: &str) -> Place {
     let (address, path) = images::registry_and_path(images::repository(image));
     let place = Place::new(address, &format!("/{path}"));
@@ -134,7 +134,7 @@ fn place_of_image(image: &str) -> Place {
     }
 }
 
-/// `server_address` stays empty: containerd wants a scheme there and doesn't need it.
+/// `server_address` stays empty: it is optional, and containerd would require a scheme in it.
 fn auth_of(entry: Entry) -> Result<AuthConfig, &'static str> {
     let Entry { mut username, mut password, auth, identity_token } = entry;
     if !auth.trim().is_empty() {
@@ -157,7 +157,7 @@ mod tests {
         Secret { data: Some(data.into()), ..Secret::default() }
     }
 
-    /// The users that are tried for an image; each entry's user is its place in the list.
+    /// The usernames that are tried for an image; each entry's username is its index in the list.
     fn tried(entries: &[&str], image: &str) -> String {
         let entry =
             |(at, key): (usize, &&str)| ((*key).to_owned(), json!({"username": at.to_string()}));

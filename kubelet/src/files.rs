@@ -5,10 +5,7 @@ use serde_json::Value;
 use std::path::Path;
 use std::{fs, io};
 
-/// Removes a file, unless it is gone already.
-///
-/// # Errors
-/// The disk's.
+/// Removes a file, unless it does not exist.
 pub fn remove_if_there(file: &Path) -> io::Result<()> {
     fs::remove_file(file).or_else(|error| if is_missing(&error) { Ok(()) } else { Err(error) })
 }
@@ -24,7 +21,7 @@ pub fn remove_dir_if_there(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// The names in a folder; none if there is no folder.
+/// The entry names of a directory; empty if it does not exist.
 pub fn names(dir: &Path) -> impl Iterator<Item = String> + use<> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().into_string().ok())
@@ -34,10 +31,10 @@ fn is_missing(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
 }
 
-/// Reads JSON whose field `version` has to be `known`; none if there is no such file.
+/// Reads JSON whose `version` field must equal `known`; `None` if the file does not exist.
 ///
 /// # Errors
-/// Why it can't be used, with its path.
+/// The path and the cause.
 pub fn read_versioned<T: DeserializeOwned>(file: &Path, known: u32) -> Result<Option<T>, String> {
     let parse = |text: Vec<u8>| {
         let content: Value = serde_json::from_slice(&text)?;

@@ -1,4 +1,4 @@
-//! Housekeeping: images that nobody uses when the disk fills, log rotation and the links to logs.
+//! Housekeeping: image garbage collection, log rotation and the symbolic links to logs.
 
 use crate::context::Context;
 use crate::images::is_collectable;
@@ -15,14 +15,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often logs are looked at: no container writes more than its disk takes meanwhile.
+/// How often log sizes are checked; short enough that no container fills the disk in between.
 const LOGS: Duration = Duration::from_secs(10);
-/// How often images are looked at.
 const IMAGES: Duration = Duration::from_secs(60);
 /// An image that was just pulled is about to be used.
 const MIN_IMAGE_AGE_SECONDS: i64 = 120;
 
-/// Keeps house until dropped.
+/// Runs housekeeping until dropped.
 pub async fn run(context: Arc<Context>) {
     let (mut logs, mut images) = (tokio::time::interval(LOGS), tokio::time::interval(IMAGES));
     images.tick().await;
@@ -80,7 +79,7 @@ async fn collect_images(context: &Context, last_used: &mut BTreeMap<String, Time
     }
 }
 
-/// Whether a container was made from an image.
+/// Whether a container was created from an image.
 pub fn is_of(container: &Container, image: &Image) -> bool {
     container.image == image.id
         || container.image_ref == image.id
@@ -95,7 +94,7 @@ fn to_free(total: u64, free: u64, high: u8, low: u8) -> u64 {
     if used < percent(high) { 0 } else { used.saturating_sub(percent(low)) }
 }
 
-/// The longest unused images that together are `goal` bytes.
+/// The least recently used images that add up to `goal` bytes.
 fn surplus(
     images: &[Image],
     last_used: &BTreeMap<String, Timestamp>,
@@ -137,7 +136,7 @@ async fn maintain_logs(context: &Context) {
                     continue;
                 }
             }
-            // A rotation was cut short: the runtime still writes to the renamed file.
+            // A rotation was interrupted: the runtime still writes to the renamed file.
             Err(_) if !log_files::files(&log).is_empty() => {}
             _ => continue,
         }

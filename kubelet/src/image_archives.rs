@@ -1,4 +1,4 @@
-//! Images that come as archives instead of from a registry. CRI has no call for that, so `ctr` does it.
+//! Imports images from archives instead of a registry. CRI has no call for that, so `ctr` is used.
 
 use crate::images::{is_valid, registry_and_path, repository};
 use async_compression::tokio::bufread::GzipDecoder;
@@ -102,7 +102,7 @@ async fn unpack(socket: &Path, archive: impl AsyncRead + Unpin) -> io::Result<St
     let (fed, output) = tokio::join!(feed, child.wait_with_output());
     let output = output?;
     match fed {
-        // It reads no further than it needs.
+        // `ctr` may close its input before the end of the archive.
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error),
         _ => stdout(&output),
     }
@@ -129,7 +129,8 @@ async fn copy_decompressed(
     Ok(())
 }
 
-/// Imports all files of a folder, if there is one. A bad one is logged and keeps no node from starting.
+/// Imports all files in a directory, if it exists. A failed import is logged and does not prevent the node from
+/// starting.
 pub async fn import_folder(socket: &Path, folder: &Path) {
     for path in std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path())
     {

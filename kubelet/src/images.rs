@@ -1,7 +1,6 @@
-//! Images: whether one is here, and pulling it with the pod's credentials.
+//! Checks whether an image is present, and pulls it with the pod's credentials.
 //!
-//! Pulls of one image by several containers follow each other, so that the second finds what the
-//! first has brought.
+//! Pulls of the same image are serialized, so that later ones find the image already present.
 
 use crate::credentials;
 use crate::node::images::reported;
@@ -19,14 +18,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 use tokio::sync::watch;
 
-/// Why a container's image could not be had.
+/// Why a container's image is unavailable.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ImageError {
     /// `ErrImagePull`, `ErrImageNeverPull`, `InvalidImageName` or `ImageInspectError`.
     pub reason: &'static str,
-    /// The registry's or the runtime's words.
+    /// The message of the registry or the runtime.
     pub message: String,
-    /// The image.
     pub image: String,
 }
 
@@ -36,20 +34,19 @@ pub struct Images {
     objects: Arc<Objects>,
     recorder: Recorder,
     turns: Turns,
-    /// What the node's status tells of them; None until they were listed.
+    /// The images to report in the node's status; `None` until they were listed.
     reported: watch::Sender<Option<Vec<ContainerImage>>>,
-    /// One has come or gone since they were listed.
+    /// An image was added or removed since the last list.
     changed: AtomicBool,
 }
 
 impl Images {
-    /// Images of one runtime.
     pub fn new(runtime: Arc<dyn Runtime>, objects: Arc<Objects>, recorder: Recorder) -> Self {
         let (reported, changed) = (watch::Sender::new(None), AtomicBool::new(true));
         Self { runtime, objects, recorder, turns: Turns::default(), reported, changed }
     }
 
-    /// All images on the node; its status tells of them from now on.
+    /// Lists all images on the node and updates the list for the node's status.
     pub async fn list(&self) -> Result<Vec<Image>, CriError> {
         self.changed.store(false, Ordering::Relaxed);
         let images = self.runtime.list_images().await.inspect_err(|_| self.note_change())?;
@@ -57,7 +54,7 @@ impl Images {
         Ok(images)
     }
 
-    /// Lists them if one has come or gone. An idle node has nothing to ask.
+    /// Lists the images if one was added or removed, so that an idle node makes no calls.
     pub async fn list_if_changed(&self) {
         if self.changed.load(Ordering::Relaxed)
             && let Err(error) = self.list().await
@@ -66,17 +63,17 @@ impl Images {
         }
     }
 
-    /// An image has come or gone.
+    /// Records that an image was added or removed.
     pub fn note_change(&self) {
         self.changed.store(true, Ordering::Relaxed);
     }
 
-    /// What the node's status tells of them.
+    /// The images to report in the node's status.
     pub fn reported(&self) -> watch::Receiver<Option<Vec<ContainerImage>>> {
         self.reported.subscribe()
     }
 
-    /// Makes sure that a container's image is here; gives the reference to create it from.
+    /// Ensures that a container's image is present. Returns the reference from which to create the container.
     pub async fn ensure(&self, pod: &Pod, container: &Container) -> Result<String, ImageError> {
         let image = container.image.clone().unwrap_or_default();
         let name = Some(container.name.as_str());
@@ -104,7 +101,8 @@ impl Images {
         self.pull(pod, container, &image, policy).await
     }
 
-    /// Makes sure that the images of a container's volumes are here: they are pulled as its own is.
+    /// Ensures that the images of a container's image volumes are present. They are pulled like the container's own
+    /// image.
     pub async fn ensure_volumes(&self, pod: &Pod, container: &Container) -> Result<(), ImageError> {
         for volume in mounted::images(pod, container).into_values() {
             let asked = Container {
@@ -118,7 +116,7 @@ impl Images {
         Ok(())
     }
 
-    /// What the runtime knows of an image.
+    /// The runtime's status of an image.
     pub async fn look(&self, image: &str) -> Result<Option<Image>, ImageError> {
         self.runtime.image_status(image).await.map_err(|error| ImageError {
             reason: "ImageInspectError",
@@ -171,7 +169,7 @@ impl Images {
         }
     }
 
-    /// Tries each of the pod's credentials for the registry; without any, as nobody.
+    /// Tries each of the pod's credentials for the registry, or pulls anonymously if there are none.
     async fn pull_with_any(&self, pod: &Pod, image: &str) -> Result<String, CriError> {
         let mut credentials: Vec<Option<AuthConfig>> =
             self.credentials(pod, image).await.into_iter().map(Some).collect();
@@ -230,7 +228,7 @@ impl Images {
     }
 }
 
-/// What came of all attempts, each said once.
+/// Combines the distinct errors of all attempts.
 fn joined(mut failures: Vec<CriError>, image: &str) -> CriError {
     if failures.len() == 1 {
         return failures.remove(0);
@@ -240,7 +238,7 @@ fn joined(mut failures: Vec<CriError>, image: &str) -> CriError {
     CriError::new("PullImage", image, rkube_cri::Code::Other, message)
 }
 
-/// The container's pull policy; by the image's tag if it says none.
+/// The container's pull policy; derived from the image's tag if unset.
 pub fn policy(container: &Container) -> &str {
     let image = container.image.as_deref().unwrap_or_default();
     match container.image_pull_policy.as_deref().filter(|policy| !policy.is_empty()) {

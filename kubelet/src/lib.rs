@@ -1,8 +1,8 @@
 //! The node agent: pod workers, probes, volumes, node status, and the log/exec/port-forward server.
 //!
-//! [`run`] is one node's kubelet. It needs a client of any Kubernetes API server and a container
-//! runtime; it ends with its shutdown token and leaves all containers running, unless the machine
-//! shuts down too ([`shutdown`]).
+//! [`run`] is one node's kubelet. It needs a client of any Kubernetes API server and a container runtime. It stops when
+//! its shutdown token is cancelled and leaves all containers running, unless the host is shutting down too
+//! ([`shutdown`]).
 
 mod allocations;
 mod calls;
@@ -60,36 +60,36 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-/// Keys of changed objects; each is only passed on.
+/// The capacity of the channels for changed object keys and for worker messages.
 const CHANGES: usize = 64;
-/// How often a runtime that is still starting is asked whether it is there.
+/// How often a runtime that is still starting is polled.
 const RUNTIME_POLL: Duration = Duration::from_millis(5);
 
 /// Why a kubelet could not start.
 #[derive(Debug, Error)]
 pub enum KubeletError {
-    /// A folder or file of the node can't be used.
+    /// A directory or file of the node is unusable.
     #[error("{what}: {source}")]
     Io {
         /// The path and what it is for.
         what: String,
-        /// The system's error.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// A setting can't be read.
+    /// A setting is invalid.
     #[error("{0}")]
     Setting(String),
-    /// The server's certificate can't be used.
+    /// The server's certificate is unusable.
     #[error("kubelet server: {0}")]
     Tls(String),
 }
 
-/// Runs a node's kubelet until `shutdown`. The runtime may come up later; containers outlive it. What it
-/// does for long belongs to `tasks`. It may be started again after a panic: everything ends with the future,
-/// and the next one adopts what runs.
+/// Runs a node's kubelet until `shutdown`. The runtime may start later; containers outlive the kubelet. Long-running
+/// tasks belong to `tasks`. It may be restarted after a panic: everything ends with the future, and the next run adopts
+/// the running containers.
 ///
 /// # Errors
-/// When its folders can't be made or its server can't listen.
+/// Its directories cannot be created or its server cannot listen.
 pub fn run(
     config: KubeletConfig,
     client: Client,
@@ -98,7 +98,7 @@ pub fn run(
     tasks: Tasks,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, Result<(), KubeletError>> {
-    // A crate that awaits it unboxed would compile all of it anew.
+    // Boxed, because a crate that awaits it unboxed would compile all of it again.
     Box::pin(run_node(config, client, runtime, network, tasks, shutdown))
 }
 

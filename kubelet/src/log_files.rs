@@ -1,8 +1,7 @@
 //! A container's log on disk: its lines, its files and their rotation.
 //!
-//! The runtime writes lines `<time> <stream> <P|F> <text>` to `<attempt>.log`, where `P` is a piece of
-//! a line that goes on. A rotation renames that file, and until the runtime has opened it anew
-//! there is none of that name.
+//! The runtime writes lines `<time> <stream> <P|F> <text>` to `<attempt>.log`, where `P` marks a partial line. A
+//! rotation renames that file, and no file has that name until the runtime reopens it.
 
 use crate::files::names;
 use jiff::Timestamp;
@@ -11,10 +10,10 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-/// Read at once when a log is read from its end: more than any line has.
+/// The chunk size for reading a log backwards; larger than any line.
 const BACKWARD_BYTES: u64 = 64 << 10;
 
-/// One line of a file, or a piece of one.
+/// A full or partial line of a log file.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Line<'a> {
     pub time: &'a str,
@@ -33,7 +32,7 @@ impl<'a> Line<'a> {
     }
 }
 
-/// Bytes of one of a log's files. The file is open, so no rotation takes it away.
+/// A byte range of one log file. The file is open, so a rotation does not affect it.
 #[derive(Debug)]
 pub struct Segment {
     pub file: fs::File,
@@ -57,13 +56,13 @@ impl Segment {
         Ok(bytes)
     }
 
-    /// Where the last `wanted` whole lines begin, found from the end since a log may be large. None
-    /// if they may begin in an earlier file; `wanted` is then what this one lacks.
+    /// The offset at which the last `wanted` full lines begin, searched from the end because a log may be large. `None`
+    /// if they may begin in an earlier file; `wanted` is then the number of lines still missing.
     fn start_of_last(&self, wanted: &mut usize) -> io::Result<Option<u64>> {
         let mut unread = self.to;
-        // What is read and not judged yet; the file's bytes from `unread` on.
+        // The bytes from `unread` on that are read but not scanned yet.
         let mut window: Vec<u8> = Vec::new();
-        // After the last newline stands what is still being written.
+        // The text after the last newline is still being written.
         let mut is_written = false;
         loop {
             let newline = window.iter().rposition(|byte| *byte == b'\n');
@@ -87,12 +86,12 @@ impl Segment {
     }
 }
 
-/// A log as it is now, its oldest file first; with `tail`, only so many last lines of it.
+/// Opens the files of a log, oldest first. With `tail`, only that many last lines are included.
 pub fn open(log: &Path, tail: Option<usize>) -> io::Result<Vec<Segment>> {
     let mut segments = loop {
         let names = files(log);
         let opened: io::Result<Vec<Segment>> = names.iter().map(|at| Segment::open(at)).collect();
-        // Else a rotation came between, and the names meant other files.
+        // Otherwise a rotation happened in between, and the names referred to other files.
         if files(log) == names {
             break opened?;
         }
@@ -107,7 +106,7 @@ pub fn open(log: &Path, tail: Option<usize>) -> io::Result<Vec<Segment>> {
     Ok(segments)
 }
 
-/// What the container wrote in its last `lines` lines.
+/// The text of the container's last `lines` lines.
 pub fn last_lines(log: &Path, lines: usize) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
     for segment in open(log, Some(lines))? {
@@ -120,7 +119,7 @@ pub fn last_lines(log: &Path, lines: usize) -> io::Result<Vec<u8>> {
     Ok(text)
 }
 
-/// The attempts that have a log in a container's folder, the first one first.
+/// The attempts that have a log in a container's directory, in ascending order.
 pub fn attempts(dir: &Path) -> Vec<u32> {
     let attempt = |name: String| name.split_once(".log")?.0.parse().ok();
     let mut attempts: Vec<u32> = names(dir).filter_map(attempt).collect();

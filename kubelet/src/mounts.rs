@@ -1,4 +1,4 @@
-//! What is mounted where, as the kernel tells it.
+//! Queries the kernel's mount table, and unmounts filesystems.
 
 use nix::mount::{MntFlags, umount2};
 use std::fs;
@@ -13,16 +13,16 @@ use std::time::{Duration, Instant};
 const PATIENCE: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(5);
 
-/// Whether a file system of its own is mounted on a folder.
+/// Whether a separate filesystem is mounted on a directory.
 ///
 /// # Errors
-/// The folder is not there.
+/// The directory does not exist.
 pub fn is_mount(path: &Path) -> io::Result<bool> {
     let parent = path.parent().unwrap_or(path);
     Ok(fs::metadata(path)?.dev() != fs::metadata(parent)?.dev())
 }
 
-/// Unmounts everything in a folder; says how much there was.
+/// Unmounts everything below a directory and returns the number of mounts.
 pub fn unmount_below(dir: &Path) -> io::Result<usize> {
     let mounts = below(dir)?;
     for (target, kind) in &mounts {
@@ -34,8 +34,8 @@ pub fn unmount_below(dir: &Path) -> io::Result<usize> {
     Ok(mounts.len())
 }
 
-/// Takes away a mount whose server may be gone. What was written and never reached it keeps the call waiting,
-/// so a process of its own makes it; the mount itself goes at once.
+/// Unmounts a network filesystem whose server may be unreachable. Unflushed writes block the call, so a separate
+/// process makes it; the mount itself disappears at once.
 fn detach_from_server(target: &Path) -> io::Result<()> {
     let count = || below(target).map(|mounts| mounts.len());
     let (began, before) = (Instant::now(), count()?);
@@ -57,25 +57,25 @@ fn detach_from_server(target: &Path) -> io::Result<()> {
     ended
 }
 
-/// Whether files of this type lie on another machine.
+/// Whether this is a network filesystem type.
 pub fn is_network(kind: &str) -> bool {
     kind.starts_with("nfs")
 }
 
-/// The type of the file system that is mounted on a path, if one is.
+/// The type of the filesystem that is mounted on a path, if any.
 ///
 /// # Errors
-/// The kernel does not tell what is mounted.
+/// `mountinfo` cannot be read.
 pub fn kind_of(path: &Path) -> io::Result<Option<String>> {
     Ok(below(path)?.into_iter().find(|(target, _)| target == path).map(|(_, kind)| kind))
 }
 
-/// What is mounted on a path or below it, the last first: mounts may lie on each other.
+/// The mount points at or below a path, latest first, because mounts may be stacked.
 pub fn mounts_below(path: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(below(path)?.into_iter().map(|(target, _)| target).collect())
 }
 
-/// The same, each with its type.
+/// Like [`mounts_below`], with each mount's filesystem type.
 fn below(path: &Path) -> io::Result<Vec<(PathBuf, String)>> {
     let mounts = fs::read_to_string("/proc/thread-self/mountinfo")?;
     let mounts = mounts.lines().rev().filter_map(|line| {
@@ -85,12 +85,13 @@ fn below(path: &Path) -> io::Result<Vec<(PathBuf, String)>> {
     Ok(mounts.filter(|(target, _)| target.starts_with(path)).collect())
 }
 
-/// Whether what is mounted below a path is seen in other places where the path is mounted too.
+/// Whether a path is in a mount with shared propagation.
 pub fn is_shared(path: &Path) -> io::Result<bool> {
     Ok(shares(&fs::read_to_string("/proc/thread-self/mountinfo")?, path))
 }
 
-/// Of the mount that a path lies in: the one with the longest place, and of several there the last.
+/// Checks the mount that contains the path: the one with the longest mount point, and the last one if several are
+/// stacked.
 fn shares(mounts: &str, path: &Path) -> bool {
     let fields = mounts.lines().map(|line| line.split(' ').skip(4));
     let around = fields.filter_map(|mut fields| {

@@ -1,4 +1,4 @@
-//! Tells when something in a folder changes.
+//! Watches a directory for changes with inotify.
 
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use std::io;
@@ -26,23 +26,23 @@ impl AsFd for Watch {
     }
 }
 
-/// Notices of one folder, from when this was made.
+/// Watches one directory from the time of its creation.
 pub struct Notices(AsyncFd<Watch>);
 
 impl Notices {
-    /// Those of files in `dir`: written, made, moved and removed.
+    /// Watches for files in `dir` being written, created, moved or removed.
     ///
     /// # Errors
-    /// The folder is not there, or too many are watched.
+    /// The directory does not exist, or the inotify limit is reached.
     pub fn of(dir: &Path) -> io::Result<Self> {
         let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
         inotify.add_watch(dir, CHANGES)?;
-        // Its successor is unsafe; `Watch` owns its descriptor and always gives the same one.
+        // The replacement of `AsyncFd::new` is unsafe. `Watch` owns its descriptor and always returns the same one.
         #[expect(deprecated)]
         AsyncFd::new(Watch(inotify)).map(Self)
     }
 
-    /// Until something has changed since the last call.
+    /// Waits until something has changed since the last call.
     pub async fn wait(&self) {
         let Ok(mut ready) = self.0.readable().await else { return };
         while self.0.get_ref().0.read_events().is_ok_and(|events| !events.is_empty()) {}

@@ -1,7 +1,7 @@
-//! ConfigMaps, Secrets and Services that the node's pods refer to.
+//! Reads the ConfigMaps, Secrets and Services that the node's pods refer to.
 //!
-//! A read for a starting container is always fresh. Objects behind volumes are watched one by one
-//! for as long as a pod uses them: a node may read what its pods need and nothing else.
+//! A read for a starting container is never cached. Objects that back volumes are watched individually for as long as a
+//! pod uses them, because a node may read only what its pods need.
 
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::authentication::v1::{TokenRequest, TokenRequestSpec, TokenRequestStatus};
@@ -23,19 +23,19 @@ use thiserror::Error;
 use tokio::sync::{mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
 
-/// A container that needs no service does not wait for them forever.
+/// How long a starting container waits for the first list of Services.
 const SERVICES_WAIT: Duration = Duration::from_secs(2);
 
-/// Until a watch that was refused is tried again.
+/// The delay before a forbidden watch is retried.
 const REFUSED: Duration = Duration::from_secs(300);
 
 /// Why an object could not be read.
 #[derive(Debug, Error)]
 pub enum ObjectError {
-    /// The API has no such object.
+    /// The object does not exist.
     #[error("{0} not found")]
     NotFound(String),
-    /// The API did not say.
+    /// The request failed.
     #[error("{what}: {}", words(source))]
     Api {
         /// Kind and name.
@@ -45,7 +45,7 @@ pub enum ObjectError {
     },
 }
 
-/// An object that a volume is made from.
+/// An object that backs a volume.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Key {
     /// A ConfigMap's namespace and name.
@@ -65,25 +65,25 @@ struct Watched {
 /// The version of an object; None if there is none.
 type Version = Option<String>;
 
-/// Versions of one object. Reads and the watch know nothing of each other's order, so whoever finds
-/// that they differ has the volumes made again: what is then read is at least as new as both.
+/// The versions of one object. Reads and the watch are not ordered relative to each other, so the side that finds them
+/// different triggers a volume refresh, whose read is at least as new as both.
 #[derive(Default)]
 struct Versions {
-    /// What volumes were last made from.
+    /// The version from which volumes were last built.
     read: Option<Version>,
-    /// What the watch last told.
+    /// The version that the watch last reported.
     seen: Option<Version>,
 }
 
 impl Versions {
-    /// Notes a read; true if the watch has told of another version.
+    /// Records a read. Returns true if the watch has reported another version.
     fn note_read(&mut self, version: Version) -> bool {
         let is_news = self.seen.as_ref().is_some_and(|seen| *seen != version);
         self.read = Some(version);
         is_news
     }
 
-    /// Notes what the watch tells; true if volumes may be made from another version.
+    /// Records a watch event. Returns true if volumes may have been built from another version.
     fn note_seen(&mut self, version: Version) -> bool {
         let differs = |other: &Option<Version>| other.as_ref().is_some_and(|o| *o != version);
         let is_news = differs(&self.seen) || differs(&self.read);
@@ -92,7 +92,7 @@ impl Versions {
     }
 }
 
-/// Reads objects and tells which pods' volumes are out of date.
+/// Reads objects and reports which pods' volumes are out of date.
 pub struct Objects {
     client: Client,
     watched: Mutex<BTreeMap<Key, Watched>>,
@@ -103,7 +103,7 @@ pub struct Objects {
 }
 
 impl Objects {
-    /// Starts with the services' watch. Keys of changed objects go to `changed`.
+    /// Starts the watch on Services. Keys of changed objects are sent to `changed`.
     pub fn start(client: Client, changed: mpsc::Sender<Key>, tasks: Tasks) -> Arc<Self> {
         let (sender, services) = watch::channel(None);
         let asked = client.clone();
@@ -112,21 +112,21 @@ impl Objects {
         Arc::new(Self { client, watched: Mutex::default(), changed, services, tasks, _watching })
     }
 
-    /// A ConfigMap as it is now.
+    /// Reads a ConfigMap.
     pub async fn config_map(&self, namespace: &str, name: &str) -> Result<ConfigMap, ObjectError> {
         let found = self.get("configmap", namespace, name).await;
         self.note_read(Key::ConfigMap(namespace.into(), name.into()), &found).await;
         found
     }
 
-    /// A Secret as it is now.
+    /// Reads a Secret.
     pub async fn secret(&self, namespace: &str, name: &str) -> Result<Secret, ObjectError> {
         let found = self.get("secret", namespace, name).await;
         self.note_read(Key::Secret(namespace.into(), name.into()), &found).await;
         found
     }
 
-    /// A ServiceAccount as it is now.
+    /// Reads a ServiceAccount.
     pub async fn service_account(
         &self,
         namespace: &str,
@@ -135,7 +135,7 @@ impl Objects {
         self.get("serviceaccount", namespace, name).await
     }
 
-    /// A claim as it is now.
+    /// Reads a PersistentVolumeClaim.
     pub async fn claim(
         &self,
         namespace: &str,
@@ -146,13 +146,13 @@ impl Objects {
         found
     }
 
-    /// A volume as it is now.
+    /// Reads a PersistentVolume.
     pub async fn volume(&self, name: &str) -> Result<PersistentVolume, ObjectError> {
         let found = Api::<PersistentVolume>::all(self.client.clone()).get(name).await;
         found.map_err(|error| failed("persistentvolume", name, error))
     }
 
-    /// Which of the runtime's handlers a pod's class stands for; empty without a class.
+    /// The runtime handler of a pod's RuntimeClass; empty if it has none.
     pub async fn runtime_handler(&self, pod: &Pod) -> Result<String, ObjectError> {
         let class = pod.spec.as_ref().and_then(|spec| spec.runtime_class_name.as_deref());
         let Some(name) = class.filter(|name| !name.is_empty()) else { return Ok(String::new()) };
@@ -172,7 +172,7 @@ impl Objects {
         Ok(answer.token.unwrap_or_default())
     }
 
-    /// The same with the time at which it ends.
+    /// Like [`Objects::token`], with the expiration time.
     pub async fn token_request(
         &self,
         namespace: &str,
@@ -196,7 +196,7 @@ impl Objects {
         }
     }
 
-    /// A pod's volumes are made from just these objects.
+    /// Sets the objects that back a pod's volumes, and watches them.
     pub fn track(&self, uid: &str, keys: &BTreeSet<Key>) {
         let mut watched = self.watched.lock();
         for (key, entry) in watched.iter_mut() {
@@ -211,12 +211,12 @@ impl Objects {
         }
     }
 
-    /// Uids of the pods whose volumes are made from an object.
+    /// UIDs of the pods whose volumes an object backs.
     pub fn users(&self, key: &Key) -> Vec<String> {
         self.watched.lock().get(key).map(|w| w.users.iter().cloned().collect()).unwrap_or_default()
     }
 
-    /// Has volumes made again that were made from an older version than the watch has told of.
+    /// Triggers a volume refresh if the version that was read differs from the one that the watch reported.
     async fn note_read<K: ResourceExt>(&self, key: Key, found: &Result<K, ObjectError>) {
         let version = match found {
             Ok(object) => object.resource_version(),
@@ -225,7 +225,7 @@ impl Objects {
         };
         let versions = self.watched.lock().get(&key).map(|watched| watched.versions.clone());
         if versions.is_some_and(|versions| versions.lock().note_read(version)) {
-            // Nobody listens any more when the kubelet ends.
+            // The receiver is gone when the kubelet stops.
             let _ = self.changed.send(key).await;
         }
     }
@@ -259,7 +259,7 @@ impl Objects {
         K: Clone + DeserializeOwned + Debug + Send + 'static,
     {
         let api: Api<K> = Api::namespaced(self.client.clone(), namespace);
-        // A claim is watched only once it was read, so its first version is news.
+        // A claim is watched only after it was read, so its first watched version counts as a change.
         let read = matches!(key, Key::Claim(..)).then_some(None);
         let versions = Arc::new(Mutex::new(Versions { read, seen: None }));
         let (name, key, noted) = (name.to_owned(), key.clone(), versions.clone());
@@ -271,7 +271,7 @@ impl Objects {
     }
 }
 
-/// The server's own sentence, where there is one.
+/// The API server's message, if the error has one.
 fn words(error: &kube::Error) -> String {
     match error {
         kube::Error::Api(status) => status.message.clone(),
@@ -287,7 +287,7 @@ fn failed(what: &str, name: &str, error: kube::Error) -> ObjectError {
     }
 }
 
-/// Tells of every version of one object that volumes may not be made from.
+/// Sends the key whenever the object has a version from which volumes may not have been built.
 async fn watch_one<K>(
     api: Api<K>,
     name: String,
@@ -341,7 +341,7 @@ async fn watch_services(client: Client, to: watch::Sender<Option<Arc<Vec<Service
             Event::Deleted(service) => {
                 known.remove(&key(&service));
             }
-            // Who may not read services has none in the environment; nobody waits for them.
+            // A node that may not list Services publishes an empty list, so that containers do not wait.
             Event::Failed(kube::Error::Api(status)) if status.code == 403 => {}
             Event::Undecodable(_) | Event::Failed(_) => continue,
         }
@@ -361,7 +361,7 @@ mod tests {
         assert!(versions.note_seen(version("2")));
         assert!(!versions.note_read(version("2")), "one refresh is enough");
         assert!(versions.note_seen(None), "it is gone");
-        // The answer to a read may come after what the watch told.
+        // A read's response may arrive after the watch event.
         let mut versions = Versions::default();
         assert!(!versions.note_seen(version("2")));
         assert!(versions.note_read(version("1")));

@@ -1,14 +1,14 @@
-//! Which pod a container or sandbox belongs to, and ends that were told before anybody knew.
+//! Maps containers and sandboxes to their pods, and buffers exit events that arrive before the owner is known.
 //!
-//! A process may end before its pod has a worker (the agent has just started and the API is away), or
-//! before the call that made it has come back. Whoever owns it later learns of the end then.
+//! A process may exit before its pod has a worker (the agent has just started and the API server is unreachable), or
+//! before the call that created it has returned. The owner learns of the exit when it registers.
 
 use std::collections::{BTreeMap, VecDeque};
 
-/// More ends without an owner than this are for the next look at all that the runtime has.
+/// The maximum number of buffered exits; older ones are left to the next relist.
 const MAX_ENDED: usize = 1024;
 
-/// By id of the container or sandbox.
+/// Owners by container or sandbox ID.
 #[derive(Debug, Default)]
 pub struct Owners {
     pods: BTreeMap<String, String>,
@@ -17,14 +17,14 @@ pub struct Owners {
 }
 
 impl Owners {
-    /// Notes the pod that `id` belongs to; true if its end was told already.
+    /// Records the pod that `id` belongs to. Returns true if its exit was already reported.
     pub fn own(&mut self, id: &str, uid: &str) -> bool {
         self.pods.insert(id.to_owned(), uid.to_owned());
         let place = self.ended.iter().position(|ended| ended == id);
         place.and_then(|place| self.ended.remove(place)).is_some()
     }
 
-    /// The pod to tell that `id` has ended; without one the end is kept for who comes to own it.
+    /// The pod to notify that `id` has exited. If there is none, the exit is buffered for the future owner.
     pub fn on_ended(&mut self, id: &str) -> Option<String> {
         let owner = self.pods.get(id).cloned();
         if owner.is_none() {
@@ -36,7 +36,7 @@ impl Owners {
         owner
     }
 
-    /// Forgets all of a pod.
+    /// Removes all entries of a pod.
     pub fn disown(&mut self, uid: &str) {
         self.pods.retain(|_, owner| owner != uid);
     }

@@ -1,4 +1,4 @@
-//! Plugins come and go: each has a socket in the folder `plugins_registry` for as long as it is there.
+//! The plugin watcher. Each running plugin has a registration socket in the `plugins_registry` directory.
 
 use crate::calls::answer;
 use crate::context::Context;
@@ -18,18 +18,18 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
 
-/// Between attempts to register a driver; doubled each time up to the longest.
+/// The delay between attempts to register a plugin; doubles each time, up to the maximum.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
-/// What tells a socket from an earlier one of its name: its file, and when that was made.
+/// Distinguishes a socket from an earlier one of the same name: its inode and its ctime.
 type Sign = (u64, i64, i64);
 
 fn look(dir: &Path) -> io::Result<BTreeMap<PathBuf, Sign>> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
-        // One may go while we look.
+        // The socket may have been removed since the listing.
         let Ok(meta) = entry.metadata() else { continue };
         let is_hidden = entry.file_name().as_encoded_bytes().starts_with(b".");
         if meta.file_type().is_socket() && !is_hidden {
@@ -39,14 +39,14 @@ fn look(dir: &Path) -> io::Result<BTreeMap<PathBuf, Sign>> {
     Ok(found)
 }
 
-/// Follows the sockets until dropped. It ends when the folder can't be used, to be started again.
+/// Watches the sockets until dropped. Returns if the directory is unusable, and is then restarted.
 pub async fn follow(context: Arc<Context>) {
     let dir = context.csi.registry();
     let Err(error) = try_follow(&context, &dir).await;
     tracing::warn!(%error, folder = %dir.display(), "failed to watch the plugin registration directory, will retry");
 }
 
-/// Each socket has a task of its own that registers who listens there.
+/// Each socket gets a task that registers its plugin.
 async fn try_follow(context: &Arc<Context>, dir: &Path) -> io::Result<Infallible> {
     fs::create_dir_all(dir)?;
     let notices = Notices::of(dir)?;
@@ -70,7 +70,7 @@ async fn try_follow(context: &Arc<Context>, dir: &Path) -> io::Result<Infallible
     }
 }
 
-/// Registers who listens at a socket, as often as it takes.
+/// Registers the plugin at a socket, retrying until it is accepted or rejected.
 async fn keep(context: Arc<Context>, socket: PathBuf) {
     let mut pause = FIRST_PAUSE;
     while let Err(error) = register(&context, &socket).await {
@@ -80,7 +80,7 @@ async fn keep(context: Arc<Context>, socket: PathBuf) {
     }
 }
 
-/// Asks who listens, puts it to use, and tells it how that went.
+/// Queries the plugin's info, installs the plugin and notifies it of the result.
 async fn register(context: &Context, socket: &Path) -> Result<(), String> {
     let mut plugin = RegistrationClient::new(channel(socket.to_owned()));
     let info = answer("GetInfo", plugin.get_info(InfoRequest {})).await;
@@ -94,7 +94,7 @@ async fn register(context: &Context, socket: &Path) -> Result<(), String> {
     let status = RegistrationStatus { plugin_registered: outcome.is_ok(), error: error.clone() };
     let told = answer("NotifyRegistrationStatus", plugin.notify_registration_status(status)).await;
     told.map_err(|error| error.to_string())?;
-    // What is wrong with a driver it mends by itself, and comes back with another socket.
+    // A rejected plugin is not retried: it fixes the problem itself and creates a new socket.
     match outcome {
         Ok(()) => tracing::info!(plugin = info.name, kind = info.r#type, "plugin registered"),
         Err(_) => tracing::warn!(
@@ -120,7 +120,7 @@ async fn install(context: &Context, socket: &Path, info: &PluginInfo) -> Result<
     }
 }
 
-/// What a plugin is for.
+/// The type of a plugin.
 enum Kind {
     Storage,
     Devices,

@@ -1,9 +1,9 @@
-//! All pods of this node: one worker each, and the news that reach them.
+//! Manages all pods of this node: one worker each, and the dispatch of events to them.
 //!
-//! The API's list says which pods there are; the runtime says what runs. A worker is made for every
-//! pod of the list, with what runs of it already, and for what runs without a pod, to end it. The
-//! latter only on a complete list of the same cluster that is not older than what this node has
-//! seen before: a lost or restored API must not cost anybody their containers.
+//! The API server's list defines which pods exist; the runtime reports what runs. Every listed pod gets a worker, which
+//! adopts its running containers. Containers without a pod get a worker that terminates them, but only after a complete
+//! list of the same cluster that is not older than what this node has seen: a lost or restored API server must not
+//! cause running containers to be stopped.
 
 use crate::context::{Context, Leaving};
 use crate::eviction;
@@ -32,15 +32,15 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-/// What the runtime says waits here while workers are told of earlier news.
+/// The capacity of the channel that buffers runtime events while earlier ones are dispatched.
 const CHANGES: usize = 64;
-/// Ends of workers; they have nothing else to do then.
+/// The capacity of the channel for worker exits; an exiting worker can afford to wait.
 const ENDED: usize = 64;
-/// How often the runtime is asked for all that it has, in case an event was lost.
+/// How often all containers are relisted, in case an event was lost.
 const RELIST: Duration = Duration::from_secs(20);
-/// How often the last seen revision is written down.
+/// How often the last seen revision is persisted.
 const NOTE: Duration = Duration::from_secs(30);
-/// Looks at containers during a relist that go on side by side.
+/// The number of concurrent status calls during a full listing.
 const LOOKS: usize = 8;
 
 /// The pods that this node knows of, for its server.
@@ -67,7 +67,7 @@ impl Known {
         self.pods.read().values().cloned().collect()
     }
 
-    /// Whether a complete and current list has come in: what is missing since then is gone.
+    /// Whether a complete and current list has arrived, so that a missing pod is known to be gone.
     pub fn is_complete(&self) -> bool {
         self.is_complete.load(Ordering::Acquire)
     }
@@ -85,7 +85,7 @@ impl Known {
     }
 }
 
-/// What this node has seen of its cluster.
+/// The latest revision of its cluster that this node has seen.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Seen {
@@ -112,11 +112,11 @@ impl Seen {
     }
 }
 
-/// Everything that the runtime has of one pod.
+/// The runtime's sandboxes and containers, by pod UID.
 type Leftovers = BTreeMap<String, (Vec<Sandbox>, Vec<Container>)>;
 
-/// Runs all workers until `shutdown`; containers stay. They are told of objects that have changed, and of
-/// orders to end.
+/// Runs all workers until `shutdown`; containers keep running. Forwards object changes, evictions and shutdown requests
+/// to the workers.
 pub async fn run(
     context: Arc<Context>,
     known: Arc<Known>,
@@ -154,7 +154,7 @@ pub async fn run(
     pods.note();
 }
 
-/// What the runtime says, or that it was lost and is back.
+/// A runtime event, or a reconnect to the runtime.
 enum Heard {
     Event(Event),
     Again,
@@ -181,7 +181,7 @@ async fn listen(context: Arc<Context>, to: mpsc::Sender<Heard>) {
     }
 }
 
-/// Everything that the runtime has, by uid of the pod; asked for until there is an answer.
+/// Lists the runtime's sandboxes and containers by pod UID, retrying until it responds.
 async fn look_around(context: &Context) -> Leftovers {
     loop {
         match try_look_around(context).await {
@@ -226,8 +226,8 @@ async fn try_look_around(context: &Context) -> rkube_cri::Result<Leftovers> {
     Ok(found)
 }
 
-/// What a closer look has told of something listed: nothing if it is gone since. A runtime that has
-/// gone away has to be asked again; one that can't say more has said what the list says.
+/// Interprets the status call for a listed item: `None` if it has gone since. An unavailable runtime is an error, so
+/// that the listing is retried; for other errors the listed data is used.
 fn looked<T>(full: rkube_cri::Result<T>, listed: T) -> rkube_cri::Result<Option<T>> {
     match full {
         Ok(full) => Ok(Some(full)),
@@ -245,9 +245,9 @@ struct Pods {
     known: Arc<Known>,
     workers: HashMap<String, Handle>,
     ended: mpsc::Sender<End>,
-    /// Pods whose workers fell; their mailboxes are closed.
+    /// Pods whose workers panicked; their mailboxes are closed.
     fallen: Vec<String>,
-    /// Pods that the node does not take: they have nothing of it.
+    /// Pods that the node rejected; they use none of its resources.
     rejected: BTreeSet<String>,
     leftovers: Leftovers,
     seen: Seen,
@@ -312,7 +312,7 @@ impl Pods {
         }
         self.see(revision);
         self.note();
-        // Of some there is no worker any more: they went while nobody told of it.
+        // Some have no worker any more: they were deleted while the watch was down.
         self.known.pods.write().retain(|uid, _| uids.contains(uid));
         self.known.undecodable.write().retain(|uid| uids.contains(uid));
         for (_, worker) in self.workers.iter().filter(|(uid, _)| !uids.contains(*uid)) {
@@ -340,7 +340,7 @@ impl Pods {
         }
     }
 
-    /// Whether the node has room for a pod beside those that it has.
+    /// Checks whether the node admits a new pod beside its existing ones.
     fn admit(&self, uid: &str, pod: &Pod) -> Result<(), Rejection> {
         if *self.context.leaving.borrow() != Leaving::No {
             let message = "Pod was rejected as the node is shutting down.".to_owned();
@@ -366,7 +366,7 @@ impl Pods {
         self.workers.insert(uid, worker);
     }
 
-    /// Ends what runs without a pod, if it is of this cluster.
+    /// Terminates sandboxes and containers that have no pod, if they belong to this cluster.
     fn adopt_orphans(&mut self) {
         let cluster = self.context.config.cluster_id.clone();
         let ours = |(sandboxes, _): &(Vec<Sandbox>, Vec<Container>)| {
@@ -418,7 +418,7 @@ impl Pods {
         }
     }
 
-    /// Gives pods whose workers fell new ones, which begin with what runs.
+    /// Replaces panicked workers with new ones, which adopt the running containers.
     async fn raise_fallen(&mut self) {
         if self.fallen.is_empty() {
             return;
@@ -458,8 +458,8 @@ impl Pods {
         }
     }
 
-    /// What the runtime has of pods that are gone, and their workers too: one that died while it made a
-    /// sandbox has it when it is back.
+    /// Sandboxes and containers that have neither a pod nor a worker. For example, a runtime that crashed while
+    /// creating a sandbox lists it after its restart.
     fn ownerless(&self, sandboxes: Vec<Sandbox>, containers: Vec<Container>) -> Leftovers {
         let is_ownerless =
             |uid: &str| !uid.is_empty() && !self.workers.contains_key(uid) && !self.known.has(uid);
@@ -495,7 +495,7 @@ impl Pods {
     }
 }
 
-/// Whether this node has taken the pod before, or nobody needs it to any more.
+/// Whether this node has admitted the pod before, or the pod no longer needs admission.
 fn was_accepted(pod: &Pod) -> bool {
     let started = pod.status.as_ref().is_some_and(|status| status.start_time.is_some());
     started || already_terminal(pod) || pod.metadata.deletion_timestamp.is_some()

@@ -1,4 +1,4 @@
-//! The processes of this node, as `/proc` tells of them.
+//! Lists and kills the node's processes, using `/proc`.
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -8,11 +8,11 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// How long the kernel may take to end a process that was killed.
+/// How long to wait for a killed process to exit.
 const DEATH: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// A process that runs; one that is dead and only waits to be reaped has no arguments.
+/// A live process. Zombies have no command line and are left out.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Process {
     /// Its id.
@@ -22,18 +22,18 @@ pub struct Process {
 }
 
 impl Process {
-    /// The name of its program, without a path.
+    /// The name of its executable, without a path.
     pub fn program(&self) -> &str {
         self.arguments.first().and_then(|path| path.rsplit('/').next()).unwrap_or_default()
     }
 
-    /// What follows this argument.
+    /// The argument that follows `flag`.
     pub fn value_of(&self, flag: &str) -> Option<&str> {
         let at = self.arguments.iter().position(|argument| argument == flag)?;
         self.arguments.get(at + 1).map(String::as_str)
     }
 
-    /// The id of the container or sandbox whose shim this is, if the containerd at `socket` has it.
+    /// The ID of the container or sandbox, if this is a shim of the containerd at `socket`.
     pub fn shim_of(&self, socket: &Path) -> Option<&str> {
         let is_shim = self.program().starts_with("containerd-shim");
         let is_ours = self.value_of("-address").map(Path::new) == Some(socket);
@@ -64,7 +64,7 @@ fn read(pid: i32) -> Option<Process> {
     (!arguments[0].is_empty()).then_some(Process { pid, arguments })
 }
 
-/// These processes and all that they have started, directly or not.
+/// These processes and all their descendants.
 pub fn with_children(pids: &[i32]) -> Vec<i32> {
     let parents: Vec<(i32, i32)> =
         self::pids().filter_map(|pid| Some((pid, parent(pid)?))).collect();
@@ -83,17 +83,17 @@ fn parent(pid: i32) -> Option<i32> {
     stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()
 }
 
-/// The network namespaces in which processes are, by inode.
+/// The inodes of the network namespaces that contain a process.
 pub fn network_namespaces() -> BTreeSet<u64> {
     let inode = |pid| fs::metadata(format!("/proc/{pid}/ns/net")).ok().map(|file| file.ino());
     pids().filter_map(inode).collect()
 }
 
-/// Ends processes at once; says which are still there after a while.
+/// Sends SIGKILL to processes. Returns those that still exist after the timeout.
 pub fn end(pids: &[i32]) -> Vec<i32> {
     let is_there = |pid: &i32| read(*pid).is_some();
     for pid in pids.iter().filter(|pid| **pid > 1) {
-        // One that has gone meanwhile is no fault.
+        // A process that has already exited is not an error.
         let _ = kill(Pid::from_raw(*pid), Signal::SIGKILL);
     }
     let began = Instant::now();

@@ -1,4 +1,4 @@
-//! Events about this node and its pods.
+//! Records Kubernetes events about this node and its pods.
 
 use crate::pod::containers::{Role, find_any};
 use k8s_openapi::api::core::v1::{ObjectReference, Pod};
@@ -6,17 +6,17 @@ use kube::Client;
 use rkube_runtime::EventType;
 use rkube_runtime::event::{node_reference, reference};
 
-/// Says what happens.
+/// The kubelet's event recorder.
 #[derive(Clone)]
 pub struct Recorder(rkube_runtime::Recorder);
 
 impl Recorder {
-    /// A recorder for the node named `host`, with a task of its own that ends with the last handle.
+    /// Starts a recorder for the node named `host`. Its task ends when the last handle is dropped.
     pub fn start(client: Client, host: &str) -> Self {
         Self(rkube_runtime::Recorder::alone(client, "kubelet", host))
     }
 
-    /// Says something about a pod, or about one of its containers.
+    /// Records an event about a pod, or about one of its containers.
     pub fn pod(
         &self,
         pod: &Pod,
@@ -35,7 +35,7 @@ impl Recorder {
         self.0.event_about(involved, kind, reason, message.as_ref());
     }
 
-    /// Says something about the node.
+    /// Records an event about the node.
     pub fn node(&self, name: &str, kind: EventType, reason: &str, message: impl AsRef<str>) {
         self.0.event_about(node_reference(name), kind, reason, message.as_ref());
     }

@@ -1,16 +1,16 @@
-//! One at a time for each thing, while other things go on beside it.
+//! Per-key asynchronous locks: operations on one key are serialized, while different keys run concurrently.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::OwnedMutexGuard;
 
-/// A lock for each name that somebody holds or waits for.
+/// One lock for each key that is held or awaited.
 #[derive(Default)]
 pub struct Turns(Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>);
 
 impl Turns {
-    /// Waits until nobody else works on the thing of this name.
+    /// Acquires the lock for `name`.
     pub async fn take(&self, name: &str) -> OwnedMutexGuard<()> {
         let turn = {
             let mut turns = self.0.lock();

@@ -38,7 +38,7 @@ fn is_stale(target: &Path) -> io::Result<bool> {
 /// Mounts the agent's logs below `root`, unless they are mounted already.
 ///
 /// # Errors
-/// A target holds files or a mount of another program, or the mount fails.
+/// A target contains files or a mount that rkube did not create, or the mount fails.
 pub fn publish(config: &KubeletConfig, root: &Path) -> io::Result<()> {
     fs::create_dir_all(root)?;
     for (source, target) in mounts(config, root)? {

@@ -1,4 +1,4 @@
-//! No field of a pod's spec is dropped in silence: `fields.tbl` says of each who looks after it.
+//! Checks that no field of a pod's spec is silently ignored: `fields.tbl` lists the file that handles each.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::path::Path;
 const TYPES: &str = include_str!("../../api/src/schema/types.tbl");
 const FIELDS: &str = include_str!("fields.tbl");
 
-/// Lines of a table: what stands at the margin, and the indented lines below each.
+/// Parses a table into its unindented lines, each with the indented lines below it.
 fn blocks(table: &str) -> BTreeMap<&str, Vec<&str>> {
     let mut blocks: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     let mut open = "";
@@ -22,7 +22,7 @@ fn blocks(table: &str) -> BTreeMap<&str, Vec<&str>> {
     blocks
 }
 
-/// Who looks after a field: what is done with it, and by whom or why.
+/// How a field is handled, and by which file or for what reason.
 type Care<'a> = (&'a str, &'a str);
 
 fn cares() -> BTreeMap<(&'static str, &'static str), Care<'static>> {
@@ -40,7 +40,7 @@ fn cares() -> BTreeMap<(&'static str, &'static str), Care<'static>> {
     cares
 }
 
-/// Every field that a pod's spec may have, down to those that nobody looks into.
+/// Every field that a pod's spec may have, descending only into fields that are implemented.
 fn fields(cares: &BTreeMap<(&str, &str), Care<'_>>) -> BTreeSet<(&'static str, &'static str)> {
     let types = blocks(TYPES);
     let (mut fields, mut open) = (BTreeSet::new(), vec!["core.v1.PodSpec"]);
@@ -59,7 +59,7 @@ fn fields(cares: &BTreeMap<(&str, &str), Care<'_>>) -> BTreeSet<(&'static str, &
     fields
 }
 
-/// `hostUsers` as Rust writes it.
+/// Converts an API name such as `hostUsers` to its Rust name.
 fn snake_case(name: &str) -> String {
     let mut snake = String::new();
     let mut last_is_lower = false;
@@ -70,7 +70,7 @@ fn snake_case(name: &str) -> String {
         last_is_lower = letter.is_lowercase();
         snake.extend(letter.to_lowercase());
     }
-    // k8s-openapi sets this one apart.
+    // k8s-openapi splits this word.
     snake.replace("selinux", "se_linux")
 }
 
@@ -79,7 +79,7 @@ fn mentions(code: &str, field: &str) -> bool {
     let names = [snake_case(field), field.to_owned()];
     let code = code.split("#[cfg(test)]").next().unwrap_or_default();
     let mut words = code.split(|c: char| !(c.is_alphanumeric() || c == '_'));
-    // Keywords are written with an underscore behind them.
+    // Names that are Rust keywords have a trailing underscore.
     words.any(|word| names.iter().any(|name| word.trim_end_matches('_') == name))
 }
 
@@ -100,7 +100,7 @@ fn who_looks_after_a_field_knows_it() {
     for ((kind, field), (care, who)) in cares() {
         let expected = match care {
             "does" | "refuses" => true,
-            // What is refused as unknown must not be known.
+            // A field that is rejected as unknown must not be mentioned.
             "refuses-rest" => false,
             "moot" | "lacks" => continue,
             other => panic!("{kind}.{field}: what is {other:?}?"),

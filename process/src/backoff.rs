@@ -1,17 +1,17 @@
-//! Exponential delays.
+//! Exponential backoff.
 
 use std::time::Duration;
 
 /// A delay that doubles with every failure, from `base` to `max`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Exponential {
-    /// After the first failure.
+    /// The delay after the first failure.
     pub base: Duration,
-    /// Never longer than this.
+    /// The maximum delay.
     pub max: Duration,
 }
 
-/// How a broken watch or a fallen task is taken up again.
+/// The backoff for restarting a failed watch or task.
 pub const RECONNECT: Exponential =
     Exponential { base: Duration::from_millis(100), max: Duration::from_secs(5) };
 
@@ -23,7 +23,7 @@ impl Exponential {
     }
 }
 
-/// The delays of one thing that is tried again and again.
+/// The backoff state of one operation that is retried.
 #[derive(Clone, Copy, Debug)]
 pub struct Backoff {
     policy: Exponential,
@@ -31,19 +31,19 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// No failures yet.
+    /// Creates a backoff with no failures recorded.
     pub const fn new(policy: Exponential) -> Self {
         Backoff { policy, failures: 0 }
     }
 
-    /// The delay after one more failure: between half of the step and all of it, as `random` says, so
-    /// that those who lost the same peer don't come back in step.
+    /// Records a failure and returns the delay before the retry. `random` (0 to 1) jitters it between half and all of
+    /// the step, so that clients that lost the same peer do not reconnect at the same time.
     pub fn pause(&mut self, random: f64) -> Duration {
         self.failures = self.failures.saturating_add(1);
         self.policy.delay(self.failures).mul_f64(0.5 + random / 2.0)
     }
 
-    /// It has worked.
+    /// Resets the delay after a success.
     pub fn reset(&mut self) {
         self.failures = 0;
     }

@@ -1,4 +1,4 @@
-//! File descriptors: as many as the system allows, and what to do when there are none.
+//! Raises the file descriptor limit and detects descriptor exhaustion.
 
 use nix::errno::Errno;
 use nix::sys::resource::{Resource, getrlimit, rlim_t, setrlimit};
@@ -6,18 +6,16 @@ use std::io;
 use std::process::Command;
 use std::sync::OnceLock;
 
-/// More than this many are of no use here, whatever the system allows.
+/// The limit is never raised above this, even if the system allows more.
 const USEFUL: rlim_t = 1 << 16;
-/// What nearly every system allows.
+/// The default soft limit of nearly every system.
 const USUAL: usize = 1024;
 
-/// The soft and the hard limit that this process began with, if it has changed them.
+/// The soft and hard limits that this process started with. Set only if [`raise`] changed them.
 static INHERITED: OnceLock<(rlim_t, rlim_t)> = OnceLock::new();
 
-/// Raises the soft limit as far as is useful; once, at the start. [`command`] keeps it from others.
-///
-/// # Errors
-/// The system's word.
+/// Raises the soft limit up to the hard limit or `MAX_LIMIT`. Call it once at startup. Use [`command`] to keep child
+/// processes from inheriting the raised limit.
 pub fn raise() -> io::Result<()> {
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
     let wanted = hard.min(USEFUL);
@@ -28,17 +26,17 @@ pub fn raise() -> io::Result<()> {
     Ok(())
 }
 
-/// How many this process may have.
+/// The current soft limit on open file descriptors.
 pub fn limit() -> usize {
     let limit = getrlimit(Resource::RLIMIT_NOFILE).ok();
     limit.and_then(|(soft, _)| usize::try_from(soft).ok()).unwrap_or(USUAL)
 }
 
-/// A command with the limit that this process began with: containers inherit it, and programs of old
-/// close every descriptor that they might have, or can't count beyond 1024.
+/// Builds a command that runs with the limit this process started with. Containers inherit the limit, and some old
+/// programs close every possible descriptor or cannot handle more than 1024.
 pub fn command(program: &str) -> Command {
     let Some((soft, hard)) = INHERITED.get().filter(|_| is_there(program)) else {
-        // Starting what is missing says so itself.
+        // Spawning a missing binary directly gives a proper `NotFound` error.
         return Command::new(program);
     };
     let mut command = Command::new("prlimit");
@@ -51,8 +49,8 @@ fn is_there(program: &str) -> bool {
     std::env::split_paths(&path).any(|dir| dir.join(program).is_file())
 }
 
-/// Whether something failed for want of descriptors, or of the memory behind them: others have to end
-/// first, and then it works.
+/// Whether an error means that descriptors, or the kernel memory for them, are exhausted. The operation can succeed
+/// once other descriptors are closed.
 pub fn are_short(error: &io::Error) -> bool {
     let short = [Errno::EMFILE, Errno::ENFILE, Errno::ENOBUFS, Errno::ENOMEM];
     error.raw_os_error().is_some_and(|code| short.contains(&Errno::from_raw(code)))

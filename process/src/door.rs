@@ -1,9 +1,8 @@
-//! Lets connections in, and never so many that the process suffers.
+//! A TCP listener that limits the number of open connections.
 //!
-//! Whoever has not said who he is stays a stranger: there is room for so many of them. One more is let in,
-//! and the oldest of the address that has most must leave for him; so a flood pushes out itself. A
-//! stranger who asks nothing leaves too. Those who are known are never closed here: when they take all
-//! the room, the next one waits.
+//! Unauthenticated connections are capped. At the cap, a new connection evicts the oldest one from the source IP that
+//! holds the most, so a flood evicts its own connections. Idle unauthenticated connections are closed too.
+//! Authenticated connections are never closed here: if they use up the limit, the next connection waits.
 
 use crate::descriptors;
 use parking_lot::Mutex;
@@ -16,37 +15,37 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// How long a stranger may take to ask something.
+/// How long an unauthenticated connection may take to send its first request.
 const FIRST: Duration = Duration::from_secs(30);
-/// And to ask again: later than clients let go of a connection (90 s in Go and hyper), or a request would
-/// now and then meet one that is being closed.
+/// How long it may be idle between requests. This is longer than the idle timeout of clients (90 s in Go and hyper);
+/// otherwise a request would occasionally race with the close.
 const NEXT: Duration = Duration::from_secs(120);
-/// So long nobody has to make room for others: he may be saying who he is.
+/// At the total limit, a connection younger than this is not evicted, because it may still be authenticating.
 const GREETING: Duration = Duration::from_secs(1);
-/// Before another try when nothing can be accepted.
+/// The delay before retrying a failed `accept`.
 const PAUSE: Duration = Duration::from_millis(50);
-/// More strangers than this are of no use.
+/// The upper bound on unauthenticated connections, whatever the descriptor limit.
 const STRANGERS: usize = 1024;
 
-/// How many may be inside.
+/// The connection limits of a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Room {
-    /// All together.
+    /// The maximum number of connections.
     pub all: usize,
-    /// Those who are not known.
+    /// The maximum number of unauthenticated connections.
     pub strangers: usize,
 }
 
 impl Room {
-    /// One part of so many of what descriptors allow, but `most` at most. The rest is for files, for
-    /// other doors, and for connections that the process makes itself.
+    /// Limits connections to `1/parts` of the descriptor limit, capped at `max`. The remaining descriptors are for
+    /// files, other listeners and outbound connections.
     pub fn part(parts: usize, most: usize) -> Self {
         let all = (descriptors::limit() / parts).min(most).max(1);
         Room { all, strangers: all.div_ceil(2).min(STRANGERS) }
     }
 }
 
-/// A listener that keeps count.
+/// A TCP listener that enforces [`ConnectionLimits`].
 pub struct Door {
     listener: TcpListener,
     room: Room,
@@ -59,12 +58,12 @@ struct Inside {
     left: Notify,
 }
 
-/// Who is inside.
+/// The open connections.
 #[derive(Default)]
 struct Book {
     all: usize,
     next: u64,
-    /// In the order in which they came.
+    /// Keyed by a sequence number, so in order of arrival.
     strangers: BTreeMap<u64, Stranger>,
 }
 
@@ -75,12 +74,12 @@ struct Stranger {
 }
 
 impl Door {
-    /// With room for so many.
     pub fn new(listener: TcpListener, room: Room) -> Self {
         Door { listener, room, inside: Arc::default() }
     }
 
-    /// The next connection, once there is room. Dropping the future may lose one.
+    /// Accepts the next connection, waiting for capacity if necessary. Not cancel safe: dropping the future may lose a
+    /// connection.
     pub async fn next(&self) -> (TcpStream, SocketAddr, Arc<Visit>) {
         let (stream, peer) = self.accept().await;
         self.make_room().await;
@@ -98,14 +97,14 @@ impl Door {
                     }
                     self.inside.book.lock().close_one();
                 }
-                // The client has gone already, mostly.
+                // Usually the client has already disconnected.
                 Err(error) => tracing::debug!(%error, "failed to accept connection"),
             }
             tokio::time::sleep(PAUSE).await;
         }
     }
 
-    /// Waits until one more may enter.
+    /// Waits until the total limit allows one more connection, evicting an unauthenticated one if possible.
     async fn make_room(&self) {
         loop {
             let mut left = std::pin::pin!(self.inside.left.notified());
@@ -121,7 +120,7 @@ impl Door {
                         Duration::MAX
                     }
                     Some(age) => GREETING.saturating_sub(age),
-                    // One who is known now may have been a stranger's last chance.
+                    // Every connection is authenticated, so none can be evicted.
                     None => {
                         let (connections, descriptors) = (book.all, descriptors::limit());
                         tracing::warn!(
@@ -153,7 +152,7 @@ impl Door {
 }
 
 impl Book {
-    /// The oldest stranger of the address that has most of them.
+    /// The oldest unauthenticated connection of the source IP that has the most.
     fn whom_to_close(&self) -> Option<u64> {
         let mut counts: HashMap<IpAddr, (usize, u64)> = HashMap::new();
         for (id, stranger) in &self.strangers {
@@ -171,27 +170,27 @@ impl Book {
     }
 }
 
-/// One connection's stay; dropped, it has left.
+/// The slot of one connection. Dropping the permit frees the slot.
 pub struct Visit {
     id: u64,
     leave: CancellationToken,
-    /// When something was asked last, and how long the next question may take.
+    /// The time of the last activity, and how long the connection may be idle after it.
     last: Mutex<(Instant, Duration)>,
     inside: Arc<Inside>,
 }
 
 impl Visit {
-    /// Who this is, is known: he may stay.
+    /// Marks the connection as authenticated, which exempts it from eviction and the idle timeout.
     pub fn is_known(&self) {
         self.inside.book.lock().strangers.remove(&self.id);
     }
 
-    /// Something was asked, or answered.
+    /// Records a request or response, which resets the idle timeout.
     pub fn asks(&self) {
         *self.last.lock() = (Instant::now(), NEXT);
     }
 
-    /// Waits until a stranger must leave: for others, or for saying nothing.
+    /// Waits until an unauthenticated connection must be closed, because it was evicted or is idle.
     pub async fn is_over(&self) {
         tokio::select! {
             () = self.leave.cancelled() => {}
@@ -246,12 +245,12 @@ mod tests {
         for from in [a, b, b, a, c, b] {
             visits.push(door.enter(from));
         }
-        // For c the first of a, which came before b's; for the last b the first of b.
+        // c evicts a's first connection, which is older than b's. The last b evicts b's first.
         assert_eq!(
             visits.iter().map(left).collect::<Vec<_>>(),
             [true, true, false, false, false, false]
         );
-        // Who is known is never asked to leave.
+        // An authenticated connection is never evicted.
         visits[2].is_known();
         let more = [door.enter(c), door.enter(c), door.enter(c)];
         assert!(!left(&visits[2]) && !left(&more[2]));

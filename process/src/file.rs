@@ -7,24 +7,19 @@ use std::path::{Path, PathBuf};
 
 /// The mode of a file that only its owner may read.
 pub const PRIVATE: u32 = 0o600;
-/// The mode of a file that everybody may read.
+/// The mode of a world-readable file.
 pub const PUBLIC: u32 = 0o644;
 
-/// Replaces a file that no other process or task writes. The temporary file has a fixed name, so that
-/// crashes leave at most one behind.
-///
-/// # Errors
-/// The file system's.
+/// Replaces a file that no other process or task writes. The temporary file has a fixed name, so that crashes leave at
+/// most one behind.
 pub fn write(path: &Path, content: &[u8], mode: u32) -> Result<()> {
     let replacement = Replacement::at(path, path.with_added_extension("new"), mode)?;
     replacement.file().write_all(content)?;
     replacement.commit()
 }
 
-/// Creates a file for writing. On Windows it inherits the access rights of its directory instead of `mode`.
-///
-/// # Errors
-/// The file system's, also if the file exists.
+/// Creates a file for writing, and fails if it exists. On Windows it inherits the access rights of its directory
+/// instead of `mode`.
 #[cfg_attr(windows, expect(unused_variables))]
 pub fn create_new(path: &Path, mode: u32) -> Result<File> {
     let mut options = OpenOptions::new();
@@ -34,18 +29,12 @@ pub fn create_new(path: &Path, mode: u32) -> Result<File> {
 }
 
 /// Makes the entries of a directory durable.
-///
-/// # Errors
-/// The file system's.
 pub fn sync_directory(directory: &Path) -> Result<()> {
     // Windows cannot open a directory as a file.
     if cfg!(windows) { Ok(()) } else { File::open(directory)?.sync_all() }
 }
 
 /// Makes the name of a file or directory durable.
-///
-/// # Errors
-/// The file system's.
 pub fn sync_parent(path: &Path) -> Result<()> {
     // The parent of a bare name is empty.
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
@@ -62,9 +51,6 @@ pub struct Replacement {
 
 impl Replacement {
     /// Starts to replace a file that other processes may replace at the same time.
-    ///
-    /// # Errors
-    /// The file system's.
     pub fn new(target: &Path, mode: u32) -> Result<Self> {
         let mut name = OsString::from(".");
         name.push(target.file_name().unwrap_or_default());
@@ -90,9 +76,6 @@ impl Replacement {
     }
 
     /// Syncs the file, renames it and syncs the directory.
-    ///
-    /// # Errors
-    /// The file system's.
     pub fn commit(mut self) -> Result<()> {
         self.file.sync_all()?;
         fs::rename(self.path(), &self.target)?;

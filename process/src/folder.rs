@@ -1,4 +1,4 @@
-//! Folders of our own that hold secrets.
+//! Private directories that hold secrets.
 
 use std::fs::{DirBuilder, Permissions};
 use std::io::{Error, ErrorKind};
@@ -7,11 +7,8 @@ use std::path::Path;
 
 const OWNER_ALONE: u32 = 0o700;
 
-/// Makes a folder that only its owner may enter, or closes one that is there. Whatever lies below
-/// keeps its own mode: containers see their volumes from within, and not on the way through here.
-///
-/// # Errors
-/// The system's, with the folder's path.
+/// Creates a directory that only its owner may enter, or restricts an existing one. Its contents keep their modes:
+/// containers reach their volumes through mounts, not through this directory.
 pub fn make_private(dir: &Path) -> Result<(), Error> {
     let make = || {
         if let Some(parent) = dir.parent() {

@@ -1,9 +1,9 @@
-//! What every part needs of the process that it runs in, whichever parts run beside it.
+//! Process-level utilities that all components share.
 //!
-//! [`Tasks`] owns what runs for long and starts it again when it falls; [`descriptors`] shares out the
-//! file descriptors; a [`Door`] lets connections in, and strangers out again; a [`Revocable`] one ends
-//! with the key that it was let in by. [`tcp`] sets the options that detect a dead peer, and [`mod@file`]
-//! replaces files atomically; rkubectl uses it on other systems too.
+//! [`Tasks`] supervises long-running tasks and restarts them when they fail. [`descriptors`] manages the file
+//! descriptor limit. [`LimitedListener`] limits connections and evicts unauthenticated ones. A [`Revocable`] connection
+//! is closed when the CA that authenticated it is retired. [`tcp`] sets the options that detect a dead peer, and
+//! [`mod@file`] replaces files atomically; rkubectl uses it on other systems too.
 
 pub mod backoff;
 pub mod child;

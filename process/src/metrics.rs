@@ -17,7 +17,7 @@ pub fn register(registry: &mut Registry, version: &'static str) {
     registry.register_collector(Box::new(Process));
 }
 
-/// `process_*`, read when asked.
+/// Collects the `process_*` metrics on each scrape.
 #[derive(Debug)]
 struct Process;
 

@@ -1,7 +1,7 @@
-//! A connection that ends with the trust by which it was let in.
+//! A connection that is closed when the trust that authenticated it is revoked.
 //!
-//! To end its server's task is not enough: after an upgrade (`exec`, a WebSocket) the connection belongs
-//! to another one.
+//! Cancelling the task that serves the connection is not enough: after an upgrade (`exec`, a WebSocket) another task
+//! owns it.
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Fuse, FusedFuture};
@@ -12,19 +12,19 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::sync::CancellationToken;
 
-/// How long requests in flight may go on.
+/// How long in-flight requests may continue after revocation.
 pub const GRACE: Duration = Duration::from_secs(2);
 
-/// See the module.
+/// A stream whose reads and writes fail after revocation.
 pub struct Revocable<S> {
     stream: S,
     end: Fuse<BoxFuture<'static, ()>>,
 }
 
 impl<S: Unpin> Revocable<S> {
-    /// Reads and writes fail from [`GRACE`] after `revoked` on.
+    /// Reads and writes start to fail [`GRACE`] after `revoked` is cancelled.
     pub fn new(stream: S, revoked: &CancellationToken) -> Self {
-        // A token of its own, or each poll of each connection would take one lock.
+        // Use a child token; otherwise every poll of every connection would contend for one lock.
         let revoked = revoked.child_token();
         let end = async move {
             revoked.cancelled().await;

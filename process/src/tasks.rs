@@ -1,8 +1,8 @@
-//! The owner of the tasks that run for as long as their process, or for a leader's term.
+//! Supervises the tasks that run for the life of the process or for a leader's term.
 //!
-//! One that panics, or ends before its time, is logged with its last words and started again after a
-//! back-off; until then it is down, which readiness and metrics tell. What it shared must bear that: where
-//! state would be torn, as in the store, the process ends with the reason instead.
+//! A task that panics or exits early is logged with its error and restarted after a backoff. Until then, readiness
+//! checks and metrics report it as down. Any state that the task shares must tolerate a restart. Where it could be left
+//! inconsistent, as in the store, the process exits with the reason instead.
 
 use crate::backoff::RECONNECT;
 use futures::FutureExt;
@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-/// After this long up a task's next fall counts as its first.
+/// The backoff is reset once a task has run for this long.
 const STEADY: Duration = Duration::from_secs(60);
 
 /// The tasks of one group; clones share them, and the groups of a process share their metrics.
@@ -32,7 +32,7 @@ pub struct Tasks {
     group: &'static str,
 }
 
-/// What tasks count beside, by their names.
+/// Callbacks that register the tasks' own metrics, by name.
 #[derive(Clone, Default)]
 struct Shown(Arc<Mutex<BTreeMap<&'static str, Show>>>);
 
@@ -44,16 +44,16 @@ impl fmt::Debug for Shown {
     }
 }
 
-/// How the tasks of one name are; mostly there is one.
+/// The state of the tasks with one name. Usually there is only one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Task {
-    /// Those that are to run.
+    /// How many should be running.
     pub wanted: usize,
-    /// Those that have fallen and are not up again.
+    /// How many have failed and are not restarted yet.
     pub down: usize,
-    /// How often one was started again.
+    /// The number of restarts.
     pub restarts: u64,
-    /// What the last one fell with.
+    /// The error of the most recent failure.
     pub last_words: String,
 }
 
@@ -64,12 +64,12 @@ struct Name {
 }
 
 impl Tasks {
-    /// Another group under the same roof, with a [`Tasks::fault`] of its own.
+    /// Returns another group that shares the metrics but has a separate [`Tasks::failure`].
     pub fn group(&self, group: &'static str) -> Tasks {
         Tasks { group, ..self.clone() }
     }
 
-    /// Shows the tasks of all groups in `registry`; once for each.
+    /// Registers the metrics of all groups. Call it once per registry.
     pub fn register(&self, registry: &mut Registry) {
         let restarts = "Restarts of background tasks after a failure";
         registry.register("rkube_task_restarts", restarts, self.restarts.clone());
@@ -81,12 +81,12 @@ impl Tasks {
         self.shown.0.lock().values().for_each(|show| show(registry));
     }
 
-    /// Has what a task counts shown beside, in registries that are made from now on.
+    /// Adds a task's own metrics to every registry that is later passed to [`Tasks::register`].
     pub fn show(&self, name: &'static str, show: impl Fn(&mut Registry) + Send + Sync + 'static) {
         self.shown.0.lock().insert(name, Box::new(show));
     }
 
-    /// Runs a task for ever. Dropping the future ends it.
+    /// Runs a task forever, restarting it when it exits or panics. Dropping the future cancels it.
     pub async fn supervise<F, Fut>(&self, name: &str, mut start: F)
     where
         F: FnMut() -> Fut,
@@ -96,7 +96,7 @@ impl Tasks {
         self.run(name, start).await
     }
 
-    /// Runs a task until it has done what it is for; only a panic starts it again.
+    /// Runs a task to completion, restarting it only after a panic.
     pub async fn finish<T, F, Fut>(&self, name: &str, mut start: F) -> T
     where
         F: FnMut() -> Fut,
@@ -105,7 +105,7 @@ impl Tasks {
         self.run(name, || start().map(Ok)).await
     }
 
-    /// [`Tasks::supervise`] beside what is done here, until the handle is dropped.
+    /// Spawns [`Tasks::supervise`] in the background. Dropping the handle cancels it.
     pub fn spawn<F, Fut>(&self, name: &'static str, start: F) -> AbortOnDropHandle<()>
     where
         F: FnMut() -> Fut + Send + 'static,
@@ -115,7 +115,7 @@ impl Tasks {
         AbortOnDropHandle::new(tokio::spawn(async move { tasks.supervise(name, start).await }))
     }
 
-    /// Runs a task until it succeeds; an error starts it again as a panic does.
+    /// Runs a task until it succeeds, restarting it after an error or a panic.
     pub async fn run<T, F, Fut>(&self, name: &str, mut start: F) -> T
     where
         F: FnMut() -> Fut,
@@ -144,12 +144,13 @@ impl Tasks {
         }
     }
 
-    /// How the tasks of a name are, if there are any.
+    /// The state of the tasks with this name, if there are any.
     pub fn get(&self, name: &str) -> Option<Task> {
         self.known.lock().get(&self.name(name)).cloned()
     }
 
-    /// Which tasks of this group are down, for everybody to read; None if all run.
+    /// Describes the tasks of this group that are down, or returns `None` if all are running. The text omits the
+    /// errors, because anonymous clients can read it.
     pub fn fault(&self) -> Option<String> {
         let known = self.known.lock();
         let down = known.iter().filter(|(name, task)| name.group == self.group && task.down > 0);
@@ -166,7 +167,7 @@ impl Tasks {
     }
 }
 
-/// A task that is to run; dropped, it is no longer missed.
+/// Registers a task that should be running. Dropping the guard unregisters it.
 struct Wanted<'a> {
     tasks: &'a Tasks,
     name: Name,
@@ -208,7 +209,7 @@ impl Drop for Wanted<'_> {
     }
 }
 
-/// The time between a fall and the next start.
+/// Counts a task as down between a failure and the restart.
 struct Down<'a>(&'a Wanted<'a>);
 
 impl Drop for Down<'_> {
@@ -222,7 +223,7 @@ impl Drop for Down<'_> {
     }
 }
 
-/// What a panic said.
+/// The message of a panic payload.
 pub fn message(panic: &(dyn Any + Send)) -> &str {
     let text = panic.downcast_ref::<&str>().copied();
     text.or_else(|| panic.downcast_ref::<String>().map(String::as_str))

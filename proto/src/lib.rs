@@ -1,6 +1,5 @@
-//! Protocol definitions and the code generated from them: the container runtime and storage
-//! interfaces, containerd's events, and how members of a control plane talk. Nothing is written by hand here;
-//! who uses a protocol wraps it at its edge.
+//! Code generated from protocol definitions: CRI, CSI, the kubelet plugin APIs, containerd's services, and the peer
+//! protocol between control-plane members. Nothing here is handwritten. Users of a protocol provide their own wrappers.
 
 /// The container runtime interface, `runtime.v1`.
 pub mod cri {
@@ -8,22 +7,22 @@ pub mod cri {
     tonic::include_proto!("runtime.v1");
 }
 
-/// containerd's event service and the task events that it carries, its services of tasks and snapshots.
+/// containerd's event, task and snapshot services, and its task events.
 pub mod containerd {
     #![allow(clippy::all, clippy::pedantic)]
     tonic::include_proto!("containerd.services.events.v1");
 
-    /// Signals for processes, and waiting for their end.
+    /// The task service: signals processes and waits for them to exit.
     pub mod tasks {
         tonic::include_proto!("containerd.services.tasks.v1");
     }
 
-    /// Files of images, as containers find them.
+    /// The snapshot service: gives access to the root filesystems of images.
     pub mod snapshots {
         tonic::include_proto!("containerd.services.snapshots.v1");
     }
 
-    /// Bodies of the task events; their type URLs are `containerd.events.TaskExit` and the like.
+    /// The payloads of task events, with type URLs such as `containerd.events.TaskExit`.
     pub mod task {
         tonic::include_proto!("containerd.events");
     }
@@ -50,19 +49,19 @@ pub mod dra {
         tonic::include_proto!("k8s.io.kubelet.pkg.apis.dra.v1");
     }
 
-    /// The service under its earlier name.
+    /// The previous version of the service.
     pub mod v1beta1 {
         tonic::include_proto!("k8s.io.kubelet.pkg.apis.dra.v1beta1");
     }
 }
 
-/// How plugins of a node make themselves known to its agent.
+/// Plugin registration with the kubelet.
 pub mod plugins {
     #![allow(clippy::all, clippy::pedantic)]
     tonic::include_proto!("pluginregistration");
 }
 
-/// How the members of a control plane talk to each other.
+/// The peer protocol between control-plane members.
 pub mod peer {
     #![allow(clippy::all, clippy::pedantic)]
     tonic::include_proto!("rkube.peer.v1");

@@ -1,6 +1,5 @@
-//! A scheduler alone, against the API server of the current kubeconfig (`$KUBECONFIG`), ours or any
-//! other: `schedule [NAME]`, where NAME is the `schedulerName` of the pods that it places. Ctrl-C
-//! ends it.
+//! Runs only the scheduler, against the API server of the current kubeconfig (`$KUBECONFIG`), rkube's or any other:
+//! `schedule [NAME]`, where NAME is the `schedulerName` of the pods that it schedules. Ctrl-C stops it.
 
 use rkube_scheduler::{Profile, SchedulerConfig};
 use std::sync::Arc;

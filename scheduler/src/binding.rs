@@ -1,29 +1,27 @@
-//! Sends a binding and finds out what came of it.
+//! Sends a Binding and determines its outcome.
 //!
-//! The answer is yes, a refusal, or nothing that tells: a timeout, a broken connection, a 5xx. In
-//! the last case the pod may be bound already, and it may yet be bound later. Over a network the
-//! request can lie in a socket or with a handler at work. In one process with the API server a
-//! request that is dropped, times out or panics takes its handler with it, but not what that has
-//! proposed to the store; it is applied after all that stands before it in the store's queue, and a
-//! read does not wait for that queue. So a live read proves what it shows bound, and of an unbound
-//! pod not that it stays so. No precondition helps: the uid tells apart pods of one name; a
-//! Binding's `resourceVersion` is one upstream (our API server does not look at it), and fences an
-//! older request only once the pod has changed.
+//! The response is success, a rejection, or inconclusive: a timeout, a broken connection, a 5xx. In the last case the
+//! pod may already be bound, or may be bound later. Over a network the request can sit in a socket or in a running
+//! handler. In the API server's own process, a request that is dropped, times out or panics takes its handler with it,
+//! but not a command already proposed to the store; that is applied after everything ahead of it in the store's queue,
+//! and a read does not wait for that queue. So a live read can prove that a pod is bound, but not that it stays
+//! unbound. No precondition helps: the uid only distinguishes pods of the same name; a Binding's `resourceVersion` is a
+//! precondition upstream (rkube's API server ignores it), but fences an older request only once the pod has changed.
 //!
-//! Therefore a binding whose answer was lost is sent again with back-off, to the same node, and the
-//! pod stays assumed there. Whichever copy is applied first wins, the others are conflicts, and all
-//! of them put the pod where its room is kept. This ends when
-//! - an answer or a live read shows the pod bound;
-//! - the pod is gone, is another one of that name, or is going away: no copy can bind it any more;
-//! - a copy is refused: all are alike, so a late one is refused too. Left open: the right or policy
-//!   that was in the way changes while an old copy is under way;
-//! - the node takes the pod no more (it is gone, cordoned, tainted): decided anew, lest the pod ends
-//!   on a node that nobody would choose. A late copy makes the new binding a conflict, and a live
-//!   read settles it. Left open: a pod that the node does take gets the room before;
-//! - the scheduler ends: the next one does not know of copies. In one process with the API server
-//!   both end together, and the log is applied before anybody lists. Left open: a scheduler that
-//!   starts anew alone, for as long as an old copy is under way: through the store's queue, and over
-//!   a network as long as that and the API server (a minute) allow a request.
+//! Therefore a binding whose response was lost is resent with backoff, to the same node, and the pod stays assumed
+//! there. The first copy to be applied wins, the others are conflicts, and all of them put the pod where its resources
+//! are reserved. This ends when
+//! - a response or a live read shows the pod bound;
+//! - the pod is deleted, recreated or terminating, so that no copy can bind it any more;
+//! - a copy is rejected: all copies are equal, so a late one is rejected too. Known gap: the permission or policy that
+//!   caused the rejection changes while an old copy is in flight;
+//! - the node is no longer feasible (deleted, cordoned, tainted): the pod is rescheduled, so that it does not end up on
+//!   an unsuitable node. A late copy makes the new binding a conflict, which a live read resolves. Known gap: another
+//!   pod that fits the node takes the freed resources first;
+//! - the scheduler exits: the next one does not know about copies in flight. In the API server's process both exit
+//!   together, and the log is applied before any list is served. Known gap: a scheduler that restarts alone while an
+//!   old copy is in flight, in the store's queue or, over a network, for as long as the network and the API server (a
+//!   minute) allow.
 
 use crate::pod::PodInfo;
 use kube::Api;
@@ -34,39 +32,38 @@ use serde::de::IgnoredAny;
 use serde_json::json;
 use std::sync::Arc;
 
-/// A pod on its way to a node.
+/// A binding in progress.
 #[derive(Clone, Debug)]
 pub(crate) struct Attempt {
-    /// The pod.
     pub pod: Arc<PodInfo>,
     /// The node on which it is assumed.
     pub node: Arc<str>,
-    /// The answer to this request or to an earlier copy was lost: a copy may be applied later.
+    /// The response to this request or to an earlier copy was lost, so a copy may be applied later.
     pub lost: bool,
     /// How many live reads have failed since the request.
     pub unread: u32,
 }
 
 impl Attempt {
-    /// Not sent yet; `lost` if an earlier copy was, and its answer did not come.
+    /// An attempt that has not been sent yet; `lost` if the response to an earlier copy was lost.
     pub fn new(pod: Arc<PodInfo>, node: Arc<str>, lost: bool) -> Self {
         Attempt { pod, node, lost, unread: 0 }
     }
 }
 
-/// What the failure of a binding says.
+/// The meaning of a failed binding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// The API server has decided against it.
+    /// The API server rejected it.
     Refused,
-    /// This request has not bound the pod, but something may have: an earlier copy, or somebody else.
+    /// This request has not bound the pod, but an earlier copy or another client may have.
     Contested,
     /// It may have bound the pod, or may yet.
     Unknown,
 }
 
-/// Judges the failure of a binding. Only a 4xx is a decision; 408 and 429 are none, they say that
-/// the API server (or what stands before it) was out of time or did not look at the request.
+/// Classifies a failed binding. Only a 4xx is conclusive, except 408 and 429: those mean that the API server (or a
+/// proxy) timed out or did not process the request.
 pub(crate) fn verdict(error: &ClientError) -> Verdict {
     let code = match error.source.as_ref() {
         kube::Error::Api(status) => status.code,
@@ -83,16 +80,16 @@ pub(crate) fn verdict(error: &ClientError) -> Verdict {
 /// What a live read shows of a pod that was to be bound.
 #[derive(Clone, Debug)]
 pub(crate) enum Found {
-    /// It has this node.
+    /// It is bound to this node.
     Bound(Arc<PodInfo>, Arc<str>),
-    /// It has none and may get one.
+    /// It is not bound and still can be.
     Unbound,
-    /// It takes no room and never will: it is not there, another has its name, it has ended, or it
-    /// is going away without a node (the API server binds no such pod).
+    /// It will never use a node: it is deleted, recreated or terminal, or is terminating without a node (the API server
+    /// does not bind such a pod).
     Gone,
 }
 
-/// Judges what a live read has answered about the pod of this uid.
+/// Classifies the result of a live read for the pod with this uid.
 pub(crate) fn found(live: Option<&Pod>, uid: &str) -> Found {
     let Some(pod) = live.filter(|p| p.metadata.uid.as_deref() == Some(uid)) else {
         return Found::Gone;
@@ -108,7 +105,7 @@ pub(crate) fn found(live: Option<&Pod>, uid: &str) -> Found {
     }
 }
 
-/// Asks the API server to bind the pod.
+/// Sends the Binding.
 pub(crate) async fn bind(client: &Client, pod: &PodInfo, node: &str) -> Result<(), ClientError> {
     let body = json!({
         "apiVersion": "v1",
@@ -123,7 +120,7 @@ pub(crate) async fn bind(client: &Client, pod: &PodInfo, node: &str) -> Result<(
     done.await.map(drop).map_err(ClientError::of::<Pod>("bind", &pod.key))
 }
 
-/// Reads the pod past all caches; after reads that failed, with a back-off before it.
+/// Reads the pod from the API server, backing off first if earlier reads failed.
 pub(crate) async fn ask(client: &Client, attempt: &Attempt) -> Result<Found, ClientError> {
     if attempt.unread > 0 {
         tokio::time::sleep(RECONNECT.delay(attempt.unread)).await;

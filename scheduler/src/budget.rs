@@ -1,21 +1,20 @@
-//! Disruption budgets, which preemption keeps where that is possible.
+//! PodDisruptionBudgets, which preemption respects where possible.
 
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use rkube_api::selector::LabelSelector;
 
-/// What is looked at of a PodDisruptionBudget.
+/// The fields of a PodDisruptionBudget that preemption reads.
 #[derive(Clone, Debug)]
 pub struct Budget {
-    /// Its pods.
     pub selector: LabelSelector,
-    /// How many of its pods may go now.
+    /// `status.disruptionsAllowed`
     pub allowed: i32,
     /// Names of pods whose eviction it has allowed already.
     pub disrupted: Vec<String>,
 }
 
 impl Budget {
-    /// Reads a budget. One without a selector holds no pod here, as in Kubernetes.
+    /// Reads a budget. One without a selector covers no pod, as in Kubernetes.
     pub fn of(budget: &PodDisruptionBudget) -> Self {
         let selector = budget.spec.as_ref().and_then(|s| s.selector.as_ref());
         let selector = selector.map(LabelSelector::from_typed).and_then(Result::ok);

@@ -1,8 +1,8 @@
-//! What the affinity terms of running pods mean for others.
+//! An index of the pod affinity terms of running pods.
 //!
-//! A term counts for a new pod if it selects that pod. Pods of a set have the same terms, so each distinct
-//! one is held once, with the number of pods that have it in each domain: a new pod is held against a few
-//! terms instead of against all pods.
+//! A term affects a new pod if it selects that pod. Replicas have the same terms, so each distinct term is stored once,
+//! with the number of pods that have it in each topology domain. A new pod is then checked against a few terms instead
+//! of against all pods.
 
 use crate::domains::Domains;
 use crate::node::NodeState;
@@ -10,14 +10,14 @@ use crate::pod::{AffinityTerm, AffinityTerms, Namespaces, PodInfo};
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// What a term of a running pod does to those that it selects.
+/// The effect of a running pod's term on the pods that it selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Effect {
     /// Required anti-affinity keeps them out of the domain.
     Forbids,
-    /// Required affinity draws them there, as much as their profile says.
+    /// Required affinity attracts them, with their profile's `hardPodAffinityWeight`.
     Requires,
-    /// They are drawn there, or repelled where this is negative.
+    /// A preferred term attracts them, or repels them if the weight is negative.
     Attracts(i64),
 }
 
@@ -26,7 +26,7 @@ pub(crate) enum Effect {
 pub(crate) struct Carried(HashMap<AffinityTerm, Vec<(Effect, Arc<Domains>)>>);
 
 impl AffinityTerms {
-    /// All terms with what they do.
+    /// All terms with their effects.
     fn effects(&self) -> impl Iterator<Item = (Effect, &AffinityTerm)> {
         let forbids = self.anti_affinity.iter().map(|term| (Effect::Forbids, term));
         let requires = self.affinity.iter().map(|term| (Effect::Requires, term));
@@ -36,7 +36,7 @@ impl AffinityTerms {
 }
 
 impl Carried {
-    /// A pod comes to a node (`by` is 1) or goes (-1).
+    /// Adds a pod on a node (`by` is 1) or removes it (-1).
     pub fn pod(&mut self, pod: &PodInfo, node: &NodeState, by: i64) {
         for (effect, term) in pod.affinity_terms.iter().flat_map(|terms| terms.effects()) {
             let Some(domain) = node.topology.domain(&term.topology_key) else { continue };

@@ -1,9 +1,8 @@
-//! Counts of pods by domain that outlast the pod that asked for them.
+//! A cache of pod counts by topology domain.
 //!
-//! Terms of pod affinity and spread constraints ask how many pods they select in each domain. The first who
-//! asks has all pods counted; from then on the count is corrected with every pod that comes or goes and
-//! every node that changes, so that the next pod with the same question finds it ready. Pods of a set differ
-//! in name and often in labels, and still ask the same.
+//! Pod affinity terms and spread constraints need the number of pods they select in each domain. The first query counts
+//! all pods; the count is then updated with every pod and node change, so that the next pod with the same query finds
+//! it ready. Replicas differ in name and often in labels, but still make the same queries.
 
 use crate::domains::Domains;
 use crate::node::NodeState;
@@ -15,10 +14,10 @@ use rkube_api::selector::LabelSelector;
 use std::cell::RefCell;
 use std::sync::Arc;
 
-/// Questions whose counts are kept. One by host name over 5,000 nodes takes 0.2 MB.
+/// How many queries are cached. One by hostname over 5,000 nodes takes 0.2 MB.
 const KEPT: usize = 256;
 
-/// What is counted, by the domains of which label.
+/// Which pods are counted, and by which topology key.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Question {
     /// Pods that all of these terms select.
@@ -41,17 +40,17 @@ pub(crate) struct Spread {
     tolerations: Option<Vec<Toleration>>,
 }
 
-/// A question and its answer.
+/// A query and its result.
 #[derive(Clone, Debug)]
 pub(crate) struct Census {
     pub question: Arc<Question>,
     pub domains: Arc<Domains>,
 }
 
-/// The counts that are kept.
+/// The cached counts.
 #[derive(Debug, Default)]
 pub(crate) struct Censuses {
-    /// Those asked for last stand last.
+    /// Least recently used first.
     kept: RefCell<Vec<Census>>,
 }
 
@@ -113,7 +112,7 @@ impl Question {
         }
     }
 
-    /// Counts a node with all its pods, or takes them off.
+    /// Adds a node with all its pods to the counts, or subtracts it.
     fn count(&self, domains: &mut Domains, node: &NodeState, by: i64, namespaces: &Namespaces) {
         if let Some(domain) = self.domain(node) {
             let pods = node.pods.values().filter(|pod| self.selects(pod, namespaces)).count();
@@ -130,7 +129,7 @@ impl Question {
 }
 
 impl Censuses {
-    /// The answer to a question, from now on kept.
+    /// The result of a query, which is cached from now on.
     pub fn ask(&self, question: Question, nodes: &[NodeState], namespaces: &Namespaces) -> Census {
         let mut kept = self.kept.borrow_mut();
         let census = match kept.iter().rposition(|census| *census.question == question) {
@@ -148,7 +147,7 @@ impl Censuses {
         census
     }
 
-    /// A pod comes to a node (`by` is 1) or goes (-1).
+    /// Adds a pod on a node (`by` is 1) or removes it (-1).
     pub fn pod(&mut self, pod: &PodInfo, node: &NodeState, by: i64, namespaces: &Namespaces) {
         for Census { question, domains } in self.kept.get_mut() {
             if question.selects(pod, namespaces)
@@ -159,14 +158,14 @@ impl Censuses {
         }
     }
 
-    /// A node comes with all its pods (`by` is 1) or goes (-1).
+    /// Adds a node with all its pods (`by` is 1) or removes it (-1).
     pub fn node(&mut self, node: &NodeState, by: i64, namespaces: &Namespaces) {
         for Census { question, domains } in self.kept.get_mut() {
             question.count(Arc::make_mut(domains), node, by, namespaces);
         }
     }
 
-    /// The labels of a namespace are others: terms may select other pods.
+    /// Drops the queries with a namespace selector, after a namespace's labels have changed.
     pub fn namespace(&mut self) {
         self.kept.get_mut().retain(|census| !census.question.reads_namespaces());
     }

@@ -1,4 +1,4 @@
-//! Pods counted by domain: the nodes with one value of a label are one.
+//! Pod counts by topology domain. A domain is the set of nodes with the same value of a label.
 
 use crate::topology::DomainId;
 use foldhash::HashMap;
@@ -16,12 +16,12 @@ pub(crate) struct Domains {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Domain {
     pods: i64,
-    /// A domain without pods is one as long as it has nodes.
+    /// A domain without pods exists as long as it has nodes.
     nodes: i64,
 }
 
 impl Domains {
-    /// Pods and nodes come to a domain, or go where the number is negative.
+    /// Adds pods and nodes to a domain; negative numbers remove them.
     pub fn change(&mut self, id: DomainId, pods: i64, nodes: i64) {
         let old = self.by_id.get_mut(&id);
         let before = old.as_deref().copied();
@@ -71,7 +71,7 @@ impl Domains {
         self.levels.first_key_value().map(|(pods, _)| *pods)
     }
 
-    /// The same as if a domain had `more` pods.
+    /// Like `emptiest`, as if one domain had `more` additional pods.
     pub fn emptiest_with(&self, id: DomainId, more: i64) -> Option<i64> {
         let Some(domain) = self.by_id.get(&id) else { return self.emptiest() };
         let alone = |(pods, count): &(&i64, &usize)| **pods == domain.pods && **count == 1;

@@ -1,13 +1,13 @@
-//! The images that nodes have, as far as scores need them.
+//! The images on nodes, for the ImageLocality score.
 //!
-//! A node tells of up to fifty images with several names each. A name is kept as its hash: thousands of
-//! nodes cost some megabytes, and two names that fall together cost a score.
+//! A node reports up to fifty images with several names each. Names are stored as hashes: thousands of nodes cost a few
+//! megabytes, and a collision only affects a score.
 
 use k8s_openapi::api::core::v1::{ContainerImage, PodSpec};
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-/// What stands for a name.
+/// The hash of an image name.
 pub type Name = u64;
 
 /// How large each image is, and how many nodes have it.
@@ -21,7 +21,7 @@ struct Spread {
 }
 
 impl Images {
-    /// A node has other images than before. Gives them in the order of names.
+    /// Replaces a node's images, and returns the new names, sorted.
     pub fn replace(&mut self, before: &[Name], now: &[ContainerImage]) -> Box<[Name]> {
         let mut names: Vec<(Name, i64)> = Vec::new();
         for image in now {
@@ -45,8 +45,8 @@ impl Images {
         names.into_iter().map(|(name, _)| name).collect()
     }
 
-    /// What an image is worth on a node that has it, in bytes: the more of so many nodes have it, the more.
-    /// Otherwise the first node that pulls a large image would get all its pods.
+    /// An image's size in bytes, scaled by the fraction of `nodes` that have it. Otherwise the first node that pulls a
+    /// large image would get all its pods.
     pub fn worth(&self, name: Name, nodes: usize) -> i64 {
         let worth = |spread: &Spread| {
             let share = spread.nodes as f64 / nodes.max(1) as f64;
@@ -65,7 +65,7 @@ pub fn of_pod(spec: &PodSpec) -> Box<[Name]> {
     containers.chain(volumes).map(hashed).collect()
 }
 
-/// Names of one image are equal here however much of them is left out.
+/// Hashes the normalized name, with the default registry, namespace and tag filled in.
 fn hashed(name: &str) -> Name {
     let mut hasher = DefaultHasher::new();
     let is_host = |part: &str| part.contains(['.', ':']) || part == "localhost";

@@ -1,4 +1,4 @@
-//! What is kept from one decision to the next is what would be found afresh, whatever happened meanwhile.
+//! Property test: the caches kept between scheduling decisions always equal a fresh computation.
 
 use crate::carried::Carried;
 use crate::plan::Planner;
@@ -11,7 +11,7 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use serde_json::{Value, json};
 
-/// Something that happens, to the pod or node of a number.
+/// A change to the pod or node with this number.
 #[derive(Clone, Debug)]
 enum Event {
     Schedule(usize, Kind),
@@ -55,7 +55,7 @@ fn event() -> impl Strategy<Value = Event> {
     ]
 }
 
-/// A pod that wants something of other pods, or nothing.
+/// A pod with an affinity term or a spread constraint, or with neither.
 fn wanting(number: usize, kind: &Kind) -> Value {
     let term = |app: usize, key: &str| json!({"labelSelector": {"matchLabels": {"app": format!("a{app}")}}, "topologyKey": key});
     let mut of_team = term(0, "zone");
@@ -122,7 +122,7 @@ fn happen(s: &mut Snapshot, planner: &mut Planner, event: &Event) {
     }
 }
 
-/// Counts, terms and refusals.
+/// Checks the cached counts, terms and filter failures.
 fn check(s: &Snapshot, planner: &Planner) -> Result<(), TestCaseError> {
     for census in s.censuses.kept() {
         let afresh = census.question.answer(s.nodes(), s.namespaces());

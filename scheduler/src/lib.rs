@@ -1,17 +1,16 @@
-//! The scheduler: a cycle over a snapshot, which asks plugins.
+//! The scheduler: runs filter and score plugins over a snapshot of the cluster.
 //!
-//! [`Planner::cycle`] decides and does no I/O: it takes a batch of pods off the [`queue`], looks at the
-//! nodes of a [`snapshot`], and says for each pod where it goes or why it goes nowhere. A pod that
-//! was given a node is assumed to be there at once, so the next pod sees its node fuller. The shell
-//! ([`run`]) feeds the snapshot from watches and carries the decisions out, many bindings at once;
-//! a binding that is refused takes back that one assumption and nothing else, and one whose answer was
-//! lost is sent again until it is known what came of it.
+//! [`Planner::cycle`] decides without I/O: it takes a batch of pods from the [`queue`], checks the nodes of a
+//! [`snapshot`], and returns for each pod a node or why it is unschedulable. A pod that gets a node is assumed there
+//! immediately, so the next pod sees the node fuller. [`run`] feeds the snapshot from watches and executes the
+//! decisions, with many bindings in flight. A rejected binding undoes only its own assumption, and one whose response
+//! was lost is resent until its outcome is known.
 //!
-//! A [`profile`] says for the pods of one `schedulerName` which plugins count and how much; profiles come
-//! from a `KubeSchedulerConfiguration` ([`configuration`]).
+//! A [`profile`] sets the plugins and weights for the pods of one `schedulerName`; profiles come from a
+//! `KubeSchedulerConfiguration` ([`configuration`]).
 //!
-//! A [`plugin`] is one type: it says whether a pod fits a node and why not, and how good the node is.
-//! Pods of higher priority go first; one that fits nowhere may take the place of others ([`preemption`]).
+//! A [`plugin`] is one type that filters a node, with a reason, and scores it. Pods of higher priority go first; one
+//! that fits nowhere may evict others ([`preemption`]).
 
 mod binding;
 pub mod budget;

@@ -1,4 +1,4 @@
-//! Counters under upstream's names.
+//! Scheduler metrics, with upstream's names.
 
 use crate::queue::Pending;
 use prometheus_client::{
@@ -12,7 +12,7 @@ use prometheus_client::{
     registry::Registry,
 };
 
-/// The scheduler's metrics; clones count together.
+/// The scheduler's metrics; clones share the counters.
 #[derive(Clone, Debug)]
 pub struct Metrics {
     attempts: Family<Attempt, Counter>,

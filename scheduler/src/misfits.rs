@@ -1,8 +1,8 @@
-//! Why nodes refuse a pod, remembered for the next one like it.
+//! Caches filter failures for the next equivalent pod.
 //!
-//! Where one pod of a set fits nowhere, many more wait, and each is tried again whenever something ends.
-//! What a node said, and whom it would have to lose, holds until that node changes. So a full cluster is
-//! looked through once, and from then on only what has changed in it.
+//! When one replica fits nowhere, many more are pending, and each is retried whenever a pod ends. A node's filter
+//! result and its preemption victims remain valid until that node changes. So a full cluster is scanned once, and after
+//! that only the nodes that have changed.
 
 use crate::node::NodeState;
 use crate::plugin::Reason;
@@ -13,10 +13,10 @@ use crate::refusal::RefusedNodes;
 use crate::snapshot::Snapshot;
 use std::sync::Arc;
 
-/// Kinds of pods that are remembered. Each takes up to 1 MB with 5,000 nodes.
+/// How many classes of equivalent pods are cached. Each takes up to 1 MB with 5,000 nodes.
 const KEPT: usize = 16;
 
-/// The nodes that refuse a pod.
+/// The nodes that failed the filters for a pod.
 #[derive(Debug, Default)]
 pub(crate) struct Misfits {
     /// By index in the snapshot.
@@ -24,20 +24,20 @@ pub(crate) struct Misfits {
     summary: Summary,
 }
 
-/// A node that refuses a pod.
+/// A node's filter failure.
 #[derive(Debug)]
 pub(crate) struct Misfit {
-    /// [`NodeState::version`] when it did; 0 if it would answer another pod like this one differently.
+    /// [`NodeState::version`] at the time of the failure; 0 if the result may differ for an equivalent pod.
     version: u64,
     pub reason: Reason,
-    /// What making room there would cost, once that was asked. None if nothing helps.
+    /// The preemption on this node, once computed; the inner `None` if preemption does not help.
     pub room: Option<Option<Preemption>>,
 }
 
 impl Misfit {
-    /// What the node has just said.
     pub fn new(pod: &PodInfo, node: &NodeState, reason: Reason) -> Self {
-        // A pod does not stand in its own way, and terms of those that wait may mean this pod alone.
+        // Not reusable if this pod is nominated here, since it does not block itself, or if a nominated pod has
+        // affinity terms, which may select only this pod.
         let lasts = |other: &Arc<PodInfo>| other.uid != pod.uid && other.affinity_terms.is_none();
         let version = if node.nominated.iter().all(lasts) { node.version } else { 0 };
         Misfit { version, reason, room: None }
@@ -52,22 +52,22 @@ impl FromIterator<(usize, Misfit)> for Misfits {
     }
 }
 
-/// What is remembered.
+/// Filter failures by class of equivalent pods.
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
-    /// Each with a pod that it is true of.
+    /// Each entry with a representative pod.
     kept: Vec<(Arc<PodInfo>, Misfits)>,
-    /// [`Snapshot::budget_changes`] up to which it holds what making room costs.
+    /// The [`Snapshot::budget_changes`] for which the cached preemptions are valid.
     budget_changes: u64,
 }
 
 impl Misfits {
-    /// Whether the node has refused a pod like this and is still the same.
+    /// Whether the node failed for an equivalent pod and has not changed since.
     pub fn hold(&self, index: usize, node: &NodeState) -> bool {
         matches!(self.nodes.get(index), Some(Some(misfit)) if misfit.version == node.version)
     }
 
-    /// Notes what the node says now: None if the pod fits, or the node is gone.
+    /// Records a node's result: `None` if the pod fits or the node is gone.
     pub fn set(&mut self, index: usize, new: Option<Misfit>) {
         if index >= self.nodes.len() {
             self.nodes.resize_with(index + 1, || None);
@@ -80,7 +80,7 @@ impl Misfits {
         }
     }
 
-    /// Forgets all but so many nodes.
+    /// Keeps only the first `nodes` entries.
     pub fn truncate(&mut self, nodes: usize) {
         while self.nodes.len() > nodes {
             self.set(self.nodes.len() - 1, None);
@@ -88,12 +88,12 @@ impl Misfits {
         }
     }
 
-    /// Forgets what making room would cost.
+    /// Drops the cached preemptions.
     pub fn forget_rooms(&mut self) {
         self.nodes.iter_mut().flatten().for_each(|misfit| misfit.room = None);
     }
 
-    /// All nodes that refuse the pod, from this index on and around.
+    /// All failed nodes, starting at this index and wrapping around.
     pub fn from(&mut self, start: usize) -> impl Iterator<Item = (usize, &mut Misfit)> {
         let start = start.min(self.nodes.len());
         let (before, after) = self.nodes.split_at_mut(start);
@@ -102,12 +102,12 @@ impl Misfits {
         all.filter_map(|(i, misfit)| Some((i, misfit.as_mut()?)))
     }
 
-    /// Why the node refuses the pod.
+    /// Why the node failed.
     pub fn reason(&self, index: usize) -> Option<&Reason> {
         self.nodes.get(index)?.as_ref().map(|misfit| &misfit.reason)
     }
 
-    /// What a person is told, if all nodes are among these.
+    /// The summary for the user, once all nodes have failed.
     pub fn tell(&self, snapshot: &Snapshot) -> RefusedNodes {
         let by_name = snapshot.by_name();
         let by_name = by_name.filter_map(|(name, i)| Some((name.clone(), self.reason(i)?.clone())));
@@ -116,8 +116,8 @@ impl Misfits {
 }
 
 impl Memory {
-    /// Takes out what is known of pods like this. On the node that it waits for it does not stand in its own
-    /// way, so that one is asked anew.
+    /// Removes and returns the entry for equivalent pods. The pod's nominated node is checked again, because the pod
+    /// does not block itself there.
     pub fn take(&mut self, pod: &PodInfo, snapshot: &Snapshot) -> Option<Misfits> {
         if self.budget_changes != snapshot.budget_changes {
             self.budget_changes = snapshot.budget_changes;
@@ -131,7 +131,7 @@ impl Memory {
         Some(misfits)
     }
 
-    /// Puts it back, or something new.
+    /// Inserts an entry, evicting the oldest if the cache is full.
     pub fn put(&mut self, pod: &Arc<PodInfo>, misfits: Misfits) {
         if self.kept.len() == KEPT {
             self.kept.remove(0);

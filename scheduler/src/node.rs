@@ -1,4 +1,4 @@
-//! A node with what is on it.
+//! A node and its pods, as the scheduler tracks them.
 
 use crate::images;
 use crate::pod::{Labels, PodInfo};
@@ -14,19 +14,15 @@ use std::sync::Arc;
 /// A node as plugins see it.
 #[derive(Clone, Debug)]
 pub struct NodeState {
-    /// Its name.
     pub name: Arc<str>,
-    /// Stays while it is in the snapshot, unlike its index; no two nodes share one.
+    /// Stable while the node is in the snapshot, unlike its index, and unique.
     pub(crate) id: u64,
-    /// Its labels.
     pub labels: Arc<Labels>,
-    /// The same for those who ask in which domain it lies.
+    /// The labels in interned form, for topology domain lookups.
     pub(crate) topology: Topology,
-    /// Its taints.
     pub taints: Arc<[Taint]>,
     /// It is cordoned.
     pub unschedulable: bool,
-    /// What it has for pods.
     pub allocatable: Resources,
     /// How many pods it may run.
     pub max_pods: i64,
@@ -42,16 +38,16 @@ pub struct NodeState {
     pub pods: HashMap<Arc<str>, Arc<PodInfo>>,
     /// Names of its images, sorted.
     pub images: Box<[images::Name]>,
-    /// How many bytes its folders may still promise to claims; None if it keeps none.
+    /// Free bytes for local volumes; `None` if the node provides none.
     pub volume_room: Option<i64>,
-    /// Pods that wait for room here.
+    /// The pods that are nominated for this node.
     pub nominated: Vec<Arc<PodInfo>>,
-    /// Another one after each change; no two nodes share one.
+    /// Changes with each update, and is unique among nodes.
     pub(crate) version: u64,
 }
 
 impl NodeState {
-    /// A node of which nothing is known but that pods name it.
+    /// A placeholder for a node that pods refer to but that has no Node object.
     pub(crate) fn unknown(name: Arc<str>, id: u64) -> Self {
         NodeState {
             name,

@@ -1,4 +1,4 @@
-//! The decision: which pod goes where.
+//! The scheduling cycle: filters and scores nodes, and decides where each pod goes.
 
 use crate::misfits::{Memory, Misfit, Misfits};
 use crate::node::NodeState;
@@ -10,40 +10,32 @@ use crate::refusal::Refusal;
 use crate::snapshot::Snapshot;
 use std::sync::Arc;
 
-/// What is to be done about a pod.
+/// The decision for a pod.
 #[derive(Clone, Debug)]
 pub enum Decision {
-    /// Bind it; the snapshot already assumes it there, with what was promised to its claims.
-    Bind {
-        /// The pod.
-        pod: Arc<PodInfo>,
-        /// Its node.
-        node: Arc<str>,
-    },
-    /// Tell why it waits.
+    /// Bind it; the snapshot already assumes it there, with the volumes and devices promised to its claims.
+    Bind { pod: Arc<PodInfo>, node: Arc<str> },
+    /// Report why it is unschedulable.
     Refuse {
-        /// The pod.
         pod: Arc<PodInfo>,
-        /// Why.
         refusal: Refusal,
-        /// Pods of lower priority that have to end first; the refusal names the node.
+        /// The lower-priority pods to preempt; `fit_error` names the nominated node.
         evict: Vec<Arc<PodInfo>>,
     },
 }
 
-/// How hard a cycle searches.
+/// How many nodes a cycle examines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tuning {
-    /// Nodes that fit are scored until there are so many, in percent of all nodes
-    /// (`percentageOfNodesToScore` in Kubernetes).
+    /// The search stops once this percentage of all nodes is feasible (`percentageOfNodesToScore` in Kubernetes).
     pub percentage_of_nodes_to_score: u8,
-    /// At least so many.
+    /// The minimum number of feasible nodes to find.
     pub min_nodes_to_score: usize,
 }
 
 impl Default for Tuning {
-    /// All of a small cluster, 100 nodes and a twentieth of a large one: each search begins where
-    /// the last one ended, so that all nodes get their turn.
+    /// 5% of the nodes, and at least 100. Each search starts where the last one ended, so that all nodes get their
+    /// turn.
     fn default() -> Self {
         Tuning { percentage_of_nodes_to_score: 5, min_nodes_to_score: 100 }
     }
@@ -58,7 +50,7 @@ impl Tuning {
     }
 }
 
-/// Decides which pod goes where, and remembers from one cycle to the next why nodes refuse pods.
+/// Decides where each pod goes, and caches filter failures between cycles.
 #[derive(Debug, Default)]
 pub struct Planner {
     tuning: Tuning,
@@ -66,12 +58,11 @@ pub struct Planner {
 }
 
 impl Planner {
-    /// It searches so hard.
     pub fn new(tuning: Tuning) -> Self {
         Planner { tuning, memory: Memory::default() }
     }
 
-    /// Decides about pods in turn. Each that gets a node is assumed there before the next is looked at.
+    /// Schedules the pods in order. Each pod that gets a node is assumed there before the next is scheduled.
     pub fn cycle(&mut self, snapshot: &mut Snapshot, batch: &[Arc<PodInfo>]) -> Vec<Decision> {
         let mut scratch = Vec::new();
         batch.iter().map(|pod| self.decide(snapshot, pod, &mut scratch)).collect()
@@ -159,7 +150,8 @@ struct Candidate {
     scores: Scores,
 }
 
-/// Plugins hold counts that the snapshot is about to change, so they go first.
+/// Assumes the pod on the node. `plugins` is dropped first, because it shares counts that the snapshot is about to
+/// change.
 fn bind(snapshot: &mut Snapshot, pod: &Arc<PodInfo>, node: Arc<str>, plugins: Plugins) -> Decision {
     let choices = match pod.claims.is_empty() {
         true => Vec::new(),
@@ -180,7 +172,7 @@ fn bind(snapshot: &mut Snapshot, pod: &Arc<PodInfo>, node: Arc<str>, plugins: Pl
     Decision::Bind { pod: pod.clone(), node }
 }
 
-/// The pods to evict for a pod that fits nowhere; notes its node in snapshot and refusal.
+/// Finds victims for a pod that fits nowhere, and records the nominated node in the snapshot and in `fit_error`.
 fn make_room(
     snapshot: &mut Snapshot,
     pod: &Arc<PodInfo>,
@@ -209,7 +201,7 @@ fn make_room(
 /// The normalized score of the best node.
 const MAX_SCORE: i64 = 100;
 
-/// The candidate with the highest sum of scores, weighted as the profile says; the first of equals.
+/// The candidate with the highest weighted sum of scores; the first one on a tie.
 fn best(candidates: &[Candidate], profile: &Profile) -> Option<usize> {
     let own = profile.weights.as_deref().unwrap_or(WEIGHTS);
     let weights: Scores = std::array::from_fn(|k| own.get(k).copied().unwrap_or(0));

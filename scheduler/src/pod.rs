@@ -1,4 +1,4 @@
-//! What scheduling reads of a pod, taken out of it once.
+//! The fields of a pod that scheduling reads, extracted once.
 
 use crate::devices::claim::ClaimRef;
 use crate::images;
@@ -35,29 +35,29 @@ pub type Namespaces = HashMap<String, Labels>;
 pub struct PodInfo {
     /// Namespace and name.
     pub key: ObjectKey,
-    /// It is decided about by these rules; the default for one that has a node.
+    /// The profile that schedules it; the default profile for a pod that has a node.
     pub profile: Arc<Profile>,
-    /// What tells it from an earlier pod of that name.
+    /// Distinguishes it from an earlier pod of the same name.
     pub uid: Arc<str>,
     /// `metadata.generation`.
     pub generation: Option<i64>,
     /// Higher goes first.
     pub priority: i32,
-    /// It may take the place of pods of lower priority.
+    /// It may preempt pods of lower priority.
     pub preempts: bool,
     /// Of two with one priority the older goes first.
     pub created: Timestamp,
     /// Its labels, sorted: a map would take five times the memory.
     pub labels: Box<[(Box<str>, Box<str>)]>,
-    /// It is going away.
+    /// It has a deletion timestamp.
     pub terminating: bool,
     /// Where it is bound.
     pub node: Option<Arc<str>>,
-    /// The node on which it waits for others to end.
+    /// `status.nominatedNodeName`
     pub nominated: Option<Arc<str>>,
     /// What it requests.
     pub requests: Resources,
-    /// Cpu and memory that count when nodes are scored: a container without requests has some too.
+    /// CPU and memory for scoring, with defaults for containers without requests.
     pub non_zero_requests: (i64, i64),
     /// Its images.
     pub images: Box<[images::Name]>,
@@ -77,9 +77,9 @@ pub struct PodInfo {
     pub affinity_terms: Option<Box<AffinityTerms>>,
     /// Its topology spread constraints.
     pub spread_constraints: Vec<SpreadConstraint>,
-    /// The claims that its volumes stand for, each once.
+    /// The distinct claims of its volumes.
     pub claims: Box<[PodClaim]>,
-    /// Its claims to devices.
+    /// Its ResourceClaims.
     pub resource_claims: Box<[ClaimRef]>,
     /// Names of its scheduling gates: it waits until they are removed.
     pub scheduling_gates: Vec<String>,
@@ -92,7 +92,7 @@ pub struct PodInfo {
 pub struct PodClaim {
     /// Namespace and name.
     pub key: Arc<ObjectKey>,
-    /// It is made for this pod alone, from a template in its spec.
+    /// It is a generic ephemeral volume's claim, created for this pod alone.
     pub is_own: bool,
 }
 
@@ -145,7 +145,7 @@ impl PodInfo {
         Self::under(&Profile::shared_default(), pod)
     }
 
-    /// Reads a pod that is to be decided about as the profile says.
+    /// Reads a pod that is scheduled with this profile.
     pub fn under(profile: &Arc<Profile>, pod: &Pod) -> Self {
         let meta = &pod.metadata;
         let empty = LazyCell::new(Spec::default);
@@ -207,10 +207,9 @@ impl PodInfo {
 }
 
 impl PodInfo {
-    /// Whether a node gives both pods the same answer, where affinity, spread constraints,
-    /// volumes and devices don't matter.
+    /// Whether every node filters both pods alike, apart from pod affinity, spread constraints, volumes and devices.
     pub(crate) fn asks_the_same(&self, other: &PodInfo) -> bool {
-        // All fields are named, so that whoever adds one decides whether it matters here.
+        // All fields are listed, so that adding one forces a decision about whether it matters here.
         let PodInfo {
             profile,
             priority,
@@ -308,8 +307,8 @@ fn affinity_terms(
     (!none).then(|| Box::new(terms))
 }
 
-/// The profile's constraints for a pod that has none, and whose controller keeps several alike. They count
-/// the pods with the labels that the controller gave all of them.
+/// The profile's default constraints, for a replica that has none. They count the pods with the labels that all
+/// replicas of its controller share.
 fn default_constraints(
     profile: &Profile,
     controller: Option<&OwnerReference>,

@@ -1,10 +1,9 @@
-//! Preemption: a pod that fits nowhere takes the place of pods of lower priority.
+//! Preemption: a pod that fits nowhere evicts pods of lower priority.
 //!
-//! On each node that could help, all such pods are thought away. If the pod fits then, as many of them
-//! as possible are put back, the most important first and, before those, the ones whose disruption
-//! budget would be broken. What can't be put back are the victims. The node where they matter least is
-//! chosen. The pod is nominated for it and waits until they have ended, while others of its priority or a
-//! lower one leave it the room.
+//! On each node that could help, all lower-priority pods are hypothetically removed. If the pod then fits, as many as
+//! possible are put back: first those whose disruption budget would be violated, and within each group the most
+//! important first. The rest are the victims. The node with the cheapest victims is chosen. The pod is nominated for it
+//! and waits until they have terminated, while pods of the same or lower priority leave its resources free.
 
 use crate::misfits::Misfits;
 use crate::node::NodeState;
@@ -15,23 +14,21 @@ use crate::snapshot::Snapshot;
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-/// What the pods that have to go matter, in Kubernetes' order: broken budgets, the highest priority, the
-/// sum of priorities, how many they are, and how long the most important ones have run.
+/// The cost of a set of victims, in Kubernetes' order: budget violations, the highest priority, the sum of priorities,
+/// their number, and how long the most important ones have run.
 type Cost = (usize, i64, i64, usize, Reverse<jiff::Timestamp>);
 
-/// A node that would have room without some pods.
+/// A node on which the pod would fit after evicting some pods.
 #[derive(Clone, Debug)]
 pub(crate) struct Preemption {
-    /// The node.
     pub node: Arc<str>,
-    /// The pods that have to go, the most important first. None where all that is in the way is going
-    /// already.
+    /// The pods to evict, most important first. Empty if all blocking pods are already terminating.
     pub victims: Vec<Arc<PodInfo>>,
     cost: Cost,
 }
 
-/// The node on which a refused pod costs least, if it may preempt and that helps anywhere. `wanted` is how
-/// many such nodes are compared.
+/// The cheapest preemption for an unschedulable pod, if it may preempt and that helps anywhere. `wanted` is how many
+/// candidate nodes are compared.
 pub(crate) fn find(
     pod: &Arc<PodInfo>,
     misfits: &mut Misfits,
@@ -51,7 +48,7 @@ pub(crate) fn find(
     rooms.take(wanted).min_by_key(|room| room.cost).cloned()
 }
 
-/// Whether the pod waits for pods of lower priority that are ending on the node it is nominated for.
+/// Whether lower-priority pods are still terminating on the pod's nominated node.
 pub(crate) fn is_waiting(pod: &PodInfo, snapshot: &Snapshot) -> bool {
     let ending = |node: &NodeState| {
         node.pods.values().any(|other| other.terminating && other.priority < pod.priority)
@@ -59,7 +56,7 @@ pub(crate) fn is_waiting(pod: &PodInfo, snapshot: &Snapshot) -> bool {
     snapshot.nomination(&pod.uid).is_some_and(ending)
 }
 
-/// Whether the pod fits the node, also with those that wait for room there and don't stand back for it.
+/// Whether the pod fits the node, also with the nominated pods of equal or higher priority added.
 pub(crate) fn fits_beside_nominated(
     pod: &PodInfo,
     node: &NodeState,
@@ -71,11 +68,11 @@ pub(crate) fn fits_beside_nominated(
         standing(pod, node).for_each(|other| trial.add(other));
         trial.fits()?;
     }
-    // They may never come, so what the pod needs must not depend on them.
+    // The nominated pods may never be bound, so the pod must also fit without them.
     plugins.filter(pod, node)
 }
 
-/// The pods that wait for room on the node and don't stand back for this one.
+/// The other pods nominated for the node with equal or higher priority.
 fn standing<'a>(pod: &'a PodInfo, node: &'a NodeState) -> impl Iterator<Item = &'a Arc<PodInfo>> {
     let others = node.nominated.iter();
     others.filter(|other| other.uid != pod.uid && other.priority >= pod.priority)
@@ -129,7 +126,7 @@ fn importance(pod: &Arc<PodInfo>) -> (Reverse<i32>, jiff::Timestamp, Arc<str>) {
     (Reverse(pod.priority), pod.created, pod.uid.clone())
 }
 
-/// Parts pods into those that would break a budget, if all went in this order, and the others.
+/// Partitions the pods into those that would violate a budget, if all were evicted in this order, and the others.
 fn by_budget<'a>(
     pods: &[&'a Arc<PodInfo>],
     snapshot: &Snapshot,
@@ -151,7 +148,7 @@ fn by_budget<'a>(
     })
 }
 
-/// A node as it would be with other pods on it.
+/// A copy of a node to which pods are hypothetically added or from which they are removed.
 struct Trial<'a> {
     pod: &'a PodInfo,
     node: NodeState,

@@ -1,5 +1,4 @@
-//! Profiles: how the pods that name one scheduler are decided about. Several share one queue and one
-//! snapshot.
+//! Scheduler profiles: the settings for the pods of one `schedulerName`. All profiles share one queue and one snapshot.
 
 use crate::scoring::{Resource, ScoringStrategy};
 use k8s_openapi::api::core::v1::TopologySpreadConstraint;
@@ -7,51 +6,51 @@ use rkube_api::affinity::NodeTerm;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-/// The scheduler of pods that name none.
+/// The scheduler name of pods that do not specify one.
 pub const DEFAULT_SCHEDULER: &str = "default-scheduler";
 
-/// [`Profile::bind_timeout`] if nothing else is said.
+/// The default of [`Profile::bind_timeout`].
 const BIND_TIMEOUT: Duration = Duration::from_secs(600);
 
 static DEFAULT: LazyLock<Arc<Profile>> = LazyLock::new(Arc::default);
 
-/// What holds for the pods of one `schedulerName`. The default is what holds without any settings.
+/// The settings for the pods of one `schedulerName`. `Default` gives those used without a configuration file.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Profile {
-    /// The `schedulerName`. Events of its pods bear it.
+    /// The `schedulerName`. It is also the source component of its pods' events.
     pub name: Arc<str>,
-    /// Nodes that fit are scored until there are so many, in percent of all; None as for all profiles.
+    /// Stop searching once this percentage of all nodes is found feasible. `None` uses the global setting.
     pub percentage_of_nodes_to_score: Option<u8>,
-    /// What each plugin's score counts, in the order of their list; None for their own weights.
+    /// Score weights in the order of the plugin list. `None` uses each plugin's default weight.
     pub weights: Option<Box<[i64]>>,
-    /// Plugins that refuse no node: a bit for the place of each in their list.
+    /// Bit mask of the plugins whose filter is disabled, by position in the plugin list.
     pub filters_off: u32,
-    /// A pod that fits nowhere may take the place of others (`DefaultPreemption`).
+    /// Whether an unschedulable pod may preempt others (`DefaultPreemption`).
     pub preempts: bool,
-    /// How `NodeResourcesFit` scores; None for the mean of what is left of cpu and memory.
+    /// The scoring strategy of `NodeResourcesFit`. `None` uses the mean of free CPU and memory.
     pub scoring_strategy: Option<ScoringStrategy>,
-    /// Resources for which `NodeResourcesFit` refuses no node, by name or by `GROUP/`.
+    /// Resources that the `NodeResourcesFit` filter ignores, by name or by `GROUP/` prefix.
     pub ignored_resources: Vec<String>,
-    /// What `NodeResourcesBalancedAllocation` balances; None for cpu and memory.
+    /// The resources that `NodeResourcesBalancedAllocation` balances. `None` means CPU and memory.
     pub balanced_resources: Option<Vec<Resource>>,
-    /// What required affinity of running pods counts when nodes are scored.
+    /// The score weight of existing pods' required affinity terms.
     pub hard_pod_affinity_weight: i64,
-    /// What running pods prefer counts only for pods with affinity of their own.
+    /// Whether existing pods' preferred terms are ignored for incoming pods that have no pod affinity.
     pub ignore_preferred_terms_of_existing_pods: bool,
-    /// Node affinity that all pods have beside their own: one of these must match.
+    /// Required node affinity added to every pod: one of these terms must match.
     pub added_required_nodes: Option<Vec<NodeTerm>>,
-    /// … and these are preferred.
+    /// Preferred node affinity added to every pod.
     pub added_preferred_nodes: Vec<(i64, NodeTerm)>,
-    /// Nodes with few pods of a controller are preferred for its next.
+    /// Whether to prefer nodes that run few pods of the same controller.
     pub spreads_by_controller: bool,
-    /// How long a pod waits on its node for the volumes of its claims.
+    /// How long an assumed pod waits for its PVCs to be bound.
     pub bind_timeout: Duration,
-    /// Topology spread constraints of pods without any.
+    /// Topology spread constraints for pods that specify none.
     pub default_constraints: Vec<TopologySpreadConstraint>,
 }
 
 impl Profile {
-    /// The default under another name.
+    /// The default profile under the given name.
     pub fn named(name: &str) -> Self {
         Profile {
             name: name.into(),
@@ -72,12 +71,12 @@ impl Profile {
         }
     }
 
-    /// The default, which all that need it share.
+    /// The shared instance of the default profile.
     pub fn shared_default() -> Arc<Profile> {
         DEFAULT.clone()
     }
 
-    /// Whether `NodeResourcesFit` looks at the resource.
+    /// Whether the `NodeResourcesFit` filter ignores the resource.
     pub fn ignores_resource(&self, name: &str) -> bool {
         self.ignored_resources.iter().any(|ignored| match ignored.ends_with('/') {
             true => name.starts_with(ignored.as_str()),

@@ -1,10 +1,9 @@
-//! The pods that wait for a node.
+//! The scheduling queue of pending pods.
 //!
-//! States of a pod here: active (to be tried next, by priority, then age), backing off (tried in
-//! vain, to be tried again at a time), unschedulable (waits for an event that may help), gated
-//! (somebody must remove its scheduling gates), or taken (in a cycle, or its binding under way).
-//! Invariants: a pod is in one state; an event that may help and comes while a pod is taken is not
-//! lost; nobody waits longer than [`LONGEST_WAIT`] untried.
+//! A pod is active (next in line, by priority, then age), backing off (an attempt failed; it is retried at a set time),
+//! unschedulable (waiting for a cluster event that may help), gated (its scheduling gates must be removed), or taken
+//! (in a scheduling cycle, or being bound). Invariants: a pod is in exactly one state; an event that arrives while a
+//! pod is taken is not lost; an unschedulable pod is retried after at most [`MAX_UNSCHEDULABLE_DURATION`].
 
 use crate::pod::PodInfo;
 use crate::reason::ClusterEvents;
@@ -13,19 +12,19 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// [`Backoff::first`] if nothing else is said.
+/// The default of [`Backoff::first`].
 pub const FIRST_BACKOFF: Duration = Duration::from_secs(1);
-/// [`Backoff::longest`] if nothing else is said.
+/// The default of [`Backoff::longest`].
 pub const LONGEST_BACKOFF: Duration = Duration::from_secs(10);
-/// An unschedulable pod is tried again after this even if nothing happened.
+/// An unschedulable pod is retried after this long even if no event arrived.
 pub const LONGEST_WAIT: Duration = Duration::from_secs(300);
 
-/// How long a pod waits that was tried in vain.
+/// How long a pod waits after a failed scheduling attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Backoff {
-    /// After the first failure; twice as long after each further one.
+    /// The delay after the first failure. It doubles with each further failure.
     pub first: Duration,
-    /// After many.
+    /// The maximum delay.
     pub longest: Duration,
 }
 
@@ -42,18 +41,18 @@ impl Backoff {
     }
 }
 
-/// The queue. It reads no clock.
+/// The scheduling queue. Callers pass in the current time.
 #[derive(Debug, Default)]
 pub struct Queue {
     backoff: Backoff,
     pods: HashMap<Arc<str>, Entry>,
     active: BTreeSet<(Reverse<i32>, jiff::Timestamp, Arc<str>)>,
-    /// Backing off and unschedulable pods by the time of their next try.
+    /// Backing-off and unschedulable pods, ordered by the time of their next attempt.
     timed: BTreeSet<(Instant, Arc<str>)>,
-    /// At least the events that unschedulable pods wait for: no other is worth a look at them all.
+    /// A superset of the events that unschedulable pods wait for. Other events skip the scan of those pods.
     awaited: ClusterEvents,
     event_count: u64,
-    /// Events since the oldest taken pod was taken, each with its number.
+    /// Events since the oldest taken pod was taken, each with its sequence number.
     log: Vec<(u64, ClusterEvents)>,
     taken: usize,
     pending: Pending,
@@ -74,31 +73,31 @@ enum State {
     Backoff(Instant),
     Unschedulable(Instant, ClusterEvents),
     Gated,
-    /// With the number of events that had happened when it was taken.
+    /// Holds the event count at the time the pod was taken.
     Taken(u64),
 }
 
 /// How many pods are in each state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Pending {
-    /// To be tried next.
+    /// Ready for the next attempt.
     pub active: usize,
-    /// Tried in vain lately.
+    /// Backing off after a failed attempt.
     pub backoff: usize,
-    /// Waiting for something to change.
+    /// Waiting for a cluster event.
     pub unschedulable: usize,
     /// Held back by scheduling gates.
     pub gated: usize,
 }
 
 impl Queue {
-    /// An empty one.
+    /// Creates an empty queue.
     pub fn new(backoff: Backoff) -> Self {
         Queue { backoff, ..Queue::default() }
     }
 
-    /// A pod without a node is there or has changed. What changed may be what was in the way, so a
-    /// pod that was unschedulable is tried again, in its back-off.
+    /// Adds or updates a pending pod. An unschedulable pod whose change may affect scheduling is retried after its
+    /// backoff.
     pub fn put(&mut self, pod: Arc<PodInfo>, now: Instant) {
         let uid = pod.uid.clone();
         let gated = !pod.scheduling_gates.is_empty();
@@ -126,13 +125,13 @@ impl Queue {
         self.enter(&uid, next);
     }
 
-    /// The pod is gone or has a node.
+    /// Removes a pod that was deleted or bound.
     pub fn remove(&mut self, uid: &str) {
         self.leave(uid);
         self.pods.remove(uid);
     }
 
-    /// Takes the next pods, at most `most`.
+    /// Takes up to `max` active pods.
     pub fn take(&mut self, most: usize) -> Vec<Arc<PodInfo>> {
         let mut batch = Vec::with_capacity(most.min(self.active.len()));
         while batch.len() < most
@@ -149,8 +148,8 @@ impl Queue {
         batch
     }
 
-    /// A taken pod fits nowhere, and these events may help. If one came meanwhile the pod is
-    /// tried again after its back-off.
+    /// Marks a taken pod as unschedulable until one of the `helped_by` events. If such an event arrived while the pod
+    /// was taken, it is retried after its backoff.
     pub fn refused(&mut self, uid: &str, helped_by: ClusterEvents, now: Instant) {
         let Some(State::Taken(since)) = self.pods.get(uid).map(|e| e.state) else { return };
         let helped = self.log.iter().any(|(n, event)| *n > since && event.meets(helped_by));
@@ -163,7 +162,7 @@ impl Queue {
         self.enter(uid, next);
     }
 
-    /// A taken pod's binding failed: it is tried again after its back-off.
+    /// Requeues a taken pod whose binding failed. It is retried after its backoff.
     pub fn failed(&mut self, uid: &str, now: Instant) {
         if !matches!(self.pods.get(uid).map(|e| e.state), Some(State::Taken(_))) {
             return;
@@ -174,7 +173,7 @@ impl Queue {
         self.enter(uid, next);
     }
 
-    /// Something happened that may help unschedulable pods.
+    /// Requeues the unschedulable pods that these events may help.
     pub fn event(&mut self, events: ClusterEvents, now: Instant) {
         self.event_count += 1;
         if self.taken > 0 {
@@ -199,7 +198,7 @@ impl Queue {
         }
     }
 
-    /// Makes those active whose time has come.
+    /// Activates the pods whose retry time has come.
     pub fn advance(&mut self, now: Instant) {
         while let Some((at, uid)) = self.timed.first().cloned()
             && at <= now
@@ -229,7 +228,7 @@ impl Queue {
         self.pending
     }
 
-    /// Keeps one line for each kind: what matters is the latest of each.
+    /// Logs an event, keeping only the latest entry for each set of events.
     fn note(&mut self, events: ClusterEvents) {
         self.log.retain(|(_, old)| *old != events);
         self.log.push((self.event_count, events));
@@ -300,8 +299,8 @@ impl Queue {
     }
 }
 
-/// Whether something changed that scheduling looks at; a new status, such as the condition that
-/// the scheduler itself writes, does not count.
+/// Whether a field that affects scheduling has changed. Status updates, such as the condition that the scheduler itself
+/// writes, do not count.
 fn differs(old: &PodInfo, new: &PodInfo) -> bool {
     old.labels != new.labels
         || old.requests != new.requests

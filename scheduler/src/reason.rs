@@ -1,16 +1,16 @@
-//! Why a node does not fit, as a plugin says it: for people, and for the queue, which waits for events that
-//! may help.
+//! How plugins explain why a node failed a filter: a message for users, and the cluster events that the queue should
+//! wait for.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::fmt::Display;
 
-/// What a plugin says of a node that does not fit. `Display` is for a person, with numbers.
+/// A plugin's reason for rejecting a node. `Display` gives the detailed message, with amounts.
 pub trait Explain: Display {
-    /// Counts the node in the summary, in Kubernetes' words.
+    /// Counts the node in the summary under upstream's reason text.
     fn summarize(&self, summary: &mut Summary);
 
-    /// The events that may make the pod fit: it is not tried again before.
+    /// The events that may make the pod fit. The queue waits for one of them before it retries the pod.
     fn helped_by(&self) -> ClusterEvents;
 }
 
@@ -24,7 +24,7 @@ impl Explain for Infallible {
     }
 }
 
-/// How many nodes have each reason, and what may help.
+/// The number of nodes per reason, and the events that may help.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
     texts: BTreeMap<String, usize>,
@@ -51,13 +51,13 @@ impl Summary {
         }
     }
 
-    /// A node has this reason.
+    /// Counts the reason of one node.
     pub fn add(&mut self, reason: &impl Explain) {
         reason.summarize(self);
         *self.helped_by.entry(reason.helped_by()).or_default() += 1;
     }
 
-    /// A node no longer has this reason.
+    /// Reverts [`add`](Self::add).
     pub fn remove(&mut self, reason: &impl Explain) {
         let mut one = Summary::default();
         one.add(reason);
@@ -80,22 +80,21 @@ fn subtract<K: Ord>(counts: &mut BTreeMap<K, usize>, key: &K, by: usize) {
 pub struct ClusterEvents(u8);
 
 impl ClusterEvents {
-    /// A node is new, or its labels, taints or amounts have changed.
+    /// A node was added, or its labels, taints or allocatable resources changed.
     pub const NODE_CHANGED: ClusterEvents = ClusterEvents(1);
-    /// A node has more room for resources, ports or pods.
+    /// Resources, host ports or pod slots were freed on a node.
     pub const ROOM_FREED: ClusterEvents = ClusterEvents(2);
-    /// A pod runs that affinity or spread constraints may count.
+    /// A pod that affinity or spread constraints may count was added to a node.
     pub const POD_ADDED: ClusterEvents = ClusterEvents(4);
     /// A pod that anti-affinity or spread constraints counted is gone.
     pub const POD_REMOVED: ClusterEvents = ClusterEvents(8);
-    /// A claim, a volume, a class or what drivers tell has changed, or a node has more room for volumes.
+    /// A PVC, PV, StorageClass or CSI object changed, or a node's free volume capacity grew.
     pub const VOLUMES_CHANGED: ClusterEvents = ClusterEvents(16);
-    /// A resource claim, a slice, a device class or a taint rule has changed, or promised devices are free.
+    /// A ResourceClaim, ResourceSlice, DeviceClass or device taint rule changed, or assumed devices were released.
     pub const DEVICES_CHANGED: ClusterEvents = ClusterEvents(32);
-    /// All.
     pub const ALL: ClusterEvents = ClusterEvents(63);
 
-    /// The events of both sets.
+    /// The union of both sets.
     pub const fn or(self, other: ClusterEvents) -> ClusterEvents {
         ClusterEvents(self.0 | other.0)
     }

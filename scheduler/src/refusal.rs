@@ -1,4 +1,4 @@
-//! Why a pod fits no node: in Kubernetes' words (the summary), and for a person (each node with numbers).
+//! Explains why a pod is unschedulable: upstream's summary, followed by details for each node.
 
 use crate::plugin::Reason;
 use crate::reason::{ClusterEvents, Explain, Summary};
@@ -6,25 +6,25 @@ use rkube_runtime::ObjectKey;
 use std::fmt::Write;
 use std::sync::Arc;
 
-/// Nodes that a message names one by one: what a terminal's line or two can hold.
+/// The most nodes that a message lists individually, about two lines of a terminal.
 const NAMED_NODES: usize = 10;
-/// Where a message ends: events hold 1,024 characters.
+/// The size limit of a message. Events hold 1,024 characters.
 const MESSAGE_BYTES: usize = 1000;
 
-/// Why a pod fits nowhere.
+/// Why a pod fits no node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Refusal {
-    /// The nodes.
+    /// The nodes that failed a filter.
     pub nodes: RefusedNodes,
-    /// What a plugin has against all nodes alike.
+    /// A reason that applies to all nodes alike.
     pub everywhere: Option<Reason>,
-    /// The node that the pod gets once others there have ended.
+    /// The nominated node, which the pod gets once the victims there have terminated.
     pub nominated: Option<Arc<str>>,
-    /// The pods of lower priority that are evicted for that.
+    /// The lower-priority pods that are preempted.
     pub evicted: Vec<ObjectKey>,
 }
 
-/// The nodes that a pod does not fit: how many have which reason, and the first of them by name.
+/// The nodes that a pod does not fit: the count per reason, and the first few nodes in name order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RefusedNodes {
     count: usize,
@@ -33,7 +33,7 @@ pub struct RefusedNodes {
 }
 
 impl RefusedNodes {
-    /// Of so many nodes, with what is summed up of them, in the order of names.
+    /// Builds the list for `count` nodes. `by_name` must be sorted by node name.
     pub(crate) fn new(
         by_name: impl Iterator<Item = (Arc<str>, Reason)>,
         summary: Summary,
@@ -42,19 +42,19 @@ impl RefusedNodes {
         RefusedNodes { count, summary, first: by_name.take(NAMED_NODES).collect() }
     }
 
-    /// How many they are.
+    /// The number of nodes.
     pub fn len(&self) -> usize {
         self.count
     }
 
-    /// There is no node at all.
+    /// Whether there are no nodes at all.
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
 }
 
 impl Refusal {
-    /// Of a pod that fits none of so many nodes for one reason.
+    /// The error for a pod that fits none of the `nodes` nodes, all for the same reason.
     pub(crate) fn everywhere(reason: Reason, nodes: usize) -> Self {
         let nodes = RefusedNodes { count: nodes, ..RefusedNodes::default() };
         Refusal { nodes, everywhere: Some(reason), ..Refusal::default() }
@@ -71,8 +71,8 @@ impl Refusal {
         self.nodes.summary.helped_by()
     }
 
-    /// The message of condition and event: the summary, then node by node, as far as there
-    /// is room.
+    /// The message for the `PodScheduled` condition and the event: the summary, then details for each node up to the
+    /// size limit.
     pub fn message(&self) -> String {
         if self.nodes.is_empty() {
             return "no nodes available to schedule pods".into();
@@ -104,7 +104,7 @@ impl Refusal {
         out
     }
 
-    /// Says what the pod waits for on its future node.
+    /// Describes the preemption that the pod waits for on its nominated node.
     fn preemption(&self, node: &str) -> String {
         let more = self.evicted.len().saturating_sub(NAMED_NODES);
         let mut names: Vec<String> =

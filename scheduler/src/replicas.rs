@@ -1,12 +1,12 @@
-//! Where the pods of each controller are. A score asks this of hundreds of nodes for one pod, and finds one
-//! small table in the CPU's cache instead of going through the pods of each node.
+//! Counts each controller's pods per node. Scoring needs this for hundreds of nodes per pod, and one small table that
+//! stays in the CPU cache is faster than scanning each node's pods.
 
 use crate::node::NodeState;
 use crate::pod::PodInfo;
 use foldhash::HashMap;
 use std::sync::Arc;
 
-/// By [`PodInfo::controller`]; none is without pods.
+/// Keyed by [`PodInfo::controller`]. Empty entries are removed.
 #[derive(Debug, Default)]
 pub(crate) struct Replicas(HashMap<u64, Arc<PerNode>>);
 
@@ -15,7 +15,7 @@ pub(crate) struct Replicas(HashMap<u64, Arc<PerNode>>);
 pub(crate) struct PerNode(HashMap<u64, i64>);
 
 impl Replicas {
-    /// A pod comes to a node (`by` is 1) or goes (-1).
+    /// Counts a pod that was added to a node (`by` is 1) or removed (-1).
     pub fn pod(&mut self, pod: &PodInfo, node: &NodeState, by: i64) {
         let Some(controller) = pod.controller else { return };
         let PerNode(counts) = Arc::make_mut(self.0.entry(controller).or_default());
@@ -29,7 +29,7 @@ impl Replicas {
         }
     }
 
-    /// Those of this pod's controller. They are copied if they change while somebody keeps them.
+    /// The counts for this pod's controller. They are copied on write while shared.
     pub fn of(&self, pod: &PodInfo) -> Option<Arc<PerNode>> {
         self.0.get(&pod.controller?).cloned()
     }

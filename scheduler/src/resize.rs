@@ -1,5 +1,5 @@
-//! What a pod that is being resized counts for: as long as a container has, or is about to get,
-//! other amounts than its spec says, the largest of them.
+//! Effective requests of a pod during an in-place resize: for each container, the maximum of its desired, allocated and
+//! actual requests.
 
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, PodSpec};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 type Amounts = BTreeMap<String, Text>;
 
-/// The pod's spec with the requests that count.
+/// The pod's spec with its effective requests.
 pub fn counted(pod: &Pod) -> Cow<'_, PodSpec> {
     let empty = || Cow::Owned(PodSpec::default());
     let Some(spec) = &pod.spec else { return empty() };
@@ -37,7 +37,7 @@ fn asked(container: &Container) -> Amounts {
     container.resources.as_ref().and_then(|r| r.requests.clone()).unwrap_or_default()
 }
 
-/// The largest of what is desired, allocated and in use; what can never be given does not count.
+/// The maximum of the desired, allocated and actual requests. Desired requests are ignored if the resize is infeasible.
 fn count(desired: &Amounts, known: &ContainerStatus, infeasible: bool) -> Amounts {
     let used = known.resources.as_ref().and_then(|r| r.requests.as_ref());
     let others: Vec<&Amounts> = known.allocated_resources.iter().chain(used).collect();

@@ -1,4 +1,4 @@
-//! Amounts of resources as integers, so that sums on a node cost nothing.
+//! Resource amounts as integers, which makes per-node sums cheap.
 
 use k8s_openapi::api::core::v1::{Container, PodSpec, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
@@ -20,8 +20,7 @@ pub struct Resources {
 }
 
 impl Resources {
-    /// From requests, allocatable or overhead. What can't be read counts as nothing: the API
-    /// server refuses it before it comes here.
+    /// Parses requests, allocatable or overhead. An invalid quantity counts as 0; the API server rejects those earlier.
     pub fn of(list: &BTreeMap<String, Text>) -> Self {
         let mut out = Resources::default();
         for (name, text) in list {
@@ -37,8 +36,8 @@ impl Resources {
         out
     }
 
-    /// What a pod asks for: the larger of what its containers ask for together and what each init
-    /// container asks for when it runs, both with the sidecars started by then, and the overhead.
+    /// A pod's effective requests: the larger of the sum over its containers and the peak of its init containers, each
+    /// including the sidecars started by then, plus the overhead.
     pub fn of_pod(pod: &PodSpec) -> Self {
         let mut sidecars = Resources::default();
         let mut init = Resources::default();
@@ -72,7 +71,6 @@ impl Resources {
         found.map_or(0, |i| self.extended[i].1)
     }
 
-    /// Adds.
     pub fn add(&mut self, other: &Resources) {
         self.cpu_milli = self.cpu_milli.saturating_add(other.cpu_milli);
         self.memory = self.memory.saturating_add(other.memory);
@@ -80,7 +78,7 @@ impl Resources {
         self.each_extended(other, i64::saturating_add);
     }
 
-    /// Takes away what was added before.
+    /// Reverts [`add`](Self::add).
     pub fn subtract(&mut self, other: &Resources) {
         self.cpu_milli = self.cpu_milli.saturating_sub(other.cpu_milli);
         self.memory = self.memory.saturating_sub(other.memory);
@@ -95,7 +93,7 @@ impl Resources {
         self.each_extended(other, i64::max);
     }
 
-    /// Requests of the pod as a whole count instead of its containers'.
+    /// Pod-level requests replace the containers' sums.
     fn replace_by(&mut self, whole: &BTreeMap<String, Text>) {
         let amounts = Resources::of(whole);
         if whole.contains_key("cpu") {
@@ -122,8 +120,8 @@ impl Resources {
     }
 }
 
-/// The cpu (thousandths) and memory (bytes) that a pod counts for when nodes are scored: a container
-/// that requests nothing still uses something.
+/// The CPU (millicores) and memory (bytes) that a pod counts for in scoring. A container without requests counts with
+/// default amounts.
 pub fn non_zero_requests(pod: &PodSpec) -> (i64, i64) {
     const CPU_MILLI: i64 = 100;
     const MEMORY: i64 = 200 << 20;

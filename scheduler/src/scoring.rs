@@ -1,34 +1,34 @@
-//! How the taken share of a node's resources is scored (`scoringStrategy` of `NodeResourcesFitArgs`).
+//! Scores a node by its resource utilization (`scoringStrategy` of `NodeResourcesFitArgs`).
 
 use crate::node::NodeState;
 use crate::pod::PodInfo;
 use crate::resources::Resources;
 use std::sync::Arc;
 
-/// The best score. Percent would be too coarse to pack small pods onto large nodes.
+/// The maximum score. Percentages would be too coarse to pack small pods onto large nodes.
 pub const BEST: i64 = 10_000;
 
-/// Scores a node by what would be taken of it with the pod there.
+/// Scores a node by the utilization it would have with the pod on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScoringStrategy {
-    /// The score of one resource.
+    /// How a single resource is scored.
     pub shape: Shape,
     /// The resources that count, with their weights.
     pub resources: Vec<(Resource, i64)>,
 }
 
-/// What a share that is taken is worth.
+/// Maps utilization to a score.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Shape {
-    /// The less the better: pods are spread.
+    /// Lower utilization scores higher, which spreads pods.
     LeastAllocated,
-    /// The more the better: pods are packed onto few nodes.
+    /// Higher utilization scores higher, which packs pods onto few nodes.
     MostAllocated,
-    /// Lines between these points: what is taken and the score, both from 0 to [`BEST`].
+    /// A piecewise linear function through (utilization, score) points, both from 0 to [`BEST`].
     RequestedToCapacityRatio(Vec<(i64, i64)>),
 }
 
-/// A resource of nodes.
+/// A node resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Resource {
     /// `cpu`
@@ -37,7 +37,7 @@ pub enum Resource {
     Memory,
     /// `ephemeral-storage`
     EphemeralStorage,
-    /// Any other.
+    /// Any other resource.
     Extended(Arc<str>),
 }
 
@@ -59,7 +59,7 @@ impl ScoringStrategy {
         for (resource, weight) in &self.resources {
             let Some((taken, has)) = resource.counted(pod, node) else { continue };
             let score = self.shape.score(taken, has);
-            // Upstream leaves out what scores nothing by a shape of one's own.
+            // With a custom shape, upstream skips resources that score 0.
             if score > 0 || !matches!(self.shape, Shape::RequestedToCapacityRatio(_)) {
                 sum += score * weight;
                 weights += weight;
@@ -84,7 +84,7 @@ impl Shape {
     }
 }
 
-/// The height at `x` of the lines between points; level before the first and after the last.
+/// Interpolates linearly between the points at `x`. The value is constant before the first point and after the last.
 fn on_lines(points: &[(i64, i64)], x: i64) -> i64 {
     let next = points.iter().position(|(at, _)| x <= *at);
     match next {
@@ -98,7 +98,6 @@ fn on_lines(points: &[(i64, i64)], x: i64) -> i64 {
 }
 
 impl Resource {
-    /// The resource of this name.
     pub fn of(name: &str) -> Self {
         match name {
             "cpu" => Resource::Cpu,
@@ -108,8 +107,9 @@ impl Resource {
         }
     }
 
-    /// What would be taken, containers without requests counting for something, and what there is.
-    /// None if the node has nothing of it, or the pod does not ask for a resource that few do.
+    /// The amount requested on the node including the pod, and the allocatable amount. Containers without requests
+    /// count with defaults. `None` if the node lacks the resource, or if it is an extended resource that the pod does
+    /// not request.
     fn counted(&self, pod: &PodInfo, node: &NodeState) -> Option<(i64, i64)> {
         let (used, asked) = (node.non_zero_requested, pod.non_zero_requests);
         let (taken, has) = match self {
@@ -120,14 +120,14 @@ impl Resource {
         (has > 0).then_some((taken, has))
     }
 
-    /// The same by requests alone.
+    /// Like `counted`, but without defaults for missing requests.
     pub fn requested(&self, pod: &PodInfo, node: &NodeState) -> Option<(i64, i64)> {
         let (asked, has) = (self.asked(pod), self.amount(&node.allocatable));
         let unusual = matches!(self, Resource::Extended(_)) && asked == 0;
         (has > 0 && !unusual).then(|| (asked.saturating_add(self.amount(&node.requested)), has))
     }
 
-    /// What the pod requests.
+    /// The amount that the pod requests.
     pub fn asked(&self, pod: &PodInfo) -> i64 {
         self.amount(&pod.requests)
     }

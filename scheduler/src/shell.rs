@@ -1,10 +1,10 @@
-//! Feeds the snapshot and the queue from watches and carries decisions out.
+//! The scheduler's main loop: feeds the snapshot and the queue from watches and executes decisions.
 //!
-//! One task owns snapshot and queue; bindings and conditions are written by tasks of their own, a
-//! bounded number at once, whose outcomes come back to it. A pod stays assumed from the decision
-//! until the watch or a live read shows where it is bound, or its binding was refused; so long it
-//! is taken in the queue, or backs off there before the same binding is sent again ([`binding`]). What
-//! is unclear counts as a request, so an API server that answers nobody is not asked ever more.
+//! One task owns the snapshot and the queue. A bounded number of separate tasks write bindings and conditions and
+//! report their outcomes back. A pod stays assumed from the decision until the watch or a live read shows where it is
+//! bound, or its binding is rejected. Until then it is taken in the queue, or backs off there before the same binding
+//! is resent ([`binding`]). A binding with an unknown outcome counts as a request in flight, so the load on an
+//! unresponsive API server does not keep growing.
 
 mod claiming;
 mod reserving;
@@ -40,18 +40,18 @@ use tokio::task::{JoinError, JoinSet};
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
-/// How the scheduler works.
+/// The scheduler's configuration.
 #[derive(Clone, Debug)]
 pub struct SchedulerConfig {
-    /// It schedules the pods whose `schedulerName` one of these has.
+    /// Only pods whose `schedulerName` matches one of these profiles are scheduled.
     pub profiles: Vec<Arc<Profile>>,
-    /// How hard it searches.
+    /// Tuning of the node search.
     pub tuning: Tuning,
-    /// How long pods wait that were tried in vain.
+    /// The backoff after failed scheduling attempts.
     pub backoff: Backoff,
-    /// Requests at once. At 50 ms for a durable write 256 are good for 5,000 pods a second.
+    /// The maximum number of concurrent requests. At 50 ms per durable write, 256 allow 5,000 pods per second.
     pub requests_in_flight: usize,
-    /// Pods a cycle: small enough that changes are looked at every few milliseconds.
+    /// Pods per cycle. Small enough that watch events are processed every few milliseconds.
     pub batch: usize,
 }
 
@@ -67,8 +67,8 @@ impl Default for SchedulerConfig {
     }
 }
 
-/// Runs a scheduler with caches of its own until `shutdown`. To share caches, or to run it in a
-/// leader scope, use [`Scheduler`].
+/// Runs a scheduler with dedicated caches until `shutdown`. To share caches, or to run it in a leader scope, use
+/// [`Scheduler`].
 pub async fn run(client: kube::Client, config: SchedulerConfig, shutdown: CancellationToken) {
     let caches = Caches::new(client.clone());
     let client = Client::new(client, caches.clone(), "kube-scheduler");
@@ -77,26 +77,24 @@ pub async fn run(client: kube::Client, config: SchedulerConfig, shutdown: Cancel
     Scheduler { caches, client, recorder, metrics: Metrics::default(), config }.run(shutdown).await;
 }
 
-/// A scheduler and what it works with.
+/// A scheduler with its dependencies.
 #[derive(Clone)]
 pub struct Scheduler {
-    /// It reads pods, nodes, namespaces, disruption budgets, and what volumes and devices are made of.
+    /// For pods, nodes, namespaces, disruption budgets, and storage and device objects.
     pub caches: Caches,
-    /// It writes bindings, conditions and allocations, and tells claims and volumes of each other.
+    /// Writes bindings, conditions and device allocations, and pre-binds PVCs and PVs.
     pub client: Client,
-    /// It says on each pod what happened, in the name of the pod's profile.
+    /// Records events on pods, with the pod's profile as the source.
     pub recorder: Recorder,
-    /// It counts.
     pub metrics: Metrics,
-    /// How it works.
     pub config: SchedulerConfig,
 }
 
 impl Scheduler {
-    /// Runs until `shutdown`. Dropping the future ends all requests under way, as a lost
-    /// leadership demands; whoever comes next starts from the watches.
+    /// Runs until `shutdown`. Dropping the future cancels all requests in flight, which is required on loss of
+    /// leadership; the next leader rebuilds its state from the watches.
     ///
-    /// Boxed, since a crate that awaits it would compile all of it anew.
+    /// The future is boxed so that crates that await it do not compile it again.
     pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(self.schedule_all(shutdown))
     }
@@ -158,21 +156,21 @@ struct Shell {
     volumes: Feed,
     devices: devices::feed::Feed,
     claim_writer: Arc<Writer>,
-    /// A task for each pod whose resource claims are being written.
+    /// One task for each pod whose ResourceClaims are being written.
     reserving: JoinSet<Outcome>,
     snapshot: Snapshot,
     planner: Planner,
     queue: Queue,
     requests: JoinSet<Outcome>,
-    /// Conditions of gated pods that are to be written: at most one for each pod that there is.
+    /// Gated pods whose condition still has to be written. At most one entry per pod.
     notices: Vec<Arc<PodInfo>>,
-    /// Pods that wait on their nodes for volumes, by uid.
+    /// Assumed pods that wait for their volumes, by UID.
     claiming: HashMap<Arc<str>, Claiming>,
-    /// Something has happened since that may matter to them.
+    /// Set when something has changed that may affect the pods in `claiming`.
     volumes_moved: bool,
 }
 
-/// How a request ended.
+/// The result of a request task.
 enum Outcome {
     Bound(Attempt, Result<(), ClientError>),
     Asked(Attempt, Result<Found, ClientError>),
@@ -183,7 +181,7 @@ enum Outcome {
     Released(Arc<PodInfo>),
 }
 
-/// What woke the shell.
+/// What woke the main loop.
 enum Wake {
     Pod(Box<Delta<Pod>>),
     Node(Box<Delta<Node>>),
@@ -195,7 +193,7 @@ enum Wake {
 }
 
 impl Shell {
-    /// Takes in everything that has happened.
+    /// Processes all pending watch events and request outcomes.
     fn look(&mut self) {
         let now = Instant::now();
         let mut events = ClusterEvents::default();
@@ -233,7 +231,7 @@ impl Shell {
         }
     }
 
-    /// Decides about a batch, as far as requests may be sent. False if there was nothing to do.
+    /// Schedules one batch, within the limit on requests in flight. Returns false if there was nothing to do.
     fn schedule(&mut self) -> bool {
         let free = self.scheduler.config.requests_in_flight.saturating_sub(self.requests.len());
         let notices = self.notices.len().min(free);
@@ -265,7 +263,7 @@ impl Shell {
         true
     }
 
-    /// Sends the bindings again that nobody has answered; gives the pods that are to be decided.
+    /// Resends the bindings whose outcome is unknown. Returns the pods that need a scheduling decision.
     fn bind_again(&mut self, batch: Vec<Arc<PodInfo>>) -> Vec<Arc<PodInfo>> {
         let mut undecided = Vec::with_capacity(batch.len());
         for pod in batch {
@@ -285,7 +283,7 @@ impl Shell {
         undecided
     }
 
-    /// Waits until something happens, and takes it in.
+    /// Waits for the next event and processes it.
     async fn wait(&mut self, shutdown: &CancellationToken) {
         let next = self.queue.next_wake().into_iter().chain(self.next_deadline()).min();
         let timer = async {
@@ -391,7 +389,7 @@ impl Shell {
         let Some(profile) = self.profile_of(pod) else { return ClusterEvents::default() };
         let info = Arc::new(PodInfo::under(profile, pod));
         if info.terminating {
-            // Nobody binds it any more, so what is assumed of it goes too.
+            // A terminating pod is never bound, so drop its assumed state too.
             return self.gone(&info.uid);
         }
         let told = info.refused.as_ref().is_some_and(|(reason, _)| reason == "SchedulingGated");
@@ -404,14 +402,15 @@ impl Shell {
         if let Some(node) =
             info.nominated.as_ref().filter(|_| self.queue.added(&info.uid).is_none())
         {
-            // From an earlier scheduler: what this one decides is newer than the watch.
+            // Restore the nomination of a previous leader. For pods already queued, this scheduler's state is newer
+            // than the watch.
             self.snapshot.nominate(&info, node);
         }
         self.queue.put(info, now);
         ClusterEvents::default()
     }
 
-    /// None if the pod is another scheduler's.
+    /// The pod's profile, or `None` if the pod belongs to another scheduler.
     fn profile_of(&self, pod: &Pod) -> Option<&Arc<Profile>> {
         let name = pod.spec.as_ref().and_then(|s| s.scheduler_name.as_deref());
         let name = name.unwrap_or(DEFAULT_SCHEDULER);
@@ -438,7 +437,7 @@ impl Shell {
         }
     }
 
-    /// What was not evicted still is in the way: the pod that needed its room is tried again.
+    /// Handles eviction results. A victim that was not evicted still blocks the preemptor, so the preemptor is retried.
     fn evicted(&mut self, victims: Vec<(Arc<PodInfo>, Result<(), ClientError>)>) -> ClusterEvents {
         let mut events = ClusterEvents::default();
         for (victim, done) in victims {
@@ -481,7 +480,7 @@ impl Shell {
         ClusterEvents::default()
     }
 
-    /// Reads the pod, unless the watch has told meanwhile what became of it.
+    /// Starts a live read of the pod, unless the watch has already shown the outcome of the binding.
     fn ask(&mut self, attempt: Attempt) {
         if self.snapshot.assumed_on(&attempt.pod.uid).is_none() {
             return;
@@ -499,7 +498,7 @@ impl Shell {
         read: Result<Found, ClientError>,
         now: Instant,
     ) -> ClusterEvents {
-        // What the watch has shown is as new as the read, and may be newer.
+        // The watch has resolved the binding, and its state is at least as new as the read.
         if self.snapshot.assumed_on(&attempt.pod.uid).is_none() {
             return ClusterEvents::default();
         }
@@ -513,7 +512,8 @@ impl Shell {
             Ok(Found::Gone) => self.gone(&attempt.pod.uid),
             Ok(Found::Bound(pod, node)) => self.found_bound(&attempt, pod, &node, now),
             Ok(Found::Unbound) if attempt.lost => {
-                // A copy may be under way: the room stays taken until the next one is answered.
+                // An earlier request may still be in flight, so the pod stays assumed until a resent binding gets a
+                // response.
                 self.count_error(&attempt.pod);
                 self.queue.failed(&attempt.pod.uid, now);
                 ClusterEvents::default()
@@ -522,8 +522,8 @@ impl Shell {
         }
     }
 
-    /// In the queue the pod stays taken: an older change of it, from before it was bound, may be
-    /// the next that the watch shows.
+    /// Records a binding that a live read found. The pod stays taken in the queue, because the watch may still deliver
+    /// an update from before the binding.
     fn found_bound(
         &mut self,
         attempt: &Attempt,
@@ -542,7 +542,7 @@ impl Shell {
         ClusterEvents::ROOM_FREED.or(ClusterEvents::POD_ADDED).or(ClusterEvents::POD_REMOVED)
     }
 
-    /// The API server decided against the binding: its room is free, the pod is tried again.
+    /// Handles a rejected binding: frees the pod's resources and requeues it.
     fn failed(&mut self, attempt: &Attempt, now: Instant) -> ClusterEvents {
         self.count_error(&attempt.pod);
         self.queue.failed(&attempt.pod.uid, now);
@@ -560,7 +560,7 @@ impl Shell {
         self.scheduler.metrics.attempt(&pod.profile.name, "error");
     }
 
-    /// Records an event of a pod in the name of the profile by which another, or the same, was decided.
+    /// Records an event on the pod `of`, with the profile of the pod `by` as its source.
     fn record(&self, by: &PodInfo, of: &PodInfo, kind: EventType, reason: &str, message: &str) {
         let recorder = self.scheduler.recorder.named(&by.profile.name);
         recorder.event_about(reference(of), kind, reason, message);
@@ -576,7 +576,7 @@ impl Shell {
         self.requests.spawn(work.instrument(span));
     }
 
-    /// Ends the pods that are in the way of one of higher priority.
+    /// Evicts the victims of a preemption.
     fn evict(&mut self, pod: &PodInfo, victims: Vec<Arc<PodInfo>>, refusal: &Refusal) {
         let Scheduler { client, metrics, .. } = &self.scheduler;
         metrics.preempted(victims.len());
@@ -643,8 +643,8 @@ impl Shell {
     }
 }
 
-/// A request that panicked takes the scheduler with it, whose supervisor starts it anew from the
-/// watches: nothing that it had taken can stay behind untried.
+/// Propagates the panic of a request task. The supervisor then restarts the scheduler from the watches, so no taken pod
+/// is left stuck.
 fn ended_well(ended: Result<Outcome, JoinError>) -> Outcome {
     match ended.map_err(JoinError::try_into_panic) {
         Ok(outcome) => outcome,
@@ -653,7 +653,7 @@ fn ended_well(ended: Result<Outcome, JoinError>) -> Outcome {
     }
 }
 
-/// What a change of a bound pod may mean to those that wait; None if scheduling looks at nothing of it.
+/// The cluster events caused by a change of a bound pod. `None` if the change does not affect scheduling.
 fn bound_pod_events(old: Option<&Pod>, new: &Pod) -> Option<ClusterEvents> {
     let was_there = |old: &&Pod| old.metadata.uid == new.metadata.uid && old.node() == new.node();
     let Some(old) = old.filter(was_there) else { return Some(ClusterEvents::POD_ADDED) };
@@ -661,15 +661,15 @@ fn bound_pod_events(old: Option<&Pod>, new: &Pod) -> Option<ClusterEvents> {
     let changes = [
         (terminating(old) != terminating(new), ClusterEvents::POD_ADDED),
         (old.metadata.labels != new.metadata.labels, ClusterEvents::POD_REMOVED),
-        // A resize frees room only when the status says that it is done.
+        // A resize frees resources only once the status reports it as done.
         (resize::counted(old) != resize::counted(new), ClusterEvents::ROOM_FREED),
     ];
     let events = changes.into_iter().filter_map(|(changed, events)| changed.then_some(events));
     Some(events.reduce(ClusterEvents::or)?.or(ClusterEvents::POD_ADDED))
 }
 
-/// Says that the pod has no node and why. The time of the transition stays where the condition was
-/// False already.
+/// Builds the status patch that sets `PodScheduled` to False. `lastTransitionTime` is kept if the condition was already
+/// False.
 fn condition(pod: &PodInfo, reason: &str, message: &str, now: Timestamp) -> serde_json::Value {
     let mut condition =
         json!({"type": "PodScheduled", "status": "False", "reason": reason, "message": message});

@@ -1,11 +1,10 @@
-//! The nodes and what runs on them, kept up to date one change at a time.
+//! The scheduler's view of the nodes and their pods, updated incrementally.
 //!
-//! A pod here is placed (bound, as the API server says) or assumed (decided, its binding not yet
-//! confirmed). Invariants: a node's sums are those of exactly the pods on it; a uid is on one node
-//! at most; pods on a node that is not known (yet, or any more) are counted for it, but it takes no
-//! more; what was placed is never undone by a binding that failed.
+//! A pod is placed (bound according to the API server) or assumed (scheduled, but its binding is not yet confirmed).
+//! Invariants: a node's sums cover exactly the pods on it; a UID is on at most one node; pods on a node without a Node
+//! object are counted, but that node accepts no more pods; a failed binding never removes a placed pod.
 //!
-//! A nominated pod is on no node: it waits for pods there to end, and others leave it the room.
+//! A nominated pod is on no node: it waits for its victims to terminate, and its resources are reserved.
 
 use crate::budget::Budget;
 use crate::carried::Carried;
@@ -42,14 +41,14 @@ pub struct Snapshot {
     pub(crate) censuses: Censuses,
     carried: Carried,
     replicas: Replicas,
-    /// How often disruption budgets have changed.
+    /// Incremented whenever a disruption budget changes.
     pub(crate) budget_changes: u64,
     known: usize,
-    /// The id of the node that came last.
+    /// The ID of the most recently added node.
     last_id: u64,
-    /// The version of the node that changed last.
+    /// The version of the most recently changed node.
     version: u64,
-    /// Where the next search begins, so that all nodes get their turn.
+    /// Where the next search starts, so that all nodes are considered in turn.
     pub(crate) next: usize,
 }
 
@@ -61,7 +60,7 @@ struct Placed {
 }
 
 impl Snapshot {
-    /// Takes a node as it is. True if something changed that scheduling looks at.
+    /// Adds or updates a node. Returns true if the change affects scheduling.
     pub fn set_node(&mut self, node: &Node) -> bool {
         let i = self.node_index(node.metadata.name.as_deref().unwrap_or_default());
         let spec = node.spec.as_ref();
@@ -100,7 +99,7 @@ impl Snapshot {
         true
     }
 
-    /// Takes the images of a node that is known. They make no pod fit, so nobody waits for them.
+    /// Updates the images of a known node. Images affect only scores, so no pod is requeued.
     pub fn set_images(&mut self, node: &Node) {
         let name = node.metadata.name.as_deref().unwrap_or_default();
         let Some(&i) = self.by_name.get(name) else { return };
@@ -108,7 +107,7 @@ impl Snapshot {
         self.nodes[i].images = self.images.replace(&self.nodes[i].images, now);
     }
 
-    /// Takes what the folders of a node that is known may still promise to claims. True if that is more.
+    /// Updates a known node's free capacity for local volumes. Returns true if it grew.
     pub fn set_volume_room(&mut self, node: &Node) -> bool {
         let name = node.metadata.name.as_deref().unwrap_or_default();
         let Some(&i) = self.by_name.get(name) else { return false };
@@ -122,22 +121,20 @@ impl Snapshot {
         &self.volumes
     }
 
-    /// The same, to keep while nodes are asked. They are copied if they change meanwhile.
+    /// A handle to keep while nodes are filtered. The volumes are copied on write while shared.
     pub(crate) fn shared_volumes(&self) -> Arc<Volumes> {
         self.volumes.clone()
     }
 
-    /// The same, to change them.
     pub fn volumes_mut(&mut self) -> &mut Volumes {
         Arc::make_mut(&mut self.volumes)
     }
 
-    /// Resource claims and devices. They are copied if they change while somebody keeps them.
+    /// ResourceClaims and devices. They are copied on write while shared.
     pub fn devices(&self) -> &Arc<Devices> {
         &self.devices
     }
 
-    /// The same, to change them.
     pub fn devices_mut(&mut self) -> &mut Devices {
         Arc::make_mut(&mut self.devices)
     }
@@ -147,7 +144,7 @@ impl Snapshot {
         &self.images
     }
 
-    /// The Node object is gone. Its pods stay until they go too.
+    /// Handles the deletion of a Node object. Its pods stay until they are deleted too.
     pub fn remove_node(&mut self, name: &str) {
         let Some(&i) = self.by_name.get(name) else { return };
         self.known -= usize::from(self.nodes[i].known);
@@ -161,23 +158,23 @@ impl Snapshot {
         self.drop_if_unused(i);
     }
 
-    /// The pod is bound to the node, as the API server says.
+    /// Records a pod that the API server reports as bound to the node.
     pub fn place(&mut self, pod: Arc<PodInfo>, node: &str) {
         self.put(pod, node, false);
     }
 
-    /// The pod is to be bound to the node.
+    /// Records a pod as assumed on the node until its binding is confirmed.
     pub fn assume(&mut self, pod: Arc<PodInfo>, node: &str) {
         self.put(pod, node, true);
     }
 
-    /// The assumed pod gets these volumes.
+    /// Reserves the chosen volumes for an assumed pod.
     pub(crate) fn promise(&mut self, pod: &PodInfo, choices: Vec<Choice>) {
         let Some(node) = self.assumed_on(&pod.uid).cloned() else { return };
         self.volumes_mut().promise(pod, &node, choices);
     }
 
-    /// The pod is gone, or takes nothing any more. Answers whether it was here.
+    /// Removes a pod that was deleted or has terminated. Returns whether it was present.
     pub fn remove_pod(&mut self, uid: &str) -> bool {
         self.withdraw(uid);
         let Some(placed) = self.pods.remove(uid) else { return false };
@@ -198,18 +195,18 @@ impl Snapshot {
         true
     }
 
-    /// The node on which the pod is assumed; None if it is placed or not here.
+    /// The node on which the pod is assumed. `None` if the pod is placed or unknown.
     pub fn assumed_on(&self, uid: &str) -> Option<&Arc<str>> {
         self.pods.get(uid).filter(|p| p.assumed).map(|p| &p.node)
     }
 
-    /// The binding of an assumed pod was refused. Answers whether it was still assumed.
+    /// Removes an assumed pod whose binding was rejected. Returns whether it was still assumed.
     pub fn forget(&mut self, uid: &str) -> bool {
         self.assumed_on(uid).is_some() && self.remove_pod(uid)
     }
 
-    /// The pod is to have the node once there is room: others of its priority or a lower one leave it
-    /// that. False if there is no such node.
+    /// Nominates the pod to the node, which reserves its resources against pods of equal or lower priority. Returns
+    /// false if there is no such node.
     pub fn nominate(&mut self, pod: &Arc<PodInfo>, node: &str) -> bool {
         self.withdraw(&pod.uid);
         let Some(&i) = self.by_name.get(node).filter(|&&i| self.nodes[i].known) else {
@@ -221,7 +218,7 @@ impl Snapshot {
         true
     }
 
-    /// The pod waits for no node any more.
+    /// Clears the pod's nomination.
     pub fn withdraw(&mut self, uid: &str) {
         let Some(node) = self.nominations.remove(uid) else { return };
         let Some(&i) = self.by_name.get(&node) else { return };
@@ -232,17 +229,17 @@ impl Snapshot {
         }
     }
 
-    /// The node that the pod waits for.
+    /// The pod's nominated node.
     pub fn nomination(&self, uid: &str) -> Option<&NodeState> {
         self.nominations.get(uid).and_then(|node| self.node(node))
     }
 
-    /// The index of that node.
+    /// The index of the pod's nominated node.
     pub(crate) fn nominated_index(&self, uid: &str) -> Option<usize> {
         self.nominations.get(uid).and_then(|node| self.by_name.get(node)).copied()
     }
 
-    /// Whether a pod is known to be going away; it keeps its room until it is gone.
+    /// Sets whether a pod is terminating. It keeps its resources until it is gone.
     pub fn set_terminating(&mut self, uid: &str, terminating: bool) {
         let Some(placed) = self.pods.get_mut(uid) else { return };
         if placed.pod.terminating == terminating {
@@ -262,7 +259,7 @@ impl Snapshot {
         self.priorities.first_key_value().is_some_and(|(lowest, _)| *lowest < priority)
     }
 
-    /// A disruption budget as it is; None if it is gone.
+    /// Sets a disruption budget. `None` removes it.
     pub fn set_budget(&mut self, key: ObjectKey, budget: Option<Budget>) {
         match budget {
             Some(budget) => self.budgets.insert(key, budget),
@@ -276,7 +273,7 @@ impl Snapshot {
         self.budgets.iter()
     }
 
-    /// The labels of a namespace; None if it is gone.
+    /// Sets the labels of a namespace. `None` removes it.
     pub fn set_namespace(&mut self, name: &str, labels: Option<Labels>) {
         if self.namespaces.get(name) == labels.as_ref() {
             return;
@@ -293,7 +290,7 @@ impl Snapshot {
         &self.namespaces
     }
 
-    /// All nodes, also those of which only pods are known.
+    /// All nodes, including those known only from their pods.
     pub fn nodes(&self) -> &[NodeState] {
         &self.nodes
     }
@@ -318,12 +315,12 @@ impl Snapshot {
         self.pods.contains_key(uid)
     }
 
-    /// How many pods are selected in each domain.
+    /// Counts the pods that match the query in each topology domain.
     pub(crate) fn ask(&self, question: Question) -> Census {
         self.censuses.ask(question, &self.nodes, &self.namespaces)
     }
 
-    /// The affinity terms of the pods here.
+    /// The affinity terms of the placed and assumed pods.
     pub(crate) fn carried(&self) -> &Carried {
         &self.carried
     }
@@ -346,13 +343,13 @@ impl Snapshot {
         self.pods.insert(pod.uid.clone(), Placed { node, assumed, pod });
     }
 
-    /// What was known of the node holds no more.
+    /// Bumps the node's version, which invalidates cached results for it.
     fn touch(&mut self, i: usize) {
         self.version += 1;
         self.nodes[i].version = self.version;
     }
 
-    /// Tells those who count pods that one has come (`by` is 1) or gone (-1).
+    /// Updates all counters for a pod that was added (`by` is 1) or removed (-1).
     fn count_pod(&mut self, i: usize, pod: &PodInfo, by: i64) {
         self.touch(i);
         let node = &self.nodes[i];
@@ -361,7 +358,7 @@ impl Snapshot {
         self.replicas.pod(pod, node, by);
     }
 
-    /// The same for a node with all its pods.
+    /// Updates the counters for a node with all its pods.
     fn count_node(&mut self, i: usize, by: i64) {
         self.touch(i);
         let node = &self.nodes[i];

@@ -1,8 +1,8 @@
-//! Where a node lies: for each of its labels, in the domain of the nodes with the same value.
+//! Topology domains: for each of its labels, a node is in the domain of the nodes with the same value.
 //!
-//! Affinity and spreading ask that of hundreds of nodes for each pod, so keys and domains go by numbers
-//! instead of text. The numbers are hashes under a key of this process: nobody can make two the same, and
-//! among 100,000 domains chance does so once in four billion starts.
+//! Affinity and spreading look this up on hundreds of nodes per pod, so keys and domains are numbers instead of
+//! strings. The numbers are hashes with a random per-process key, so collisions cannot be crafted. With 100,000
+//! domains, one occurs by chance once in four billion starts.
 
 use crate::pod::Labels;
 use std::hash::{BuildHasher, RandomState};
@@ -26,7 +26,6 @@ pub(crate) struct DomainId(u64);
 pub(crate) struct Topology(Arc<[(u64, DomainId)]>);
 
 impl TopologyKey {
-    /// The key of this name.
     pub fn new(name: &str) -> Self {
         TopologyKey { name: name.into(), id: HASHER.hash_one(name) }
     }

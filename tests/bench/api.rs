@@ -1,4 +1,4 @@
-//! The API server alone: start, writes, reads, lists, watches.
+//! Benchmarks of the API server alone: startup, writes, reads, lists and watches.
 
 use crate::process::{Server, cpu_us, load, median};
 use crate::{Figure, Target};
@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader, Seek, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// Process start to API ready, on a data directory that was used before and on a fresh one.
+/// Time from process start to API ready, on a fresh data directory.
 pub fn start() -> Vec<Figure> {
     // Once to warm the page cache.
     Server::start().0.stop();
@@ -56,7 +56,7 @@ pub fn creates() -> Vec<Figure> {
     ]
 }
 
-/// The same through three members, each with a third of the connections.
+/// Durable creates through three members, each with a third of the connections.
 pub fn members() -> Vec<Figure> {
     let servers = Server::start_members(3);
     let paths: Vec<_> = servers.iter().map(|server| server.kubeconfig()).collect();
@@ -85,8 +85,7 @@ pub fn members() -> Vec<Figure> {
     ]
 }
 
-/// How often this disk takes so many bytes durably in a second, in a file that is there already, as
-/// the log's are.
+/// Durable writes of `bytes` per second on this disk, to a preallocated file like those of the write-ahead log.
 pub fn sync_floor(bytes: usize) -> f64 {
     let dir = tempfile::tempdir().expect("a directory");
     let mut file = std::fs::File::create(dir.path().join("f")).expect("a file");

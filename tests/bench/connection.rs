@@ -1,4 +1,4 @@
-//! One keep-alive TLS connection with the administrator's certificate, HTTP/1.1 as a rule.
+//! A keep-alive TLS connection with the admin certificate; HTTP/1.1 by default.
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
@@ -17,7 +17,7 @@ use tokio_rustls::client::TlsStream;
 
 type Fault = Box<dyn std::error::Error + Send + Sync>;
 
-/// Where to connect and as whom.
+/// The server address and the client's TLS configuration.
 #[derive(Clone)]
 pub struct Credentials {
     address: String,
@@ -57,7 +57,7 @@ impl Credentials {
         self.try_connect().await.expect("a connection")
     }
 
-    /// A connection of HTTP/2, as nodes have it.
+    /// Opens an HTTP/2 connection, as nodes do.
     pub async fn multiplexed(&self) -> Result<http2::SendRequest<Full<Bytes>>, Fault> {
         let (sender, driver) = http2::handshake(TokioExecutor::new(), self.dial().await?).await?;
         tokio::spawn(driver);
@@ -93,7 +93,7 @@ impl Lines {
         Lines { body, buffer: Vec::new(), start: 0 }
     }
 
-    /// The next line, without its end; none when the watch has ended.
+    /// The next line without its newline, or `None` when the watch has ended.
     pub async fn next(&mut self) -> Option<&[u8]> {
         let mut seen = self.start;
         loop {
@@ -111,14 +111,14 @@ impl Lines {
     }
 }
 
-/// A connection.
+/// An HTTP/1.1 connection to the API server.
 pub struct Connection {
     sender: SendRequest<Full<Bytes>>,
     host: String,
 }
 
 impl Connection {
-    /// Sends a request; gives the status and the body as it comes.
+    /// Sends a request and returns the response with a streaming body.
     pub async fn send(
         &mut self,
         method: &str,

@@ -1,4 +1,4 @@
-//! Pods by plain CRI calls: what the container runtime alone takes.
+//! Runs pods through plain CRI calls, to measure the container runtime alone.
 
 use futures::{StreamExt, stream};
 use rkube_cri::config::{
@@ -22,12 +22,12 @@ pub struct PlainPod {
 pub struct Plain {
     runtime: Containerd,
     image: String,
-    /// Below which its pods run.
+    /// The parent cgroup of the pods.
     cgroup: String,
 }
 
 impl Plain {
-    /// Of the containerd behind this socket; pulls the image. Its pods run below the cgroup.
+    /// Connects to containerd at `socket` and pulls the image. Pods run below `cgroup`.
     pub async fn new(socket: &Path, cgroup: String) -> Self {
         let runtime = Containerd::new(&socket.display().to_string());
         let image = runtime.pull_image(IMAGE, None).await.expect("the image");
@@ -54,7 +54,7 @@ impl Plain {
         runtime.remove_sandbox(&pod.sandbox).await.expect("remove sandbox");
     }
 
-    /// Seconds until so many pods run, so many started at once; they are removed again.
+    /// Returns the seconds until `count` pods run, starting `at_once` concurrently. Removes the pods afterwards.
     pub async fn many(&self, count: usize, at_once: usize) -> f64 {
         let began = Instant::now();
         let names: Vec<String> = (0..count).map(|n| format!("plain-{at_once}-{n}")).collect();

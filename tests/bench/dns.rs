@@ -1,5 +1,4 @@
-//! Answers of cluster DNS by UDP, beside a server that sends back what it gets: what the kernel takes
-//! for both.
+//! Benchmark of cluster DNS over UDP, compared with an echo server that shows the kernel's share.
 
 use crate::{Figure, Target};
 use parking_lot::RwLock;
@@ -12,10 +11,10 @@ use std::time::{Duration, Instant};
 
 const SERVICES: usize = 1000;
 const TIME: Duration = Duration::from_secs(3);
-/// Questions under way at once.
+/// Queries in flight.
 const WINDOW: usize = 64;
 
-/// Questions answered a second.
+/// Responses per second.
 pub fn answers() -> Vec<Figure> {
     let floor = rate(serve(|socket| async move {
         let mut buffer = [0; 1500];
@@ -51,7 +50,7 @@ fn resolver() -> Resolver {
     Resolver::new(Ipv4Addr::LOCALHOST.into(), "cluster.local", Arc::new(RwLock::new(services)))
 }
 
-/// Serves on a thread of its own for as long as this program runs; says where.
+/// Serves on a dedicated thread until the process exits. Returns the bound address.
 fn serve<F>(work: impl FnOnce(Arc<tokio::net::UdpSocket>) -> F + Send + 'static) -> SocketAddr
 where
     F: Future<Output = ()>,
@@ -68,7 +67,7 @@ where
     told.recv().expect("an address")
 }
 
-/// Messages answered a second.
+/// Responses per second.
 fn rate(server: SocketAddr) -> f64 {
     let socket = UdpSocket::bind("127.0.0.1:0").expect("a port");
     socket.connect(server).expect("the server");
@@ -81,14 +80,14 @@ fn rate(server: SocketAddr) -> f64 {
     (0..WINDOW).for_each(|_| ask());
     let (begin, mut answered) = (Instant::now(), 0u32);
     while begin.elapsed() < TIME {
-        // Lost ones are made up for.
+        // A lost query is replaced by a new one.
         answered += u32::from(socket.recv(&mut buffer).is_ok());
         ask();
     }
     f64::from(answered) / begin.elapsed().as_secs_f64()
 }
 
-/// Asks for the address of one of the Services.
+/// Builds an A query for one of the Services.
 fn question(turn: usize) -> Vec<u8> {
     let id = (turn as u16).to_be_bytes();
     let mut message = [&id[..], &[1, 0, 0, 1, 0, 0, 0, 0, 0, 0]].concat();

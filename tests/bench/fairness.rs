@@ -1,6 +1,6 @@
-//! What one user's flood does to another: the 99th percentile of a calm user's gets beside it, over that on
-//! an idle server. The flood and its generator take cores too, so the floor is the same flood on another server
-//! of the same machine.
+//! Measures how one user's flood affects another: the p99 of a light user's gets during the flood, relative to an idle
+//! server. The flood and its generator also use cores, so the baseline is the same flood against another server on the
+//! same machine.
 
 use crate::connection::{Connection, Credentials};
 use crate::process::{Server, block_on, load};
@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http_body_util::BodyExt;
 use std::time::{Duration, Instant};
 
-/// The figure's name, what the load generator does on 64 connections, and how often.
+/// The result's name, the request that the load generator sends on 64 connections, and the request count.
 const FLOODS: [(&str, &str, &str); 3] = [
     ("p99 beside a flood of gets", "get", "200000"),
     ("p99 beside a flood of creates", "create", "40000"),
@@ -17,7 +17,7 @@ const FLOODS: [(&str, &str, &str); 3] = [
 ];
 const PAUSE: Duration = Duration::from_millis(4);
 
-/// One figure for each sort of flood.
+/// One result for each kind of flood.
 pub fn floods() -> Vec<Figure> {
     let [server, neighbour] = [(); 2].map(|()| {
         let (server, _) = Server::start();
@@ -58,7 +58,7 @@ pub fn floods() -> Vec<Figure> {
     figures
 }
 
-/// In milliseconds, of as many gets as it takes until `is_enough`.
+/// The p99 latency in milliseconds of gets sent until `is_enough` returns true.
 async fn p99(connection: &mut Connection, is_enough: impl Fn(usize) -> bool) -> f64 {
     let calm = [("impersonate-user", "calm"), ("impersonate-group", "system:masters")];
     let mut times = Vec::new();

@@ -1,10 +1,11 @@
-//! The figures, each beside its target and, where there is one, a floor or a peer of the same run.
+//! Runs the benchmarks and prints each result with its target and, where there is one, a baseline or a competitor from
+//! the same run.
 //!
-//! `make bench` runs all but the largest, `cargo bench --bench figures -- NAME…` those named. Needs
-//! root and an otherwise quiet machine. How fast that is just then stands in each group's heading,
-//! since shared machines change by a factor of three from one minute to the next. The load comes
-//! from a process of its own (`load`), so that the server's CPU is the server's alone. A name stands
-//! for all groups that begin with it: `kv` for `kv-puts`, `kv-memory` and `kv-failover`.
+//! `make bench` runs all but the largest groups; `cargo bench --bench figures -- NAME…` runs those named. Needs root
+//! and an otherwise idle machine. Each group's heading shows the machine's current speed, because shared machines vary
+//! by a factor of three from one minute to the next. The load comes from a separate process (`load`), so that it does
+//! not count as server CPU. A name selects all groups with that prefix: `kv` selects `kv-puts`, `kv-memory` and
+//! `kv-failover`.
 
 mod api;
 mod connection;
@@ -29,7 +30,7 @@ mod yardstick;
 use rkube_testing::ports;
 use std::process::ExitCode;
 
-/// That of rkube, for the members of the store that run in this program.
+/// The allocator that rkube uses, for the store members that run in this binary.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -38,13 +39,12 @@ pub struct Figure {
     pub name: &'static str,
     pub value: f64,
     pub unit: &'static str,
-    /// What is aimed at; `Below` or `Above`.
     pub target: Target,
-    /// What else is to be said: the floor, the spread.
+    /// Additional detail, such as the baseline or the spread.
     pub note: String,
 }
 
-/// What is aimed at.
+/// The limit that a measurement should meet.
 pub enum Target {
     /// At most this.
     Below(f64),
@@ -75,12 +75,12 @@ impl Figure {
     }
 }
 
-/// Figures that are measured together.
+/// Benchmarks that run together.
 struct Group {
     name: &'static str,
-    /// Measures and prints them.
+    /// Runs the benchmarks and prints the results.
     run: fn(),
-    /// It starts containers, so it runs in namespaces of its own.
+    /// Whether the group runs in separate Linux namespaces, as those that start containers must.
     isolated: bool,
 }
 
@@ -123,7 +123,7 @@ const GROUPS: &[Group] = &[
     group("idle", true, || show(node::idle())),
 ];
 
-/// Groups that run only when they are asked for: they take 40 minutes and 8 GiB.
+/// Groups that run only when named: they take 40 minutes and 8 GiB.
 const ON_REQUEST: [&str; 2] = ["large-nodes", "large-pods"];
 
 fn main() -> ExitCode {

@@ -1,6 +1,6 @@
-//! Requests through an Ingress, beside the same ones to the application itself and through Debian's haproxy, which
-//! stands in the same place: on the node. The application is a haproxy too, which answers by itself. And the same
-//! through its Service: to the ClusterIP from the node, to the NodePort from outside.
+//! Benchmark of requests through an Ingress, compared with direct requests and with Debian's haproxy running on the
+//! same node. The application is another haproxy that serves a constant response. Also measures its Service: the
+//! ClusterIP from the node and the NodePort from outside.
 
 use crate::connection::{Connection, Credentials};
 use crate::process::{block_on, cpu_us, median};
@@ -16,14 +16,14 @@ use std::time::{Duration, Instant};
 const ROUNDS: usize = 5;
 const SECONDS: &str = "4s";
 const CONNECTIONS: &str = "64";
-/// Where the application listens, and haproxy on the node.
+/// The ports of the application and of the haproxy on the node.
 const APPLICATION: u16 = 8081;
 const PEER: u16 = 8082;
-/// Where its Service is.
+/// The address of the application's Service.
 const CLUSTER_IP: &str = "10.43.0.80";
 const NODE_PORT: u16 = 30080;
 
-/// What one run of the load generator found.
+/// The result of one run of the load generator.
 struct Run {
     per_second: f64,
     /// Milliseconds.
@@ -100,7 +100,7 @@ async fn connection(up: &Up) -> Connection {
     Credentials::read(&up.kubeconfig()).expect("a kubeconfig").connect().await
 }
 
-/// Starts a haproxy, by another command perhaps.
+/// Starts a haproxy, under the wrapper command `by` if that is not empty.
 fn haproxy(dir: &Path, name: &str, by: &[&str], port: u16, threads: u8, does: &str) -> Child {
     let file = dir.join(name);
     let text = format!(
@@ -156,7 +156,7 @@ fn until_served(url: &str) {
     }
 }
 
-/// Asks as fast as it goes, by another command perhaps.
+/// Sends requests as fast as possible, under the wrapper command `by` if that is not empty.
 fn load(by: &[&str], url: &str, proxy: u32) -> Run {
     let words = [by, &["wrk"]].concat();
     let before = cpu_us(proxy);
@@ -182,7 +182,7 @@ fn load(by: &[&str], url: &str, proxy: u32) -> Run {
     }
 }
 
-/// As wrk writes times.
+/// Parses a duration in wrk's format.
 fn milliseconds(text: &str) -> f64 {
     let end = text.find(|c: char| c.is_ascii_alphabetic()).expect("a unit");
     let number: f64 = text[..end].parse().expect("a number");

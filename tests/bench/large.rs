@@ -1,7 +1,7 @@
-//! A large cluster, filled as fast as it goes and held against upstream's objectives.
+//! Fills a large cluster as fast as possible and compares the results with upstream's SLOs.
 //!
-//! For each simulated node there is a Deployment, a hundred to a namespace, and a connection
-//! that watches the node's pods as a kubelet does. A pod has started when that watch shows it running.
+//! For each simulated node there is a Deployment, a hundred per namespace, and a connection that watches the node's
+//! pods as a kubelet does. A pod has started when that watch shows it running.
 
 use crate::connection::{Connection, Credentials, Lines};
 use crate::load::{number_after, over};
@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 
 const IN_A_NAMESPACE: usize = 100;
-/// Deployments whose pods are starting at one time: at most so many, with at most so many pods.
+/// Limits on concurrently starting Deployments and on their total pods.
 const AT_ONCE: (usize, usize) = (16, 500);
 const PATIENCE: Duration = Duration::from_secs(120);
 const REST: Duration = Duration::from_secs(20);
@@ -24,7 +24,7 @@ const REST: Duration = Duration::from_secs(20);
 /// For each Deployment, a permit for each of its pods that runs.
 type Running = Arc<[Semaphore]>;
 
-/// So many nodes with so many pods each.
+/// Measures a cluster of `nodes` nodes with `replicas` pods each.
 pub fn cluster(nodes: usize, replicas: u32) -> Vec<Figure> {
     descriptors::raise().expect("a descriptor for each node");
     let (server, _) = Server::start();
@@ -90,7 +90,7 @@ async fn measure(server: &Server, nodes: usize, replicas: u32) -> Vec<Figure> {
 
 async fn watch_as_nodes(credentials: &Credentials, nodes: usize) -> Running {
     let running: Running = (0..nodes).map(|_| Semaphore::new(0)).collect();
-    // The server lets in as many as half of its descriptors: beyond that, nodes share.
+    // The server accepts connections up to half its descriptor limit; beyond that, nodes share connections.
     let mut connections = Vec::new();
     for _ in 0..nodes.min(descriptors::limit() / 2 - 100) {
         connections.push(credentials.multiplexed().await.expect("a connection"));
@@ -118,7 +118,7 @@ async fn watch_as_nodes(credentials: &Credentials, nodes: usize) -> Running {
     running
 }
 
-/// Makes all Deployments; the seconds that each took.
+/// Creates all Deployments. Returns the seconds that each took to start.
 async fn fill(credentials: &Credentials, running: Running, replicas: u32) -> Vec<f64> {
     let (mut connection, total) = (credentials.connect().await, running.len());
     for team in 0..total.div_ceil(IN_A_NAMESPACE) {
@@ -151,7 +151,7 @@ fn deployment(index: usize, replicas: u32) -> Value {
     }})
 }
 
-/// Creates, reads and deletes an object for ever, and notes the milliseconds of each call.
+/// Creates, reads and deletes an object in an endless loop, recording each call's latency in milliseconds.
 async fn probe(credentials: &Credentials, times: &mut Vec<f64>) {
     const ALL: &str = "/api/v1/namespaces/default/configmaps";
     let (mut connection, one) = (credentials.connect().await, format!("{ALL}/probe"));

@@ -1,5 +1,5 @@
-//! The load generator: a process of its own, so that what it uses is not counted as the server's.
-//! Each run prints numbers; what they mean stands at the function.
+//! The load generator. It runs as a separate process so that its usage is not counted as the server's. Each run prints
+//! numbers, which are documented at its function.
 
 use crate::connection::{Connection, Credentials, Lines};
 use crate::process::{cpu_us, percentile};
@@ -15,11 +15,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
-/// How the line of an event begins that tells of something new.
+/// The prefix of an `ADDED` watch event.
 const ADDED: &[u8] = b"{\"type\":\"ADDED\"";
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
-/// What a node says of a pod that has started.
+/// The status that a node reports for a started pod.
 const RUNNING: &str = r#"{"status":{"phase":"Running","podIP":"10.42.0.7","hostIP":"192.0.2.1",
 "conditions":[{"type":"Ready","status":"True"},{"type":"Initialized","status":"True"}],
 "containerStatuses":[{"name":"c","image":"web:1","imageID":"web@1","ready":true,"restartCount":0,
@@ -96,9 +96,9 @@ async fn creates(servers: &[Credentials], connections: usize, total: usize, pref
     println!("{rate} {}", percentile(times.take(), 99));
 }
 
-/// Sends requests of one kind; prints requests per second, the 99th percentile of their times in
-/// milliseconds, the bytes of the last answer, the median time, and its own microseconds of CPU a
-/// request. ConfigMaps that are read or changed are made before.
+/// Sends requests of one kind. Prints requests per second, the p99 latency in milliseconds, the size of the last
+/// response, the median latency, and this process's CPU microseconds per request. ConfigMaps that are read or patched
+/// are created first.
 async fn requests(
     credentials: &Credentials,
     what: &str,
@@ -203,7 +203,7 @@ fn pod(index: usize, scheduler: &str) -> Bytes {
     .into()
 }
 
-/// Creates pods that nobody schedules; prints creates per second.
+/// Creates pods that no scheduler handles; prints creates per second.
 async fn pods(credentials: &Credentials, total: usize) {
     let began = Instant::now();
     over(slice::from_ref(credentials), 32, total, async |connection: &mut Connection, index| {
@@ -213,7 +213,7 @@ async fn pods(credentials: &Credentials, total: usize) {
     println!("{}", total as f64 / began.elapsed().as_secs_f64());
 }
 
-/// Lists all pods some times; prints seconds a list and its bytes.
+/// Lists all pods `times` times; prints seconds per list and the response size.
 async fn lists(credentials: &Credentials, times: usize, form: &str) {
     let mut connection = credentials.connect().await;
     let headers: &[(&str, &str)] = match form {
@@ -236,10 +236,9 @@ async fn lists(credentials: &Credentials, times: usize, form: &str) {
     println!("{} {bytes}", began.elapsed().as_secs_f64() / times as f64);
 }
 
-/// Watches ConfigMaps on many connections while one writer creates some; prints deliveries, the
-/// seconds from the first write to the last delivery, and the 99th percentile of the milliseconds
-/// from a write to its deliveries. Waits for a line on standard input before it
-/// writes, after it has said `0` on standard output: whoever measures reads the server's CPU then.
+/// Watches ConfigMaps on many connections while one writer creates them. Prints the deliveries, the seconds from the
+/// first write to the last delivery, and the p99 delivery latency in milliseconds. Before writing, it prints `0` and
+/// waits for a line on stdin, so that the caller can read the server's CPU time.
 async fn watchers(credentials: &Credentials, count: usize, writes: usize) {
     let delivered = Arc::new(AtomicU64::new(0));
     let expected = (count * writes) as u64;
@@ -326,7 +325,7 @@ async fn binds(credentials: &Credentials, total: usize) {
     println!("{} {created}", total as f64 / bound);
 }
 
-/// Begins to watch a collection of pods; what it gives ends once so many more of them are bound.
+/// Starts watching a pod collection. The returned future completes once `total` more pods are bound.
 pub async fn bindings(
     credentials: &Credentials,
     pods: &str,
@@ -336,7 +335,7 @@ pub async fn bindings(
     let (_, list) = connection.get(&format!("{pods}?limit=1")).await.expect("a list");
     let list: serde_json::Value = serde_json::from_slice(&list).expect("JSON");
     let revision = list["metadata"]["resourceVersion"].as_str().expect("a revision");
-    // A pod comes into the sight of this watch when it is bound.
+    // A pod starts to match this watch when it is bound.
     let path = format!(
         "{pods}?watch=true&timeoutSeconds=600&fieldSelector=spec.nodeName%21%3D\
          &resourceVersion={revision}"

@@ -1,4 +1,4 @@
-//! Pods on a real node beside the same pods by plain CRI calls, and what a quiet cluster takes.
+//! Benchmarks pods on a real node against plain CRI calls, and the resource usage of an idle cluster.
 
 use crate::connection::{Connection, Credentials, Lines};
 use crate::cri::{IMAGE, Plain};
@@ -16,21 +16,21 @@ const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const ROUNDS: usize = 20;
 const REPLICAS: usize = 20;
 const DEPLOYMENT_ROUNDS: usize = 5;
-/// The agent looks around this long after it was made to stand still.
+/// Time for the agent to catch up after SIGCONT.
 const CATCH_UP: Duration = Duration::from_millis(200);
-/// A cluster is given this long to come to rest before it is called idle.
+/// Time for a cluster to settle before it counts as idle.
 const SETTLE: Duration = Duration::from_secs(10);
 const IDLE: Duration = Duration::from_secs(30);
 
-/// Pods up and down, one by one and twenty together, each beside the same by plain CRI calls a
-/// moment before, so that a noisy machine disturbs both alike.
+/// Starts and stops pods, singly and twenty at once. Each round follows the same round by plain CRI calls, so that
+/// noise affects both equally.
 pub fn pods() -> Vec<Figure> {
     let up = Up::start();
     let figures = block_on(async {
         let plain = Plain::new(&up.containerd(), up.cgroup()).await;
         let mut user = User::new(&up).await;
         let agent = up.agent();
-        // Once for the first time of everything.
+        // Warm-up.
         plain_round(&plain, agent, "warm").await;
         user.round("warm").await;
         let (mut floors, mut rounds) = (Vec::new(), Vec::new());
@@ -57,8 +57,8 @@ fn signal(pid: u32, name: &str) {
     assert!(status.expect("kill").success());
 }
 
-/// Seconds of a pod's start and end by plain CRI calls. The agent stands still meanwhile: it would
-/// remove what it does not know.
+/// Seconds to start and to stop a pod by plain CRI calls. The agent is suspended meanwhile, because it would remove the
+/// unknown pod.
 async fn plain_round(plain: &Plain, agent: u32, name: &str) -> (f64, f64) {
     signal(agent, "-STOP");
     let began = Instant::now();
@@ -102,7 +102,7 @@ fn figures(
     ]
 }
 
-/// Somebody who writes with one connection and watches pods with another.
+/// A client that writes on one connection and watches pods on another.
 struct User {
     connection: Connection,
     pods: Lines,
@@ -127,7 +127,7 @@ impl User {
         (event["type"].as_str().unwrap_or_default().into(), event["object"].take())
     }
 
-    /// One pod up and down; gives the seconds of both.
+    /// Creates and deletes one pod. Returns the seconds of each step.
     async fn round(&mut self, name: &str) -> (f64, f64) {
         let pod = json!({
             "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name},
@@ -162,7 +162,7 @@ impl User {
         took
     }
 
-    /// Returns once so many different pods were seen so.
+    /// Waits until `count` distinct pods have matched the predicate.
     async fn wait_for(&mut self, count: usize, is_so: impl Fn(&str, &Value) -> bool) {
         let mut seen = BTreeSet::new();
         let all = async {

@@ -1,5 +1,5 @@
-//! What a pod more costs a node in a large cluster with many NetworkPolicies: the rules that follow, and
-//! apart from it the kernel's part.
+//! The cost of one additional pod to a node in a large cluster with many NetworkPolicies: computing the rules and,
+//! separately, applying them.
 
 use crate::{Figure, Target};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
@@ -35,7 +35,8 @@ fn pod(namespace: usize, number: usize) -> Pod {
     }
 }
 
-/// A policy for all pods of its namespace, which lets in one app of it and one of all namespaces.
+/// A policy for all pods of its namespace that allows ingress from one app in that namespace and one app in any
+/// namespace.
 fn policy(namespace: usize, number: usize) -> Policy {
     let app = |number: usize| json!({"matchLabels": {"app": format!("a{}", number % POLICIES)}});
     let from = json!([
@@ -68,7 +69,7 @@ fn median(mut times: Vec<f64>) -> f64 {
     times[times.len() / 2]
 }
 
-/// One pod more, elsewhere and here.
+/// Measures adding one pod, on another node and on this one.
 pub fn one_pod_more() -> Vec<Figure> {
     let pods = "10.42.0.0/24".parse().expect("a range");
     let place = Place { pods: vec![pods], ..Place::default() };

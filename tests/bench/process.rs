@@ -1,4 +1,4 @@
-//! The measured processes: started, watched from outside, ended.
+//! Starts, measures and stops the processes under test.
 
 use crate::ports::free_port;
 use std::path::{Path, PathBuf};
@@ -6,14 +6,14 @@ use std::process::{Child, Command, Stdio};
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-/// `rkube server --no-agent` with a data directory of its own.
+/// `rkube server --no-agent` with a temporary data directory.
 pub struct Server {
     pub child: Child,
     pub dir: tempfile::TempDir,
     url: String,
 }
 
-/// The program of this tree, or the one that `BENCH_RKUBE` names, to compare two builds.
+/// The binary built from this tree, or the one that `BENCH_RKUBE` names, to compare two builds.
 pub fn rkube() -> &'static str {
     static OTHER: LazyLock<Option<String>> = LazyLock::new(|| std::env::var("BENCH_RKUBE").ok());
     OTHER.as_deref().unwrap_or(env!("CARGO_BIN_EXE_rkube"))
@@ -31,7 +31,7 @@ impl Server {
         Self::start_with(dir, &[])
     }
 
-    /// So many members of one cluster.
+    /// Starts a cluster of `count` members.
     pub fn start_members(count: usize) -> Vec<Self> {
         let (first, _) = Self::start();
         let token = Command::new(rkube())
@@ -52,7 +52,7 @@ impl Server {
         members
     }
 
-    /// With more flags.
+    /// Starts a server with additional flags.
     pub fn start_with(dir: tempfile::TempDir, more: &[&str]) -> (Self, Duration) {
         let (port, peer_port) = (free_port(), free_port());
         let log = std::fs::File::create(dir.path().join("log")).expect("a log");
@@ -62,7 +62,7 @@ impl Server {
             .args(["server", "--no-agent", "--log", "warn", "--advertise-address", "127.0.0.1"])
             .args(["--bind-address", "127.0.0.1", "--secure-port", &port.to_string()])
             .args(["--peer-port", &peer_port.to_string()])
-            // Room for the pods of 32,768 nodes.
+            // Enough pod CIDRs for 32,768 nodes.
             .args(["--cluster-cidr", "10.128.0.0/9"])
             .args(more)
             .arg("--data-dir")
@@ -103,7 +103,7 @@ impl Server {
         self.child.id()
     }
 
-    /// Ends it and gives the data directory back.
+    /// Stops the server and returns its data directory.
     pub fn stop(mut self) -> tempfile::TempDir {
         let _ = Command::new("kill").arg(self.child.id().to_string()).status();
         let _ = self.child.wait();
@@ -122,7 +122,7 @@ pub fn cpu_us(pid: u32) -> f64 {
     nanoseconds as f64 / 1000.0
 }
 
-/// The same with the threads that have ended, to a hundredth of a second.
+/// Like [`cpu_us`], but includes exited threads; the resolution is 10 ms.
 pub fn cpu_all_us(pid: u32) -> f64 {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).expect("a running process");
     let after_name = stat.rsplit_once(") ").expect("a name").1;
@@ -140,7 +140,7 @@ pub fn resident_mb(pid: u32) -> f64 {
     memory_mb(pid, "VmRSS:")
 }
 
-/// What a line of a process's status says, in MB.
+/// A field of `/proc/PID/status`, in MB.
 pub fn memory_mb(pid: u32, name: &str) -> f64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let line = status.lines().find(|l| l.starts_with(name)).unwrap_or_default();
@@ -148,13 +148,13 @@ pub fn memory_mb(pid: u32, name: &str) -> f64 {
     kilobytes.unwrap_or_default() / 1000.0
 }
 
-/// Waits for work that asks a server.
+/// Runs a future to completion on a new runtime.
 pub fn block_on<T>(work: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.expect("a runtime").block_on(work)
 }
 
-/// Runs the load generator in a process of its own; gives what it printed as numbers.
+/// Runs the load generator in a separate process and returns the numbers that it printed.
 pub fn load(kubeconfig: &Path, args: &[&str]) -> Vec<f64> {
     let own = std::env::current_exe().expect("a path of this program");
     let output = Command::new(own)
@@ -169,12 +169,11 @@ pub fn load(kubeconfig: &Path, args: &[&str]) -> Vec<f64> {
     text.split_whitespace().map(|word| word.parse().expect("a number")).collect()
 }
 
-/// The middle one.
 pub fn median(values: Vec<f64>) -> f64 {
     percentile(values, 50)
 }
 
-/// The value that so many of a hundred are below.
+/// The `rank`th percentile.
 pub fn percentile(mut values: Vec<f64>, rank: usize) -> f64 {
     values.sort_by(f64::total_cmp);
     values[values.len() * rank / 100]

@@ -1,5 +1,5 @@
-//! What a request costs: the server's CPU and the 99th percentile of the time to its answer, beside
-//! the floor: the same HTTP stack (TLS with client certificates, HTTP/1.1) with a constant body.
+//! The cost of a request: server CPU and p99 latency. The baseline is the same HTTP stack (TLS with client
+//! certificates, HTTP/1.1) serving a constant body.
 
 use crate::api;
 use crate::kv::tls::Certificates;
@@ -28,7 +28,7 @@ const WARM: &str = "1000";
 const LISTS: u32 = 20;
 const PODS: &str = "10000";
 
-/// One figure: its name, what the load generator does, and the most CPU that it may take.
+/// One benchmark: its name, the load generator's request, and the CPU limit.
 struct Case {
     name: &'static str,
     load: &'static str,
@@ -42,7 +42,7 @@ const CASES: &[Case] = &[
     Case { name: "server-side apply of a ConfigMap", load: "apply", limit: 250.0 },
 ];
 
-/// CPU a request and p99 of each kind of request.
+/// CPU per request and p99 latency for each kind of request.
 pub fn all() -> Vec<Figure> {
     let floor = Constant::start(1);
     let read = measure(floor.child.id(), &floor.kubeconfig(), "constant-get");
@@ -70,7 +70,7 @@ pub fn all() -> Vec<Figure> {
     figures
 }
 
-/// The life of 20,000 pods that nobody schedules, by 64 connections; then one writer alone.
+/// The lifecycle of 20,000 unscheduled pods over 64 connections; then a single writer.
 pub fn pods() -> Vec<Figure> {
     const TOTAL: u32 = 20_000;
     let floor = Constant::start(1);
@@ -120,7 +120,7 @@ fn one_writer(server: &Server) -> Figure {
 }
 
 struct Measured {
-    /// Of the server, microseconds a request.
+    /// Server CPU, in microseconds per request.
     cpu: f64,
     /// Milliseconds.
     p99: f64,
@@ -156,7 +156,7 @@ fn list() -> Figure {
     }
 }
 
-/// Milliseconds of CPU a list, their 99th percentile in milliseconds, and a list's bytes.
+/// Returns CPU milliseconds per list, the p99 latency in milliseconds, and the response size.
 fn lists(pid: u32, kubeconfig: &Path, what: &str) -> (f64, f64, f64) {
     load(kubeconfig, &["requests", what, "1", "2", "warm"]);
     let before = cpu_us(pid);
@@ -165,14 +165,14 @@ fn lists(pid: u32, kubeconfig: &Path, what: &str) -> (f64, f64, f64) {
     (cpu, numbers[1], numbers[2])
 }
 
-/// A process that answers each request with the same bytes.
+/// A process that serves a constant body.
 struct Constant {
     child: Child,
     dir: tempfile::TempDir,
 }
 
 impl Constant {
-    /// `large` is the size of what a list gets.
+    /// `large` is the size of the list response.
     fn start(large: usize) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let certificates = dir.path().join("tls");
@@ -244,7 +244,7 @@ pub fn serve(args: &[String]) {
     });
 }
 
-/// Reads the whole request before it answers, as the API server does.
+/// Reads the whole request before responding, as the API server does.
 async fn answer(
     request: Request<Incoming>,
     large: Bytes,

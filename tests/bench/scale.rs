@@ -1,4 +1,4 @@
-//! Simulated nodes in a process of their own; ten thousand pods on a thousand of them.
+//! Benchmarks with hollow nodes in a separate process: ten thousand pods on a thousand nodes.
 
 use crate::connection::Credentials;
 use crate::process::{Server, block_on, cpu_us, load, memory_mb, resident_mb, rkube};
@@ -38,7 +38,7 @@ pub fn hollow() -> Vec<Figure> {
     figures
 }
 
-/// What stays of a hundred pods.
+/// The server's memory after a hundred pods were created and deleted.
 pub fn came_and_went() -> Vec<Figure> {
     let (server, _) = Server::start();
     let nodes = HollowNodes::start(&server, 3);
@@ -58,7 +58,7 @@ pub fn came_and_went() -> Vec<Figure> {
     }]
 }
 
-/// What a heartbeat costs when it comes alone, with a sync of its own, and among many.
+/// The cost of a heartbeat, both when it needs a separate sync and when batched.
 fn leases(server: &Server) -> Vec<Figure> {
     let figure = |name, count: usize, note: &str, work: &dyn Fn()| {
         let before = cpu_us(server.pid());
@@ -67,7 +67,7 @@ fn leases(server: &Server) -> Vec<Figure> {
         Figure { name, value, unit: "µs", target: Target::Below(60.0), note: note.into() }
     };
     let flat_out = || drop(load(&server.kubeconfig(), &["requests", "renew", "64", "20000", ""]));
-    // What follows from the nodes' coming ends.
+    // Let the work caused by node registration finish.
     std::thread::sleep(Duration::from_secs(3));
     let one_round = || std::thread::sleep(Duration::from_secs(10));
     let floor = format!("a bare fdatasync at that pace: {:.0} µs of CPU", lone_sync());
@@ -91,7 +91,7 @@ fn lone_sync() -> f64 {
 pub struct HollowNodes(Child);
 
 impl HollowNodes {
-    /// Returns once every node is there and the scheduler may use it.
+    /// Returns once every node is registered and schedulable.
     pub fn start(server: &Server, count: usize) -> Self {
         let child = Command::new("setpriv")
             .args(["--pdeathsig", "KILL", rkube(), "hollow", "--log", "warn"])
@@ -109,13 +109,13 @@ impl HollowNodes {
     }
 
     pub fn stop(mut self) {
-        // A child of ours: the id is its own until it was waited for.
+        // The PID of a child cannot be reused until it is reaped.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// Until so many nodes are there without a taint.
+/// Waits until `count` nodes exist without a taint.
 pub fn wait_for_nodes(server: &Server, count: usize) {
     let deadline = Instant::now() + Duration::from_secs(300);
     block_on(async {

@@ -1,5 +1,5 @@
-//! How long a node takes from hearing of Services until the kernel has their rules: all of a large cluster, and a
-//! change among them.
+//! The time from a node receiving Services until their rules are in the kernel: for a whole large cluster, and for one
+//! change.
 
 use crate::process::{block_on, median};
 use crate::{Figure, Target};
@@ -35,7 +35,7 @@ pub fn programmed() -> Vec<Figure> {
     let [services, pods] = ["10.43.0.0/16", "10.42.0.0/16"].map(|r| r.parse().expect("a range"));
     let ranges = Ranges { services, pods, dns: nth(services, 10) };
     let (mut known, mut proxy) = (Services::default(), Proxy::new(ranges));
-    // Milliseconds in all, and those of writing.
+    // Returns the total milliseconds and those spent writing the rules.
     let mut time = |hear: &dyn Fn(&mut Services)| {
         let began = Instant::now();
         hear(&mut known);

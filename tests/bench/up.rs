@@ -1,4 +1,4 @@
-//! A `rkube up` of one node, in namespaces of its own.
+//! A one-node `rkube up` in separate Linux namespaces.
 
 use crate::connection::Credentials;
 use crate::ports::free_port;
@@ -9,13 +9,12 @@ use std::time::{Duration, Instant};
 
 const INSIDE: &str = "RKUBE_BENCH_INSIDE";
 
-/// Whether this process is the first of namespaces that [`isolate`] made.
+/// Whether this process runs in the namespaces that [`isolate`] created.
 pub fn is_isolated() -> bool {
     std::env::var_os(INSIDE).is_some()
 }
 
-/// Runs one group of figures in a process of its own with namespaces of its own; whatever happens
-/// there, nothing is left behind.
+/// Runs one benchmark group in a new process and new namespaces, so that nothing is left behind.
 pub fn isolate(group: &str) {
     let flags = "--net --pid --mount --ipc --fork --kill-child --mount-proc --propagation private";
     let status = Command::new("unshare")
@@ -28,7 +27,7 @@ pub fn isolate(group: &str) {
     assert!(status.success(), "{group}: {status}");
 }
 
-/// A cluster.
+/// A running `rkube up`.
 pub struct Up {
     child: Child,
     dir: tempfile::TempDir,
@@ -90,7 +89,7 @@ impl Up {
         self.dir.path().join("data/admin.kubeconfig")
     }
 
-    /// The folder of the node's data.
+    /// The node's data directory.
     fn node_dir(&self) -> PathBuf {
         self.dir.path().join("data/nodes/node-1/agent")
     }
@@ -109,7 +108,7 @@ impl Up {
         find(&["agent", "--node-name=node-1"])
     }
 
-    /// The cgroup of the node's pods; it goes when the cluster is stopped.
+    /// The cgroup of the node's pods, which is removed when the cluster stops.
     pub fn cgroup(&self) -> String {
         let arguments = arguments(self.agent());
         let given = arguments.iter().find_map(|word| word.strip_prefix("--cgroup-root="));
@@ -128,7 +127,7 @@ impl Up {
     }
 }
 
-/// The process of rkube itself (not of what starts it) with these arguments.
+/// The PID of the rkube process (not its wrapper) with these arguments.
 fn find(wanted: &[&str]) -> u32 {
     let matches = |pid: u32| {
         let program = std::fs::read_link(format!("/proc/{pid}/exe")).unwrap_or_default();
@@ -140,7 +139,7 @@ fn find(wanted: &[&str]) -> u32 {
     pids.find(|pid| matches(*pid)).unwrap_or_else(|| panic!("no rkube {wanted:?} runs"))
 }
 
-/// What a process was started with; nothing if it is gone.
+/// A process's arguments; empty if it has exited.
 fn arguments(pid: u32) -> Vec<String> {
     let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     line.split(|byte| *byte == 0).map(|word| String::from_utf8_lossy(word).into_owned()).collect()

@@ -1,4 +1,5 @@
-//! A thousand pods of each workload kind on simulated nodes, and what a cluster full of finished work takes.
+//! Benchmarks a thousand pods of each workload kind on hollow nodes, and the resource usage of a cluster full of
+//! finished Jobs.
 
 use crate::connection::{Connection, Credentials};
 use crate::process::{Server, block_on, cpu_us, resident_mb};
@@ -11,11 +12,11 @@ const NODES: usize = 50;
 const PODS: usize = 1000;
 const JOBS: usize = 1000;
 const CRON_JOBS: usize = 200;
-/// The cluster is given this long to come to rest before it is called idle.
+/// Time for the cluster to settle before it counts as idle.
 const SETTLE: Duration = Duration::from_secs(5);
 const IDLE: Duration = Duration::from_secs(10);
 
-/// From the create of the object until its status says that all pods run, or have ended.
+/// Time from creating the object until its status reports all pods running or finished.
 pub fn thousand_pods() -> Vec<Figure> {
     let (server, _) = Server::start();
     let nodes = HollowNodes::start(&server, NODES);
@@ -55,7 +56,7 @@ pub fn thousand_pods() -> Vec<Figure> {
     figures.into()
 }
 
-/// Finished jobs and cron jobs that wait for the night.
+/// Resource usage with finished Jobs and idle nightly CronJobs.
 pub fn finished_jobs() -> Vec<Figure> {
     let (server, _) = Server::start();
     let nodes = HollowNodes::start(&server, NODES);
@@ -132,7 +133,7 @@ async fn create(connection: &mut Connection, kind: &str, group: &str, name: &str
     connection.create(&path(kind, group), object.to_string().into()).await;
 }
 
-/// Creates the object, waits until the counter in its status is whole, and deletes it with its pods.
+/// Creates the object, waits until its status counter reaches `PODS`, and deletes it with its pods.
 async fn rolled_out(server: &Server, kind: &str, group: &str, spec: &Value, counter: &str) -> f64 {
     let mut connection = connect(server).await;
     let object = format!("{}/web", path(kind, group));

@@ -1,9 +1,9 @@
-//! How fast this machine is just now, by work like the server's that does not depend on it.
+//! Measures the machine's current speed with server-like work that does not depend on the server's code.
 
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
-/// Reads and writes one object over and over on one core; says what a round took.
+/// Parses and serializes one object repeatedly on one core, and describes the median time.
 pub fn reading() -> String {
     let text = object().to_string();
     let mut rounds = Vec::new();
@@ -21,7 +21,7 @@ pub fn reading() -> String {
     )
 }
 
-/// Of a bound pod's size and depth.
+/// An object with the size and depth of a bound pod.
 fn object() -> Value {
     let conditions: Vec<Value> = (0..5)
         .map(|n| json!({"type": format!("Condition{n}"), "status": "True", "lastTransitionTime": "2026-01-01T00:00:00Z"}))

@@ -1,4 +1,4 @@
-//! A `rkube up` and the means to use it.
+//! Test fixture that runs `rkube up`, with helpers to use the cluster.
 
 use crate::run::{Ran, eventually, finish, run};
 use std::io::Read;
@@ -30,7 +30,7 @@ pub fn run_at_a_terminal(line: &str) -> Ran {
     finish(at_a_terminal(line).stdin(input), line)
 }
 
-/// Where the demo's images lie.
+/// The directory of the demo images.
 pub fn demo_images() -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the repository");
     root.join("target/images")
@@ -41,18 +41,18 @@ pub struct Cluster {
     dir: tempfile::TempDir,
     nodes: usize,
     images: PathBuf,
-    /// Settings for `rkube up`, which its agents have too.
+    /// Environment variables for `rkube up`, which its agents inherit.
     pub environment: Vec<(&'static str, &'static str)>,
     up: Mutex<Option<Child>>,
 }
 
 impl Cluster {
-    /// Starts so many nodes and a registry with the demo's images.
+    /// Starts `nodes` nodes and a registry with the demo images.
     pub fn start(nodes: usize) -> Self {
         Self::with_images(nodes, &demo_images())
     }
 
-    /// Starts so many nodes and a registry with the images that lie in a folder.
+    /// Starts `nodes` nodes and a registry with the images in the directory `images`.
     pub fn with_images(nodes: usize, images: &Path) -> Self {
         let cluster = Self::stopped(nodes, images);
         cluster.up();
@@ -71,7 +71,7 @@ impl Cluster {
         }
     }
 
-    /// Starts `rkube up` and returns once it says that it is ready.
+    /// Starts `rkube up` and waits for its `ready:` line.
     pub fn up(&self) {
         let log = std::fs::File::create(self.dir.path().join("up.log")).expect("a log");
         let mut child = Command::new("setpriv")
@@ -103,7 +103,7 @@ impl Cluster {
             std::thread::sleep(Duration::from_millis(20));
         }
         *self.up.lock().unwrap() = Some(child);
-        // A machine that is too full for pods says so here, not test by test.
+        // Fail once here, not in every test, if the machine is too full to run pods.
         assert!(!self.up_log().contains("warning:"), "{}", self.up_log());
     }
 
@@ -119,7 +119,7 @@ impl Cluster {
         text
     }
 
-    /// What the names of its bridge and cgroups end with.
+    /// The suffix of the cluster's bridge and cgroup names.
     pub fn id(&self) -> String {
         let log = self.up_log();
         let id = log.split(" on rk-").nth(1).and_then(|rest| rest.split_whitespace().next());
@@ -135,7 +135,7 @@ impl Cluster {
         self.kubectl(&program("rkubectl"), args)
     }
 
-    /// Runs a kubectl, whichever.
+    /// Runs the given kubectl binary.
     pub fn kubectl(&self, program: &str, args: &[&str]) -> Ran {
         self.kubectl_with(program, args, "")
     }
@@ -175,13 +175,13 @@ impl Cluster {
         run(&program("rkube"), &["node", verb, "--data-dir", &dir, name]).ok()
     }
 
-    /// A namespace of the test's own, removed when it is dropped.
+    /// Creates a namespace that is deleted on drop.
     pub fn namespace(&self, name: &str) -> Namespace<'_> {
         self.rkubectl(&["create", "namespace", name]).ok();
         Namespace { cluster: self, name: name.into() }
     }
 
-    /// Ctrl-C, and what must be gone after it.
+    /// Sends SIGINT and asserts that everything is cleaned up.
     pub fn stop_and_look(&self) {
         let Some(mut child) = self.up.lock().unwrap().take() else { return };
         run("kill", &["-INT", &child.id().to_string()]).ok();
@@ -201,7 +201,7 @@ impl Cluster {
     pub fn assert_nothing_left(&self) {
         let dir = self.data_dir().display().to_string();
         let none = |what: &str, found: String| assert!(found.trim().is_empty(), "{what}: {found}");
-        // Not those that are dead and wait for this program, their namespace's first, to reap them.
+        // Ignore zombies that wait for this process, PID 1 of their namespace, to reap them.
         let alive = ["-r", "DRSt", "-af", &format!("containerd|{dir}")];
         none("processes", run("pgrep", &alive).stdout);
         none("links", run("ip", &["-o", "link", "show", "type", "bridge"]).stdout);
@@ -214,7 +214,7 @@ impl Cluster {
         none("cgroups", run("find", &["/sys/fs/cgroup", "-type", "d", "-path", &path]).stdout);
     }
 
-    /// The ends of all logs, for a person who looks for the cause of a failure.
+    /// Prints the tail of every log, for debugging a failure.
     pub fn show_logs(&self) {
         eprintln!("--- rkube up\n{}", self.up_log());
         let logs = std::fs::read_dir(self.data_dir().join("logs")).into_iter().flatten().flatten();
@@ -228,7 +228,7 @@ impl Cluster {
     }
 }
 
-/// What a failed test leaves running would be in the next one's way.
+/// Stops the cluster, so that a failed test does not interfere with the next one.
 impl Drop for Cluster {
     fn drop(&mut self) {
         if let Some(mut child) = self.up.lock().ok().and_then(|mut up| up.take()) {
@@ -238,7 +238,7 @@ impl Drop for Cluster {
     }
 }
 
-/// A namespace that goes when the test ends.
+/// A namespace that is deleted on drop.
 pub struct Namespace<'a> {
     cluster: &'a Cluster,
     pub name: String,

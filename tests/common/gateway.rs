@@ -1,9 +1,9 @@
-//! Definitions of the Gateway API's kinds that take any field.
+//! Schemaless CRDs for the Gateway API's kinds.
 
 use rkube_api::gateway::{GROUP, Kind};
 use serde_json::{Value, json};
 
-/// That of one kind; ReferenceGrant in an older version, as many releases have it.
+/// The CRD of one kind. ReferenceGrant uses an older version, as many releases do.
 pub fn definition(kind: Kind) -> Value {
     let scope = if kind == Kind::GatewayClass { "Cluster" } else { "Namespaced" };
     let version = if kind == Kind::ReferenceGrant { "v1beta1" } else { "v1" };

@@ -1,4 +1,4 @@
-//! An HTTPS server that answers reviews, with a certificate and a CA of its own.
+//! A mock HTTPS webhook server with a self-signed certificate.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -21,44 +21,44 @@ use tokio::sync::mpsc;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::task::AbortOnDropHandle;
 
-/// Gives the answer to a request, or None to give none.
+/// Returns the response to a request, or `None` to never respond.
 type Handler = Arc<dyn Fn(Request<Bytes>) -> Option<Response<Full<Bytes>>> + Send + Sync>;
 
-/// A server that ends when dropped.
+/// A server that stops when dropped.
 pub struct HookServer {
     address: std::net::SocketAddr,
     pub ca_pem: String,
     seen: Arc<Mutex<Vec<Value>>>,
-    /// Connections that were made to it.
+    /// The number of accepted connections.
     pub connections: Arc<AtomicUsize>,
     _task: AbortOnDropHandle<()>,
 }
 
 impl HookServer {
-    /// A webhook.
+    /// Starts a webhook that responds to reviews with `handler`.
     pub async fn start(handler: impl Fn(Value) -> Value + Send + Sync + 'static) -> Self {
         Self::with(None, reviewing(handler)).await
     }
 
-    /// A webhook that never answers.
+    /// Starts a webhook that never responds.
     pub async fn slow() -> Self {
         Self::with(None, Arc::new(|_| None)).await
     }
 
-    /// The same, and word of each call.
+    /// Like [`Self::slow`], with a channel that receives a message for each call.
     pub async fn holding() -> (Self, mpsc::UnboundedReceiver<()>) {
         let (call, called) = mpsc::unbounded_channel();
         (Self::with(None, Arc::new(move |_| call.send(()).ok().and(None))).await, called)
     }
 
-    /// Any server, for any client.
+    /// Starts a generic server that accepts any client.
     pub async fn public(
         handler: impl Fn(Request<Bytes>) -> Response<Full<Bytes>> + Send + Sync + 'static,
     ) -> Self {
         Self::with(None, Arc::new(move |request| Some(handler(request)))).await
     }
 
-    /// Any server, whose clients have to show a certificate of a CA.
+    /// Starts a generic server that requires a client certificate signed by `client_ca`.
     pub async fn serving(
         client_ca: &str,
         handler: impl Fn(Request<Bytes>) -> Response<Full<Bytes>> + Send + Sync + 'static,
@@ -122,12 +122,12 @@ impl HookServer {
         STANDARD.encode(&self.ca_pem)
     }
 
-    /// A `clientConfig` that leads here.
+    /// A `clientConfig` that points to this server.
     pub fn by_url(&self, path: &str) -> Value {
         json!({"url": format!("https://localhost:{}{path}", self.port()), "caBundle": self.ca_bundle()})
     }
 
-    /// A kubeconfig that leads here.
+    /// A kubeconfig that points to this server.
     pub fn kubeconfig(&self, user: Value) -> Value {
         json!({
             "clusters": [{"name": "c", "cluster": {"server": self.by_url("/")["url"],
@@ -143,7 +143,7 @@ impl HookServer {
         self.seen.lock().last().cloned().expect("a review")
     }
 
-    /// The last review of which this holds.
+    /// The last review that matches the predicate.
     pub fn last_where(&self, holds: impl Fn(&Value) -> bool) -> Value {
         let seen = self.seen.lock();
         seen.iter().rev().find(|review| holds(review)).cloned().expect("a review")
@@ -194,11 +194,11 @@ async fn answer(
     seen: Arc<Mutex<Vec<Value>>>,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
     let (parts, body) = request.into_parts();
-    // A client that hangs up in the middle gets no answer.
+    // The client disconnected in the middle of the request.
     let Ok(body) = body.collect().await.map(|body| body.to_bytes()) else {
         return Ok(Response::default());
     };
-    // The server also writes objects by itself, whenever it comes to it.
+    // Ignore the API server's own writes, which can happen at any time.
     let is_own = |review: &Value| review["request"]["userInfo"]["username"] == "rkube-apiserver";
     if let Some(review) = serde_json::from_slice(&body).ok().filter(|review| !is_own(review)) {
         seen.lock().push(review);
@@ -209,7 +209,7 @@ async fn answer(
     }
 }
 
-/// Whom a client with this CA believes.
+/// A root store that trusts only this CA.
 pub fn roots(ca_pem: &str) -> rustls::RootCertStore {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(ca_pem.as_bytes()).unwrap()).unwrap();

@@ -1,4 +1,4 @@
-//! The real kubectls of this machine.
+//! Finds the upstream kubectl binaries installed on this machine.
 
 use std::collections::BTreeMap;
 use std::env::{split_paths, var_os};

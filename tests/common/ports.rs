@@ -4,12 +4,11 @@ use std::net::TcpListener;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU16, Ordering};
 
-/// Below the ports that the kernel gives to clients: a connection could hold one of those before its
-/// server listens.
+/// Below the kernel's ephemeral port range, where a client connection could take the port before the server binds it.
 const FIRST: u16 = 15_000;
 const COUNT: u16 = 15_000;
 
-/// A port that nobody listens on. This process gets each only once.
+/// Returns an unused port, never the same one twice in a process.
 pub fn free_port() -> u16 {
     static NEXT: LazyLock<AtomicU16> =
         LazyLock::new(|| AtomicU16::new(rand::random_range(0..COUNT)));

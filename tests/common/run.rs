@@ -1,5 +1,4 @@
-//! What the tests with real processes share: namespaces of their own, commands that run to their
-//! end, and conditions that come true.
+//! Helpers for tests with real processes: namespace isolation, running commands, and polling for conditions.
 
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode, Stdio};
@@ -7,13 +6,13 @@ use std::time::{Duration, Instant};
 
 const INSIDE: &str = "RKUBE_TEST_INSIDE";
 
-/// Whether this is the first process of namespaces that [`go_inside`] has made.
+/// Whether this process runs in the namespaces that [`reexec_in_namespaces`] created.
 pub fn is_inside() -> bool {
     std::env::var_os(INSIDE).is_some()
 }
 
-/// Runs this program again as the first process of fresh namespaces: when it ends, however it ends,
-/// the kernel ends all others in them. Comes back only if that fails.
+/// Re-executes this binary as PID 1 of new namespaces, so that the kernel kills all other processes in them when it
+/// exits for any reason. Returns only on failure.
 pub fn go_inside() -> ExitCode {
     let flags = "--net --pid --mount --ipc --fork --kill-child --mount-proc --propagation private";
     let own = std::env::current_exe().expect("a path of this program");
@@ -27,7 +26,7 @@ pub fn go_inside() -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// What a command did.
+/// The exit code and output of a finished command.
 #[derive(Debug)]
 pub struct Ran {
     pub code: i32,
@@ -36,14 +35,14 @@ pub struct Ran {
 }
 
 impl Ran {
-    /// Its output, if it succeeded.
+    /// Asserts success and returns stdout.
     #[track_caller]
     pub fn ok(self) -> String {
         assert_eq!(self.code, 0, "{self:?}");
         self.stdout
     }
 
-    /// What it wrote to standard error, if it failed.
+    /// Asserts failure and returns stderr.
     #[track_caller]
     pub fn fails(self) -> String {
         assert_ne!(self.code, 0, "{self:?}");
@@ -51,12 +50,12 @@ impl Ran {
     }
 }
 
-/// Runs a program to its end.
+/// Runs a command to completion.
 pub fn run(program: &str, args: &[&str]) -> Ran {
     finish(Command::new(program).args(args).stdin(Stdio::null()), program)
 }
 
-/// Runs a prepared command, called `what`, to its end.
+/// Runs a prepared command to completion. `what` names it in the panic message.
 pub fn finish(command: &mut Command, what: &str) -> Ran {
     let output = command.output().unwrap_or_else(|e| panic!("running {what}: {e}"));
     Ran {

@@ -5,7 +5,7 @@ use std::path::Path;
 /// A target's name in `fuzz/`, and its function.
 pub type Target = (&'static str, fn(&[u8]));
 
-/// Runs each target on its seeds, and on 200 mutations or as many as `RKUBE_MUTATIONS` says.
+/// Runs each target on its seeds and on `RKUBE_MUTATIONS` mutations (default 200).
 pub fn check(targets: &[Target]) {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz");
     let rounds = std::env::var("RKUBE_MUTATIONS").ok().and_then(|n| n.parse().ok());

@@ -1,4 +1,4 @@
-//! Who one is and what one may do: service accounts and their tokens, certificates, reviews.
+//! Authentication and authorization: service accounts and their tokens, certificates and reviews.
 
 use crate::wire::{Patch, at, code, pod, text, until};
 use crate::world::{Scene, Test};
@@ -53,7 +53,7 @@ async fn account(scene: &Scene<'_>, name: &str, automount: Option<bool>) -> Resu
     scene.rest().create(&scene.path("v1", "serviceaccounts"), &account).await
 }
 
-/// A token by the TokenRequest API.
+/// Gets a token from the TokenRequest API.
 async fn token(scene: &Scene<'_>, name: &str) -> Result<String> {
     let path = format!("{}/{name}/token", scene.path("v1", "serviceaccounts"));
     let answer = scene.rest().create(&path, &json!({"spec": {}})).await?;
@@ -87,7 +87,7 @@ async fn updated(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Made, made again when it was deleted, made right when it was changed.
+/// The ConfigMap is created, recreated after a deletion, and restored after a change.
 async fn root_ca(scene: &Scene<'_>) -> Result<()> {
     let rest = scene.rest();
     let path = format!("{}/kube-root-ca.crt", scene.path("v1", "configmaps"));
@@ -130,7 +130,7 @@ async fn opting_out(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-/// What is in the pod is the account's own, and tells which pod on which node shows it.
+/// The mounted token belongs to the account, and identifies the pod and its node.
 async fn mounted(scene: &Scene<'_>) -> Result<()> {
     let rest = scene.rest();
     account(scene, "mount-test", None).await?;
@@ -190,8 +190,8 @@ async fn projected(scene: &Scene<'_>) -> Result<()> {
     review(scene, &log).await.map(drop)
 }
 
-/// The suite's pod finds the issuer through the service `kubernetes`; here the documents are read
-/// where the API serves them, and hold what is needed to check a token.
+/// Upstream's test pod reaches the issuer through the `kubernetes` Service. This test reads the documents from the API
+/// directly, and checks that they suffice to verify a token.
 async fn issuer(scene: &Scene<'_>) -> Result<()> {
     account(scene, "e2e", None).await?;
     let token = token(scene, "e2e").await?;
@@ -215,7 +215,7 @@ async fn issuer(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-/// What a review says of an account is what happens when it asks.
+/// The result of a review matches the result of the actual request.
 async fn subject_review(scene: &Scene<'_>) -> Result<()> {
     let rest = scene.rest();
     let created = account(scene, "e2e", None).await?;

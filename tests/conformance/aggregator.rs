@@ -1,7 +1,7 @@
 //! An extension API server in a pod behind a Service.
 //!
-//! The suite's one asks the API server for the front proxy's CA and about users, by the address of the
-//! service `kubernetes`; ours gets the CA from a ConfigMap and believes the front proxy.
+//! Upstream's sample server queries the API server, through the `kubernetes` Service, for the front proxy's CA and
+//! about users. Ours reads the CA from a mounted ConfigMap and trusts the front proxy.
 
 use crate::image;
 use crate::pod_hooks::{serving_secret, until_endpoints};
@@ -66,7 +66,7 @@ async fn a_sample_server(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Starts the server; gives its CA, base64 of PEM.
+/// Starts the server and returns its CA as base64-encoded PEM.
 async fn serve(scene: &Scene<'_>) -> Result<String> {
     let (client, namespace) = (&scene.client, scene.namespace());
     let ca = serving_secret(client, namespace, "sample-apiserver-secret", &[SERVICE]).await?;
@@ -166,7 +166,7 @@ async fn the_api_service_changes(rest: &Rest) -> Result<()> {
     Ok(())
 }
 
-/// One more condition, written to the path of the status, is read there.
+/// Appends a condition through the status subresource and reads it back.
 async fn conditions_are_added(
     rest: &Rest,
     kind: &str,

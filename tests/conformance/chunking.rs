@@ -1,4 +1,4 @@
-//! Lists in pages.
+//! Paginated lists.
 
 use crate::wire::{Rest, at, refused, text};
 use crate::world::{Scene, Test};
@@ -42,7 +42,7 @@ impl Templates {
         Ok(templates)
     }
 
-    /// A page, whose names and count of what remains are as they have to be after `found` others.
+    /// Reads a page and checks its names and `remainingItemCount`, given that `found` items came before.
     async fn page(&self, limit: usize, token: &str, found: &mut usize) -> Result<Value> {
         let list = self.rest.get(&self.query(limit, token)).await?;
         let items = at(&list, "/items")?.as_array().context("items")?;
@@ -66,7 +66,7 @@ impl Templates {
         format!("{}?limit={limit}&continue={token}", self.path)
     }
 
-    /// All pages from the token on, of one version.
+    /// Reads all pages from the token on, and checks that they have the same resource version.
     async fn rest_of(&self, mut token: String, limit: usize, found: &mut usize) -> Result<()> {
         let mut version = None;
         loop {
@@ -93,8 +93,7 @@ async fn chunks(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-/// The suite waits until a token is too old, which takes minutes. Here it is given the age that it
-/// would have by then.
+/// Upstream waits for the token to expire, which takes minutes. This test backdates the token instead.
 async fn after_compaction(scene: &Scene<'_>) -> Result<()> {
     let templates = Templates::create(scene).await?;
     let (limit, mut found) = (TEMPLATES / 10, 0);
@@ -107,7 +106,7 @@ async fn after_compaction(scene: &Scene<'_>) -> Result<()> {
     refused(templates.rest.get(&late).await, 410)?;
     let metadata = status.metadata.as_ref().context("a token for the rest")?;
     let token = metadata.continue_.clone().context("a token for the rest")?;
-    // The rest is of another state, as long as anything was written since.
+    // After a write, the remaining pages come from a newer revision.
     let touched = json!({"metadata": {"name": "touched"}});
     templates.rest.create(&scene.path("v1", "configmaps"), &touched).await?;
     let second = templates.page(limit, &token, &mut found).await?;

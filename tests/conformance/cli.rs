@@ -1,4 +1,4 @@
-//! kubectl, the real one: the commands of the suite, and what it looks for in their output.
+//! Runs upstream's kubectl commands with the real kubectl and checks their output.
 
 use crate::image::SERVER;
 use crate::steps::{IMAGE, KUBECTL, SECOND_IMAGE};
@@ -34,7 +34,7 @@ tests! {
     "logs logs should be able to retrieve and filter logs" => logs;
 }
 
-/// The newest kubectl of this machine at work in the trial's namespace.
+/// Runs this machine's newest kubectl in the test's namespace.
 struct Kubectl<'a> {
     scene: &'a Scene<'a>,
 }
@@ -44,7 +44,7 @@ impl Kubectl<'_> {
         self.scene.namespace()
     }
 
-    /// What the command prints, given this on its standard input.
+    /// Runs kubectl with this standard input and returns its output.
     fn with(&self, args: &[&str], input: &str) -> String {
         let args = [&["-n", self.namespace()], args].concat();
         self.scene.cluster.kubectl_with(&KUBECTL, &args, input).ok()
@@ -59,7 +59,7 @@ impl Kubectl<'_> {
         self.scene.rest().wait(&path, |pod| pod["status"]["phase"] == "Running").await
     }
 
-    /// A ReplicationController of one pod, once that runs; the pod's name.
+    /// Creates a ReplicationController with one pod, waits until the pod runs, and returns the pod's name.
     async fn controller(&self) -> Result<String> {
         let labels = json!({"app": "agnhost", "role": "primary"});
         let mut container = pod("")["spec"]["containers"][0].clone();
@@ -86,7 +86,7 @@ impl Kubectl<'_> {
     }
 }
 
-/// All of these stand in the text, in this order.
+/// Checks that the text contains these strings in this order.
 fn in_order(text: &str, wanted: &[&str]) -> Result<()> {
     let mut rest = text;
     for word in wanted {
@@ -284,7 +284,7 @@ async fn patch(kubectl: &Kubectl<'_>) -> Result<()> {
     Ok(())
 }
 
-/// A pod by `kubectl run`, once it runs.
+/// Creates a pod with `kubectl run` and waits until it runs.
 async fn run_labelled(kubectl: &Kubectl<'_>) -> Result<()> {
     let image = format!("--image={}", IMAGE);
     kubectl.run(&["run", "e2e-test-httpd-pod", &image, "--labels=run=e2e-test-httpd-pod"]);
@@ -343,11 +343,11 @@ async fn logs(kubectl: &Kubectl<'_>) -> Result<()> {
     let count = |since: &str| kubectl.run(&["logs", "logs", "main", since]).lines().count();
     let all = kubectl.run(&["logs", "logs", "main"]).lines().count();
     ensure!(count("--since=24h") == all && all == 4, "{all} lines");
-    // What is older than a moment isn't shown; the lines are older as soon as time has passed.
+    // `--since=1s` hides the lines once they are older than a second.
     until(async || Ok(count("--since=1s") < all)).await
 }
 
-/// The controller of the demo, made by kubectl.
+/// Creates the demo's ReplicationController with kubectl and returns its manifest.
 fn demo(kubectl: &Kubectl<'_>, replicas: usize) -> String {
     let labels = json!({"name": "update-demo"});
     let container = json!({
@@ -365,11 +365,11 @@ fn demo(kubectl: &Kubectl<'_>, replicas: usize) -> String {
 }
 
 const NAMES: &str = "--template={{range.items}}{{.metadata.name}} {{end}}";
-/// Says true of a pod whose container runs, as the suite asks it.
+/// Upstream's template, which prints "true" if the pod's container is running.
 const RUNNING: &str = "--template={{if (exists . \"status\" \"containerStatuses\")}}{{range .status.containerStatuses}}{{if (and (eq .name \"update-demo\") (exists . \"state\" \"running\"))}}true{{end}}{{end}}{{end}}";
 const IMAGES: &str = "--template={{if (exists . \"spec\" \"containers\")}}{{range .spec.containers}}{{if eq .name \"update-demo\"}}{{.image}}{{end}}{{end}}{{end}}";
 
-/// So many pods of the demo run, and each answers through the API server.
+/// Waits until this many demo pods run and each responds through the API server's proxy.
 async fn shown(kubectl: &Kubectl<'_>, replicas: usize) -> Result<()> {
     let list = ["get", "pods", "-o", "template", NAMES, "-l", "name=update-demo"];
     until(async || {
@@ -384,7 +384,7 @@ async fn shown(kubectl: &Kubectl<'_>, replicas: usize) -> Result<()> {
         let image = kubectl.run(&["get", "pods", name, "-o", "template", IMAGES]);
         ensure!(image == IMAGE, "{image}");
         let path = format!("{}/{name}/proxy/", kubectl.scene.path("v1", "pods"));
-        // It runs before it listens.
+        // A running pod may not be listening yet.
         until(async || {
             let page = kubectl.scene.rest().text(&path).await;
             Ok(page.is_ok_and(|page| page.contains(&format!("Hello from {name}"))))
@@ -416,7 +416,7 @@ async fn scaled_demo(kubectl: &Kubectl<'_>) -> Result<()> {
     Ok(())
 }
 
-/// A part of the guestbook: a Service of one port, and a Deployment of what is behind it.
+/// One guestbook tier: a Service with one port and its Deployment.
 fn part(name: &str, replicas: u32, port: u16, args: &[&str]) -> [Value; 2] {
     let labels = json!({"app": name});
     let args = [&["guestbook"], args].concat();
@@ -443,7 +443,7 @@ async fn guestbook(kubectl: &Kubectl<'_>) -> Result<()> {
     }
     let frontend = kubectl.scene.path("v1", "services") + "/frontend/proxy/guestbook?key=messages";
     let answers = async |query: &str, wanted: Value| {
-        // Its parts find each other in their own time.
+        // The tiers need some time to connect to each other.
         until(async || {
             let page = kubectl.scene.rest().text(&format!("{frontend}&{query}")).await;
             Ok(page.is_ok_and(|page| serde_json::from_str(&page).is_ok_and(|p: Value| p == wanted)))

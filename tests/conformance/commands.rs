@@ -1,4 +1,4 @@
-//! What containers run and find around them: commands, variables, hosts, Services, classes.
+//! The commands and environment of containers: arguments, variables, `/etc/hosts`, Services and RuntimeClasses.
 
 use crate::containers;
 use crate::image::SERVER;
@@ -36,7 +36,7 @@ pub const TESTS: &[Test] = tests! { "[sig-node]", "[Conformance]";
 };
 
 async fn arguments(scene: &Scene<'_>) -> Result<()> {
-    // The image's own program, told to be what nobody is.
+    // The image's entrypoint fails and logs the unknown first argument.
     let container = json!({"name": "main", "image": SERVER, "args": ["override", "arguments"]});
     let mut spec = pod_spec(json!([container]));
     spec["restartPolicy"] = "Never".into();
@@ -56,7 +56,7 @@ async fn image_defaults(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Keys of an object as variables, behind prefixes that a shell would not take either.
+/// Exposes an object's keys as environment variables, also with prefixes that are not valid in a shell.
 async fn prefixes(scene: &Scene<'_>, kind: &str) -> Result<()> {
     let metadata = json!({"name": "source"});
     if kind == "configMapRef" {
@@ -86,7 +86,7 @@ async fn updated_map(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-/// A container that fails once and ends well the second time, under each policy.
+/// Runs a container that fails once and then succeeds, under each restart policy.
 async fn exit_status(scene: &Scene<'_>) -> Result<()> {
     let line = "if [ -e /v/again ]; then exit 0; fi; touch /v/again; exit 1";
     let cases = [("Always", "Running", 1), ("OnFailure", "Succeeded", 1), ("Never", "Failed", 0)];
@@ -125,7 +125,7 @@ async fn init_fails_again(scene: &Scene<'_>) -> Result<()> {
 }
 
 async fn managed_hosts(scene: &Scene<'_>) -> Result<()> {
-    // A pod on the node's network has another word before the dot.
+    // The header of a `hostNetwork` pod has additional text before the period.
     const MARK: &str = "# Kubernetes-managed hosts file.";
     create::<Pod>(scene, web_pod("own", json!({}))).await?;
     let mut on_node = pod(script("exec sleep 600"), json!({"hostNetwork": true}));
@@ -155,7 +155,7 @@ async fn service_variables(scene: &Scene<'_>) -> Result<()> {
 }
 
 async fn pre_stop(scene: &Scene<'_>) -> Result<()> {
-    // The volume outlives the container, and who else has it tells.
+    // A second container shares the volume and logs that the hook ran.
     let mount = json!([{"name": "v", "mountPath": "/v"}]);
     let hook = json!({"preStop": {"exec": {"command": ["touch", "/v/stopped"]}}});
     let tester = json!({"name": "tester", "image": IMAGE, "command": ["sleep", "600"],
@@ -200,13 +200,13 @@ async fn no_escalation(scene: &Scene<'_>) -> Result<()> {
     shows(scene, container, &["NoNewPrivs:\t1"]).await
 }
 
-/// A pod whose variable leads out of the volume does not start.
+/// A pod does not start if its `subPathExpr` expands to a path outside the volume.
 async fn bad_sub_path(scene: &Scene<'_>, value: &str) -> Result<()> {
     let container = in_sub_path("true", json!({"name": "WHERE", "value": value}));
     refused_sub_path(scene, pod(container, json!({}))).await
 }
 
-/// A container with a folder of the volume that the variable `WHERE` names.
+/// A container that mounts the volume's subdirectory named by the variable `WHERE`.
 fn in_sub_path(line: &str, variable: Value) -> Value {
     let mut container = script(line);
     container["env"] = json!([variable]);
@@ -215,7 +215,7 @@ fn in_sub_path(line: &str, variable: Value) -> Value {
     container
 }
 
-/// The variable is the pod's annotation, which somebody mends.
+/// The variable comes from a pod annotation. The container starts once the annotation is corrected.
 async fn mended_sub_path(scene: &Scene<'_>) -> Result<()> {
     let field = json!({"fieldRef": {"fieldPath": "metadata.annotations['where']"}});
     let container = in_sub_path("exec sleep 600", json!({"name": "WHERE", "valueFrom": field}));

@@ -1,4 +1,4 @@
-//! The lives of containers: what comes before them, hooks, probes, last words.
+//! The container lifecycle: init containers, hooks, probes and termination messages.
 
 use crate::run::eventually;
 use crate::steps::{IMAGE, api, container_status, create, is_ready, phase, pod_spec, wait};
@@ -101,7 +101,7 @@ pub const TESTS: &[Test] = &[
     ),
 ];
 
-/// A pod of containers, each with a name, a shell's line and whatever else.
+/// A pod with these init containers (name and shell command) and main containers.
 pub fn pod(policy: &str, init: &[(&str, &str)], main: Value) -> Value {
     let of = |(name, line): &(&str, &str)| container(name, line, json!({}));
     let mut spec = pod_spec(main);
@@ -110,7 +110,7 @@ pub fn pod(policy: &str, init: &[(&str, &str)], main: Value) -> Value {
     json!({"metadata": {"name": "pod"}, "spec": spec})
 }
 
-/// A container that runs a line of a shell; `more` goes into it.
+/// A container that runs a shell command. The fields of `more` are added to it.
 pub fn container(name: &str, line: &str, more: Value) -> Value {
     let mut container = json!({"name": name, "image": IMAGE, "command": ["sh", "-c", line]});
     for (key, value) in more.as_object().into_iter().flatten() {
@@ -171,7 +171,7 @@ async fn init_fails(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-/// How a container ended and what it said at last.
+/// Runs a container and checks its exit code and termination message.
 async fn last_word(
     scene: &Scene<'_>,
     line: &str,
@@ -193,9 +193,9 @@ enum Handler {
     Http,
 }
 
-/// A hook asks another pod, which tells so in its log.
+/// A lifecycle hook sends a request to another pod, which logs it.
 async fn hook(scene: &Scene<'_>, when: &str, handler: Handler) -> Result<()> {
-    // It writes down the path of each request.
+    // The server logs the path of each request.
     let server = json!(["httpd", "-f", "-vvv", "-p", "8080", "-h", "/www"]);
     let web = json!([{"name": "web", "image": IMAGE, "command": server}]);
     let target = json!({"metadata": {"name": "handler"}, "spec": pod_spec(web)});
@@ -211,7 +211,7 @@ async fn hook(scene: &Scene<'_>, when: &str, handler: Handler) -> Result<()> {
         Handler::Http => json!({"httpGet": {"host": ip, "path": asked, "port": 8080}}),
     };
     let more = json!({"lifecycle": {when: hook}});
-    // A hook that the other pod refuses ends the container; that it asked is what counts.
+    // An error response to the hook kills the container. Only the request matters here.
     let mut hooked = pod("Always", &[], json!([container("main", "sleep 600", more)]));
     hooked["spec"]["terminationGracePeriodSeconds"] = 10.into();
     create::<Pod>(scene, hooked).await?;

@@ -1,4 +1,4 @@
-//! Conversion webhooks in a pod: objects of a custom kind in versions that they are not stored in.
+//! Conversion webhooks in a pod: custom resources are served in versions other than their storage version.
 
 use crate::custom::{Custom, versions};
 use crate::pod_hooks::{CONVERSION, ca_bundle, client_config, pause};

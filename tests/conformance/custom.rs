@@ -1,4 +1,4 @@
-//! Custom kinds that a trial defines for itself, and webhooks beside them.
+//! Per-test CustomResourceDefinitions for the webhook tests.
 
 use crate::pod_hooks::create;
 use crate::world::Scene;
@@ -9,7 +9,7 @@ use kube::core::GroupVersionKind;
 use kube_runtime::{conditions::is_crd_established, wait::await_condition};
 use serde_json::{Value, json};
 
-/// A kind of a group of the trial's own, namespaced and served in versions v1 and v2.
+/// A namespaced custom resource in a per-test group, served in versions v1 and v2.
 pub struct Custom {
     pub group: String,
     pub plural: String,
@@ -17,7 +17,7 @@ pub struct Custom {
     definitions: Api<CustomResourceDefinition>,
 }
 
-/// Both versions with a schema each; the first or the second one is stored.
+/// Versions v1 and v2 with their schemas. `stored` is the index of the storage version.
 pub fn versions(schemas: [Value; 2], stored: usize) -> Value {
     let version = |number: usize| {
         json!({"name": format!("v{}", number + 1), "served": true, "storage": number == stored,
@@ -26,7 +26,7 @@ pub fn versions(schemas: [Value; 2], stored: usize) -> Value {
     json!([version(0), version(1)])
 }
 
-/// The schema of anything.
+/// A schema that accepts any object.
 pub fn anything() -> Value {
     json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true})
 }
@@ -56,7 +56,7 @@ impl Custom {
         &self.definitions
     }
 
-    /// The objects of the trial's namespace in a version.
+    /// The API for this version in the test's namespace.
     pub fn objects(&self, scene: &Scene<'_>, version: &str) -> Api<DynamicObject> {
         let kind = GroupVersionKind::gvk(&self.group, version, &self.kind);
         let resource = ApiResource::from_gvk_with_plural(&kind, &self.plural);

@@ -1,4 +1,4 @@
-//! DaemonSets on the nodes that there are.
+//! DaemonSets on the cluster's nodes.
 
 use crate::steps::{IMAGE, SECOND_IMAGE};
 use crate::wire::{Patch, Rest, name, pod, text, until};
@@ -6,7 +6,7 @@ use crate::world::{Scene, Test};
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
-/// They run alone: a set has a pod on every node, and one trial labels a node.
+/// These tests run serially: a DaemonSet has a pod on every node, and one test labels a node.
 macro_rules! tests {
     ($($title:literal => $run:expr;)*) => {
         pub const TESTS: &[Test] = &[$(Test::serial(
@@ -61,13 +61,13 @@ impl<'a> Daemons<'a> {
         self.complete().await
     }
 
-    /// Waits until as many nodes as there are have an available pod of the present template.
+    /// Waits until every node has an available pod of the current template.
     async fn complete(&self) -> Result<Value> {
         let nodes = self.rest.items(NODES).await?.len();
         self.on(nodes).await
     }
 
-    /// The same for so many nodes.
+    /// Waits until this many nodes have an available pod of the current template.
     async fn on(&self, nodes: usize) -> Result<Value> {
         let done = |set: &Value| {
             let status = &set["status"];
@@ -106,7 +106,7 @@ async fn simple(daemons: &Daemons<'_>) -> Result<()> {
     daemons.complete().await.map(drop)
 }
 
-/// The nodes that a selector chooses change, then the selector does.
+/// Changes a node's label, and then the node selector.
 async fn complex(daemons: &Daemons<'_>) -> Result<()> {
     let rest = &daemons.rest;
     rest.create(&daemons.sets, &set(json!({"daemonset-color": "blue"}))).await?;
@@ -157,7 +157,7 @@ async fn rolled(daemons: &Daemons<'_>) -> Result<()> {
     Ok(())
 }
 
-/// A rollout that can't end is taken back: pods that it has not come to go on.
+/// Rolls back a stuck rollout. The pods that it had not reached keep running.
 async fn rolled_back(daemons: &Daemons<'_>) -> Result<()> {
     daemons.create().await?;
     let before = daemons.rest.items(&daemons.pods).await?;
@@ -195,7 +195,7 @@ async fn collection(daemons: &Daemons<'_>) -> Result<()> {
     until(async || Ok(daemons.rest.items(&daemons.pods).await?.is_empty())).await
 }
 
-/// Conditions that nobody else writes stay, whichever way they came in.
+/// Custom conditions are kept, whether they are written by update or by patch.
 async fn status(daemons: &Daemons<'_>) -> Result<()> {
     let before = daemons.create().await?;
     let sub = format!("{}/status", daemons.path);

@@ -1,4 +1,4 @@
-//! CustomResourceDefinitions as objects, and the watches of what they define.
+//! API operations on CustomResourceDefinitions, and watches of custom resources.
 
 use crate::fixtures::{
     DEFINITIONS, define, definition, name, object, objects, open_schema, path, random, resource,
@@ -81,7 +81,7 @@ async fn status(scene: &Scene<'_>) -> Result<()> {
     let status = format!("{}/status", path(&definition));
     let has = |object: &Value, message: &str| {
         let conditions = object["status"]["conditions"].as_array().cloned().unwrap_or_default();
-        // An empty string and none are the same to the suite's types.
+        // Upstream's Go types do not distinguish an empty string from a missing one.
         conditions.iter().any(|c| {
             c["message"] == message
                 && ["type", "status", "reason"].iter().all(|k| text(c, &format!("/{k}")).is_empty())
@@ -180,7 +180,7 @@ async fn watches(scene: &Scene<'_>) -> Result<()> {
         rest::patch(client, &path, "json-patch", &patch).await?.ok()?;
         api.delete(name, &DeleteParams::default()).await?;
     }
-    // Whatever a watch saw of the other's object would stand between its own events.
+    // An event for the other object would show up among a watch's own events.
     own_events(first.as_mut(), &made[0]).await?;
     own_events(second.as_mut(), &made[1]).await?;
     undefine(client, &definition).await

@@ -1,4 +1,4 @@
-//! What the server tells of itself: discovery, plain and aggregated, and its version.
+//! Legacy and aggregated discovery, and the server version.
 
 use crate::fixtures::{define, definition, open_schema, text, undefine};
 use crate::rest::{self, unique, until};
@@ -42,7 +42,7 @@ pub const TESTS: &[Test] = &[
     ),
 ];
 
-/// What client-go accepts, best first.
+/// The `Accept` header of client-go, in order of preference.
 const CLIENT_GO: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,\
     application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,application/json";
 const RAW: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
@@ -143,7 +143,7 @@ async fn preferred(scene: &Scene<'_>) -> Result<()> {
     let list = rest::get(&scene.client, "/apis/").await?.ok()?;
     let groups = list["groups"].as_array().context("groups")?;
     assert!(!groups.is_empty());
-    // Trials beside this one add and remove groups of their own.
+    // Concurrent tests add and remove groups under `example.com`.
     for group in groups.iter().map(|g| text(g, "/name")).filter(|g| !g.ends_with(".example.com")) {
         let group = rest::get(&scene.client, &format!("/apis/{group}/")).await?.ok()?;
         let versions = group["versions"].as_array().context("versions")?;
@@ -170,7 +170,7 @@ async fn version(scene: &Scene<'_>) -> Result<()> {
     let version = rest::get(&scene.client, "/version").await?.ok()?;
     let (major, minor) = (text(&version, "/major"), text(&version, "/minor"));
     assert!(major.len() == 1 && ('1'..='9').any(|c| major.starts_with(c)), "{version}");
-    // Digits, and perhaps a mark behind them.
+    // Digits, optionally followed by a suffix.
     let digits: String = minor.chars().filter(char::is_ascii_digit).collect();
     assert!(!digits.is_empty() && minor.starts_with(&digits), "{version}");
     Ok(())

@@ -1,4 +1,4 @@
-//! Disruption budgets: what their status says, and that evictions keep to it.
+//! PodDisruptionBudgets: their status, and their effect on evictions.
 
 use crate::steps::{
     IMAGE, api, create, gone, is_ready, pod_spec, ready_pods, update, wait, web_pod,
@@ -48,7 +48,7 @@ async fn budget(scene: &Scene<'_>, least: Value) -> Result<()> {
     processed(scene).await
 }
 
-/// Waits until the controller has seen the budget as it is.
+/// Waits until the controller has observed the budget's current generation.
 async fn processed(scene: &Scene<'_>) -> Result<()> {
     let seen = |budget: &PodDisruptionBudget| {
         let observed = budget.status.as_ref().and_then(|status| status.observed_generation);
@@ -119,9 +119,9 @@ async fn status(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-/// That the API server refuses to evict a pod for its budget's sake.
+/// Checks that the budget blocks the eviction of a pod.
 async fn refused(scene: &Scene<'_>, pod: &str) -> Result<()> {
-    // The client would try again, and again.
+    // By default the client would keep retrying on 429.
     let mut config = scene.config.clone();
     config.default_retry = false;
     let pods: Api<Pod> = Api::namespaced(Client::try_from(config)?, scene.namespace());
@@ -136,7 +136,7 @@ async fn refused(scene: &Scene<'_>, pod: &str) -> Result<()> {
     }
 }
 
-/// Waits until so many pods of the set serve and gives the name of one.
+/// Waits until `count` pods of the set are ready, and returns the name of one.
 async fn one_of(scene: &Scene<'_>, count: usize) -> Result<String> {
     let config = watcher::Config::default().labels(SELECTED);
     let mut events = pin!(watcher(api::<Pod>(scene), config));
@@ -150,7 +150,7 @@ async fn one_of(scene: &Scene<'_>, count: usize) -> Result<String> {
     bail!("the watch has ended")
 }
 
-/// Waits until the budget counts so many healthy pods and wants so many.
+/// Waits until the budget's status has these `currentHealthy` and `desiredHealthy` values.
 async fn counts(scene: &Scene<'_>, healthy: i32, desired: i32) -> Result<()> {
     let so_many = |budget: &PodDisruptionBudget| {
         let status = budget.status.clone().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! What the control plane writes of Services' endpoints: Endpoints and slices.
+//! The Endpoints and EndpointSlices that the control plane writes for Services.
 
 use crate::steps::IMAGE;
 use crate::wire::{Rest, until};
@@ -47,7 +47,7 @@ impl Written {
         Ok(sorted(told))
     }
 
-    /// The same of the Endpoints' subsets; none if there is no such object.
+    /// The subsets of a Service's Endpoints in the same form, or `None` if the object does not exist.
     async fn subsets(&self, service: &str) -> Result<Option<Vec<(u64, Vec<String>)>>> {
         let all = self.rest.items(&self.endpoints).await?;
         let found = all.iter().find(|endpoints| endpoints["metadata"]["name"] == service);

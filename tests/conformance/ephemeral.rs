@@ -23,7 +23,7 @@ pub const TESTS: &[Test] = &[
 const POD: &str = "ephemeral-containers-target-pod";
 const ADDED: &str = "debugger";
 
-/// A pod with a container that was added and that can be looked into.
+/// Adds an ephemeral container to a pod, and checks exec and logs.
 async fn starts(scene: &Scene<'_>) -> Result<()> {
     let main = json!({
         "name": "test-container-1", "image": IMAGE, "command": ["sleep"], "args": ["10000"],

@@ -43,7 +43,7 @@ fn core_event(namespace: &str, name: &str) -> Value {
     })
 }
 
-/// Without what the server changes with every write.
+/// Removes the fields that the server changes on every write.
 fn settled(mut object: Value) -> Value {
     if let Some(metadata) = object["metadata"].as_object_mut() {
         metadata.retain(|field, _| field != "resourceVersion" && field != "managedFields");
@@ -76,7 +76,7 @@ async fn one_core_event(scene: &Scene<'_>) -> Result<()> {
     lives(scene, &rest, "v1", json!({"message": "This is a test event - patched"})).await
 }
 
-/// Found everywhere, patched, given a series, deleted, and nothing else changes on the way.
+/// Lists, patches, updates and deletes an event, and checks that no other field changes.
 async fn lives(scene: &Scene<'_>, rest: &Rest, version: &str, patch: Value) -> Result<()> {
     let label = format!("labelSelector=testevent%3D{}", scene.namespace());
     let everywhere = format!("{}?{label}", crate::wire::collection(version, "", "events"));

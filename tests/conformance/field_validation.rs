@@ -1,4 +1,4 @@
-//! What strict field validation says of typed and of custom objects.
+//! Strict field validation of built-in and custom objects.
 
 use crate::fixtures::{define, open_schema, random_of_two, text, undefine};
 use crate::rest::{self, Answer};
@@ -70,7 +70,7 @@ async fn typed_metadata(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-/// The suite's schema: a cron line, ports that are a map, and a text, and whether `spec` is open.
+/// Upstream's schema: a cron expression, a list map of ports and a string. If `open`, `spec` preserves unknown fields.
 fn schema(open: bool) -> Value {
     let text = json!({"type": "string"});
     let number = json!({"type": "integer", "format": "int32"});
@@ -89,8 +89,8 @@ fn schema(open: bool) -> Value {
     json!({"type": "object", "properties": {"spec": spec}})
 }
 
-/// What a server-side apply of an object of such a kind gives; `head` ends its metadata, `body`
-/// begins its spec.
+/// Defines a kind with this schema and returns the response to a server-side apply. `head` is appended to the object's
+/// metadata, and `body` is prepended to its spec.
 async fn applied(scene: &Scene<'_>, schema: &Value, head: &str, body: &str) -> Result<Answer> {
     let definition = random_of_two(schema);
     define(&scene.client, &definition).await?;

@@ -1,4 +1,4 @@
-//! CustomResourceDefinitions as the suite makes them, and how they come and go.
+//! Upstream's CustomResourceDefinition fixtures, and helpers that create and delete them.
 
 use crate::rest::{self, unique, until};
 use anyhow::{Context, Result};
@@ -14,7 +14,7 @@ pub fn open_schema() -> Value {
     json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true})
 }
 
-/// A definition whose kind is called like its singular.
+/// A definition whose kind equals its singular name.
 pub fn definition(group: &str, name: &str, scope: &str, versions: Value) -> Value {
     json!({
         "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
@@ -25,14 +25,14 @@ pub fn definition(group: &str, name: &str, scope: &str, versions: Value) -> Valu
     })
 }
 
-/// One of the cluster, of one version, with a name of its own.
+/// A cluster-scoped definition with one version and a unique name.
 pub fn random() -> Value {
     let versions = json!([{"name": "v1beta1", "served": true, "storage": true,
         "schema": {"openAPIV3Schema": open_schema()}}]);
     definition("mygroup.example.com", &format!("foo{}a", unique()), "Cluster", versions)
 }
 
-/// One of the cluster, of two versions with this schema, with a name of its own.
+/// A cluster-scoped definition with two versions of this schema and a unique name.
 pub fn random_of_two(schema: &Value) -> Value {
     let version = |name: &str, storage: bool| {
         json!({"name": name, "served": true, "storage": storage,
@@ -105,12 +105,12 @@ pub fn resource(definition: &Value, version: &str) -> ApiResource {
     ApiResource::from_gvk_with_plural(&kind, text(definition, "/spec/names/plural"))
 }
 
-/// The objects of a cluster's kind.
+/// The API of a cluster-scoped custom resource.
 pub fn objects(client: &Client, definition: &Value, version: &str) -> Api<DynamicObject> {
     Api::all_with(client.clone(), &resource(definition, version))
 }
 
-/// An object of a kind, with a name and more.
+/// An object of the resource with this name and the fields of `more`.
 pub fn object(resource: &ApiResource, name: &str, more: Value) -> Result<DynamicObject> {
     let mut object = json!({"apiVersion": resource.api_version, "kind": resource.kind,
         "metadata": {"name": name}});

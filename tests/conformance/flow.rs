@@ -1,4 +1,4 @@
-//! FlowSchemas and PriorityLevelConfigurations as objects.
+//! API operations on FlowSchemas and PriorityLevelConfigurations.
 
 use crate::fixtures::text;
 use crate::rest::{self, unique, until};
@@ -56,7 +56,7 @@ async fn priority_levels(scene: &Scene<'_>) -> Result<()> {
     operations(scene, &Subject { kind, plural, spec, field, numbers }).await
 }
 
-/// A number at the end of a pointer's path, as a merge patch of `spec`.
+/// Builds a merge patch for `spec` that sets the number at a JSON pointer.
 fn nested(pointer: &str, number: i64) -> Value {
     pointer.rsplit('/').filter(|k| !k.is_empty()).fold(json!(number), |v, key| json!({key: v}))
 }
@@ -172,7 +172,7 @@ async fn status(scene: &Scene<'_>, subject: &Subject, one: &str, created: &Value
     Ok(())
 }
 
-/// Reads an object, changes it and puts it, again for as long as somebody else was faster.
+/// Reads, changes and replaces an object, retrying on conflict.
 async fn unless_conflict(
     scene: &Scene<'_>,
     read: &str,

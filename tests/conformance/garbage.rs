@@ -1,4 +1,4 @@
-//! The garbage collector: what goes with its owner, what stays without, what holds what.
+//! The garbage collector: background and foreground deletion, and orphaning.
 
 use crate::wire::{Rest, code, pod, until};
 use crate::world::{Scene, Test};
@@ -30,7 +30,7 @@ fn template(labels: &Value) -> Value {
     json!({"metadata": template["metadata"], "spec": template["spec"]})
 }
 
-/// Those that the controller of this owner has made.
+/// Lists the objects that have this owner.
 async fn owned(rest: &Rest, path: &str, owner: &Value) -> Result<Vec<Value>> {
     let mut items = rest.items(path).await?;
     let uid = &owner["metadata"]["uid"];
@@ -87,7 +87,7 @@ async fn controller(scene: &Scene<'_>, policy: &str) -> Result<()> {
     let path = format!("{}/gc", scene.path("v1", "replicationcontrollers"));
     rest.delete(&path, &delete_options(policy, &created["metadata"]["uid"])).await?;
     if policy == "Foreground" {
-        // While it is there, so may be its pods; without it none is.
+        // The pods may exist as long as their controller does, but must not outlive it.
         until(async || match rest.get(&path).await {
             Ok(controller) => {
                 ensure!(controller["metadata"]["deletionTimestamp"].is_string(), "it stays");

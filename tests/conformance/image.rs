@@ -1,15 +1,15 @@
-//! The images that trials run: the demo's, and one that holds this program as a server.
+//! The images that the tests run: the demo images, and one that contains this test binary as a server.
 
 use crate::cluster::demo_images;
 use crate::run::run;
 use std::os::unix::fs::symlink;
 
-/// The image whose containers are what [`crate::server`] has.
+/// The image that runs the servers of [`crate::server`].
 pub const SERVER: &str = "registry.rkube.local/server:1";
-/// One that runs until it is told to end.
+/// An image that runs until it is stopped.
 pub const WEB: &str = "registry.rkube.local/web:1";
 
-/// A folder with all of them, as OCI layouts.
+/// Returns a directory with all images as OCI layouts.
 pub fn all() -> tempfile::TempDir {
     let dir = tempfile::tempdir().expect("a temporary directory");
     for demo in std::fs::read_dir(demo_images()).expect("the demo's images").flatten() {

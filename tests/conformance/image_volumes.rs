@@ -1,4 +1,4 @@
-//! Files of an image, mounted beside those of the container's own.
+//! Image volumes: the files of an image, mounted into a container.
 
 use crate::image::SERVER;
 use crate::steps::{IMAGE, create, exec, is_ready, wait};
@@ -26,7 +26,7 @@ async fn always(scene: &Scene<'_>) -> Result<()> {
     }});
     create::<Pod>(scene, pod).await?;
     wait(scene, "test-pod", is_ready).await?;
-    // Each is of another layer.
+    // The two files come from different layers.
     let run = ["sh", "-c", "cat /volume/about; ls /volume/server"];
     let found = exec(scene, "test-pod", "test-container", &run).await?;
     ensure!(found == "rkube's test server\n/volume/server\n", "{found}");

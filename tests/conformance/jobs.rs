@@ -1,4 +1,4 @@
-//! Jobs and CronJobs with real pods: how they end, for which reasons, and what becomes of their pods.
+//! Jobs and CronJobs with real pods: completion, failure and success policies, and pod cleanup.
 
 use crate::steps::{self, IMAGE};
 use crate::wire::{Patch, Rest, at, name, text, until};
@@ -40,7 +40,7 @@ fn job(script: &str, mut spec: Value) -> Value {
     json!({"metadata": {"name": "test", "labels": {"e2e": "test"}}, "spec": spec})
 }
 
-/// Creates a job and gives its path.
+/// Creates a Job and returns its path.
 async fn start(scene: &Scene<'_>, job: Value) -> Result<(Rest, String)> {
     let (rest, jobs) = (scene.rest(), scene.path("batch/v1", "jobs"));
     rest.create(&jobs, &job).await?;
@@ -52,14 +52,14 @@ fn condition<'a>(job: &'a Value, kind: &str) -> Option<&'a Value> {
     all.iter().find(|c| c["type"] == kind && c["status"] == "True")
 }
 
-/// Waits until the job has ended so, for this reason.
+/// Waits until the Job has the condition `how`, and checks the reason.
 async fn ended(rest: &Rest, path: &str, how: &str, reason: &str) -> Result<Value> {
     let job = rest.wait(path, |job| condition(job, how).is_some()).await?;
     ensure!(condition(&job, how).is_some_and(|c| c["reason"] == reason), "{job}");
     Ok(job["status"].clone())
 }
 
-/// The job's pods once so many are ready.
+/// Waits until this many of the Job's pods are ready, and returns its pods.
 async fn pods(scene: &Scene<'_>, path: &str, ready: u32) -> Result<Vec<Value>> {
     let rest = scene.rest();
     rest.wait(path, |job| job["status"]["ready"] == ready).await?;
@@ -81,7 +81,7 @@ async fn adopts(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-/// An eviction does not count, though the first failure that does would be one too many.
+/// An eviction does not count as a failure, even with `backoffLimit: 0`.
 async fn evicted(scene: &Scene<'_>) -> Result<()> {
     let script = "until [ -e /tmp/done ]; do sleep 1; done";
     let target = json!([{"type": "DisruptionTarget"}]);
@@ -134,7 +134,7 @@ async fn status(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Each pod succeeds if it has the name and the index that it should.
+/// Each pod succeeds only if its hostname matches its completion index.
 async fn indexed(scene: &Scene<'_>) -> Result<()> {
     let script = r#"[ "$(cat /proc/sys/kernel/hostname)" = "test-$JOB_COMPLETION_INDEX" ]"#;
     let spec = json!({"parallelism": 2, "completions": 4, "completionMode": "Indexed"});
@@ -223,7 +223,7 @@ async fn all_succeed(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-/// The first index succeeds, and that is enough: the others' pods are ended.
+/// The success of the first index completes the Job, and the other pods are terminated.
 async fn enough_succeed(scene: &Scene<'_>, rule: Value) -> Result<()> {
     let script = format!("[ $JOB_COMPLETION_INDEX = 0 ] && exit 0; {SLEEP}");
     let spec = json!({"parallelism": 3, "completions": 3, "completionMode": "Indexed",
@@ -235,7 +235,8 @@ async fn enough_succeed(scene: &Scene<'_>, rule: Value) -> Result<()> {
     Ok(())
 }
 
-/// A CronJob whose jobs don't end. It starts one each second, but a minute has one name for them.
+/// Creates a CronJob whose Jobs never finish. It fires every second, but all runs within a minute map to the same Job
+/// name.
 async fn cron(scene: &Scene<'_>, name: &str, more: Value) -> Result<String> {
     let mut spec = more;
     spec["schedule"] = "@every 1s".into();
@@ -250,7 +251,7 @@ fn active(cron: &Value) -> usize {
     cron["status"]["active"].as_array().map_or(0, Vec::len)
 }
 
-/// What another one does meanwhile, a suspended one would have done too.
+/// Once an unsuspended CronJob has started a Job, the suspended one would have too.
 async fn suspended(scene: &Scene<'_>) -> Result<()> {
     let rests = cron(scene, "rests", json!({"suspend": true})).await?;
     let runs = cron(scene, "runs", json!({})).await?;

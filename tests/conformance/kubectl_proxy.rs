@@ -1,4 +1,4 @@
-//! `kubectl proxy`, at a port and at a socket.
+//! `kubectl proxy` on a TCP port and on a Unix socket.
 
 use crate::run::run;
 use crate::world::{Scene, Test};
@@ -18,7 +18,7 @@ pub const TESTS: &[Test] = &[
     ),
 ];
 
-/// A proxy that ends when dropped.
+/// A proxy process that is killed on drop.
 struct Proxy(Child);
 
 impl Drop for Proxy {
@@ -28,7 +28,7 @@ impl Drop for Proxy {
     }
 }
 
-/// Starts a proxy; where it serves.
+/// Starts a proxy and returns it with the address that it serves on.
 fn start(scene: &Scene<'_>, args: &[&str]) -> Result<(Proxy, String)> {
     let mut child = Command::new(env!("CARGO_BIN_EXE_rkubectl"))
         .arg("proxy")
@@ -45,7 +45,7 @@ fn start(scene: &Scene<'_>, args: &[&str]) -> Result<(Proxy, String)> {
     Ok((proxy, place.with_context(|| line.clone())?.to_owned()))
 }
 
-/// The answer must be the API's versions.
+/// Checks that the response lists the API versions.
 fn is_api(text: &str) -> Result<()> {
     let versions: Value = serde_json::from_str(text).with_context(|| text.to_owned())?;
     ensure!(versions["versions"].as_array().is_some_and(|list| !list.is_empty()), "{versions}");

@@ -1,5 +1,5 @@
-//! What objects of one kind or another go through that no table tells: immutable ones, endpoints,
-//! nodes, volumes.
+//! Lifecycle tests that do not fit the table in `operations.rs`: immutable objects, Endpoints, nodes, volumes and
+//! others.
 
 use crate::wire::{Patch, code, pod, refused, text, until};
 use crate::world::{Scene, Test};
@@ -81,7 +81,7 @@ async fn empty_key(scene: &Scene<'_>, plural: &str, value: &str) -> Result<()> {
     refused(scene.rest().create(&scene.path("v1", plural), &object).await, 422).map(drop)
 }
 
-/// As long as it isn't immutable, everything may change; then nothing but the metadata.
+/// Everything may change until the object is immutable, and after that only its metadata.
 async fn immutable(scene: &Scene<'_>, plural: &str, [first, second]: [&str; 2]) -> Result<()> {
     let rest = scene.rest();
     let collection = scene.path("v1", plural);
@@ -214,7 +214,7 @@ async fn endpoints(scene: &Scene<'_>) -> Result<()> {
     refused(rest.get(&one).await, 404).map(drop)
 }
 
-/// The range that every cluster has.
+/// The default ServiceCIDR, which every cluster has.
 async fn range(scene: &Scene<'_>) -> Result<()> {
     let (rest, ranges) = (scene.rest(), "/apis/networking.k8s.io/v1/servicecidrs");
     let path = format!("{ranges}/kubernetes");
@@ -329,7 +329,7 @@ async fn limit_range(scene: &Scene<'_>) -> Result<()> {
     let min = json!({"cpu": "9m", "memory": "49Mi", "ephemeral-storage": "49Gi"});
     let path = format!("{ranges}/limit-range");
     rest.update(&path, |range| range["spec"]["limits"][0]["min"] = min.clone()).await?;
-    // What the range was a moment ago may be what a member still knows.
+    // A member may briefly still use the previous LimitRange.
     until(async || match rest.create(&pods, &little).await {
         Ok(_) => Ok(true),
         Err(error) if code(&error) == 403 => Ok(false),
@@ -373,7 +373,7 @@ async fn inline_volume(scene: &Scene<'_>) -> Result<()> {
     rest.delete(&format!("{drivers}/{driver}"), &Value::Null).await.map(drop)
 }
 
-/// A volume and a claim of a class that nobody serves, which so never meet but by their names.
+/// Creates a volume and a claim of different classes without a provisioner, so that they are never bound.
 async fn volume_and_claim(scene: &Scene<'_>, number: usize) -> Result<(String, String)> {
     let name = format!("{}-{number}", scene.namespace());
     let class = scene.namespace();

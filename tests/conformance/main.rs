@@ -1,9 +1,8 @@
-//! What the Kubernetes conformance suite asks, asked by ourselves: a trial here bears the name of
-//! one of the suite's (`names.txt` has them all) and goes through the same steps against a real
-//! `rkube up`. The suite itself is a Go program that this repository neither holds nor downloads.
+//! Our own implementation of the Kubernetes conformance suite. Each test has the name of an upstream test (`names.txt`
+//! lists them all) and performs the same steps against a real `rkube up`. The upstream suite is a Go program that this
+//! repository neither contains nor downloads.
 //!
-//! Trials run side by side, each in a namespace of its own; one that changes what others see waits
-//! until it is alone (`Trial::serial`).
+//! Tests run concurrently, each in its own namespace. A test that changes shared state runs alone (`Test::serial`).
 
 mod accounts;
 mod aggregator;
@@ -69,7 +68,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use world::{Test, World};
 
-/// The trials, by the part of the suite that they are in.
+/// The tests, grouped by area.
 const GROUPS: &[&[Test]] = &[
     accounts::TESTS,
     aggregator::TESTS,
@@ -124,7 +123,7 @@ fn main() -> ExitCode {
         return ended;
     }
     let mut arguments = Arguments::from_args();
-    // They wait more than they compute, and all share one node.
+    // The tests mostly wait, and they all share one node.
     arguments.test_threads.get_or_insert(4);
     assert_names();
     if arguments.list {
@@ -152,7 +151,7 @@ fn trials(world: Option<World>) -> Vec<libtest_mimic::Trial> {
     tests().map(|test| test.trial(world.clone())).collect()
 }
 
-/// A trial without a name of the suite's, or two of one name, would prove nothing.
+/// Checks that every test has an upstream name and that no name is used twice.
 fn assert_names() {
     let names: BTreeSet<&str> = include_str!("names.txt").lines().collect();
     let mut seen = BTreeSet::new();

@@ -1,4 +1,4 @@
-//! Namespaces: what is in them goes with them, pods first; their labels, status and finalizers.
+//! Namespaces: ordered deletion of their contents, labels, status and finalizers.
 
 use crate::wire::{Patch, Rest, code, pod, refused};
 use crate::world::{Scene, Test};
@@ -36,7 +36,7 @@ pub const TESTS: &[Test] = &[
     ),
 ];
 
-/// A second namespace of the trial's.
+/// A second namespace for a test.
 struct Another {
     rest: Rest,
     name: String,
@@ -80,7 +80,7 @@ async fn services_are_removed(scene: &Scene<'_>) -> Result<()> {
     removed(scene, "services", service, |_| true).await
 }
 
-/// What was in a namespace is not in the next of its name.
+/// A recreated namespace contains nothing from its predecessor.
 async fn removed(
     scene: &Scene<'_>,
     plural: &str,
@@ -169,7 +169,7 @@ async fn finalizer(scene: &Scene<'_>) -> Result<()> {
     another.delete().await
 }
 
-/// A pod that a finalizer holds keeps everything else in its namespace.
+/// While a finalizer blocks a pod's deletion, the other objects in its namespace are kept.
 async fn pods_first(scene: &Scene<'_>) -> Result<()> {
     let another = Another::create(scene).await?;
     let rest = &another.rest;

@@ -1,24 +1,24 @@
-//! What the suite's tests called "API operations" and "lifecycle" have in common: a kind is found in
-//! discovery, created, read, listed, watched, patched, updated, given a status, deleted, and deleted
-//! as a collection. One row per kind says what is special about it.
+//! The steps that upstream's "API operations" and "lifecycle" tests share: a kind is found in discovery, created, read,
+//! listed, watched, patched, updated, given a status, deleted, and deleted as a collection. One table row per kind
+//! specifies the differences.
 
 use crate::wire::{Patch, Rest, at, code, collection, name, text};
 use crate::world::{Scene, Test};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-/// A kind, and what the suite asks of it.
+/// A kind, and the operations that the suite tests on it.
 struct Operations {
-    /// As in the objects: "v1", "apps/v1".
+    /// The `apiVersion`, such as "v1" or "apps/v1".
     version: &'static str,
     plural: &'static str,
     namespaced: bool,
-    /// An object of the kind, the number-th of its name, without metadata (or with a name, if the
-    /// kind lets nobody choose one).
+    /// Builds the `number`-th object of the kind. It has no metadata, except for a name if the kind cannot use a
+    /// generated one.
     object: fn(scene: &Scene<'_>, number: usize) -> Value,
-    /// A merge patch of what may change after creation, null if nothing may.
+    /// A merge patch of mutable fields, or null if there are none.
     change: fn() -> Value,
-    /// A merge patch of what is in `status`, null if there is no such subresource.
+    /// A merge patch of `status`, or null if there is no such subresource.
     status: fn() -> Value,
 }
 
@@ -90,7 +90,7 @@ impl Run<'_> {
         Ok(format!("{}/{}", self.path, name(object)?))
     }
 
-    /// The group, its version and the resource with its subresources are in the documents.
+    /// Checks that discovery lists the group, its version, and the resource with its subresources.
     async fn discovered(&self) -> Result<()> {
         let version = self.kind.version;
         let list = match version.split_once('/') {
@@ -117,7 +117,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Three objects, of which the last is read, and found among its like.
+    /// Creates three objects, reads the last one and lists them.
     async fn created(&self, scene: &Scene<'_>) -> Result<Value> {
         let mut last = Value::Null;
         for number in 0..3 {
@@ -138,7 +138,7 @@ impl Run<'_> {
         Ok(last)
     }
 
-    /// A patch and an update arrive, and a watch that was there before tells of both.
+    /// Patches and updates the object, and checks that a watch reports both changes.
     async fn changed(&self, created: &Value) -> Result<()> {
         let one = self.one(created)?;
         let list = self.rest.get(&self.selected()).await?;
@@ -193,7 +193,7 @@ impl Run<'_> {
         is_in(&read, &json!({"status": patch["status"].clone()}))
     }
 
-    /// One goes, then all that bear the label.
+    /// Deletes one object, and then the labelled collection.
     async fn removed(&self, created: &Value) -> Result<()> {
         let one = self.one(created)?;
         self.rest.delete(&one, &Value::Null).await?;
@@ -211,13 +211,13 @@ impl Run<'_> {
     }
 }
 
-/// Whether it has to go and only its finalizers hold it.
+/// Whether the object is being deleted and only its finalizers keep it.
 fn is_going(object: &Value) -> bool {
     object["metadata"]["deletionTimestamp"].is_string()
         && object["metadata"]["finalizers"].as_array().is_some_and(|list| !list.is_empty())
 }
 
-/// All that the merge patch says holds of the object.
+/// Checks that the object has every value of the merge patch.
 fn is_in(object: &Value, patch: &Value) -> Result<()> {
     let Value::Object(fields) = patch else {
         ensure!(object == patch, "{object} where {patch} has been written");
@@ -407,7 +407,7 @@ operations! {
             .changed(|| json!({"data": {"key": "dmFsdWUx"}}));
     "[sig-network] Services should delete a collection of services [Conformance]" =>
         Operations::new("v1", "services", |_, _| json!({
-            // Nobody here serves this class, so nobody else writes the status.
+            // No controller serves this class, so only the test writes the status.
             "spec": {
                 "type": "LoadBalancer", "loadBalancerClass": "example.com/none",
                 "ports": [{"name": "http", "port": 80, "protocol": "TCP", "targetPort": 80}],

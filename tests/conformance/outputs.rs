@@ -1,5 +1,4 @@
-//! What a container finds: its environment, its user, its files. Each trial runs one pod to its end
-//! and reads what it wrote.
+//! The environment, user and files of a container. Each test runs one pod to completion and reads its log.
 
 use crate::steps::{IMAGE, api, create, pod_spec, wait};
 use crate::world::{Scene, Test};
@@ -189,12 +188,12 @@ pub const TESTS: &[Test] = &[
 
 type Running<'a> = futures::future::LocalBoxFuture<'a, Result<()>>;
 
-/// A container that runs a line of a shell.
+/// A container that runs a shell command.
 pub fn script(line: &str) -> Value {
     json!({"command": ["sh", "-c", line]})
 }
 
-/// A container that writes its environment.
+/// A container that prints its environment.
 pub fn env_of(env: &[Value]) -> Value {
     json!({"command": ["env"], "env": env})
 }
@@ -226,7 +225,7 @@ pub fn pod(mut container: Value, more: Value) -> Value {
     json!({"metadata": {"name": "output"}, "spec": spec})
 }
 
-/// Runs a container to a good end; its log has to contain all of this.
+/// Runs a container to success and checks that its log contains all `lines`.
 pub fn shows<'a>(scene: &'a Scene<'a>, container: Value, lines: &[&str]) -> Running<'a> {
     Box::pin(says(scene, container, lines.iter().map(|line| (*line).to_owned()).collect()))
 }
@@ -235,7 +234,7 @@ async fn says(scene: &Scene<'_>, container: Value, lines: Vec<String>) -> Result
     ends_saying(scene, pod(container, json!({})), lines).await
 }
 
-/// Runs a pod to a good end; its log has to contain all of this.
+/// Runs a pod to success and checks that its log contains all `lines`.
 pub async fn ends_saying(scene: &Scene<'_>, pod: Value, lines: Vec<String>) -> Result<()> {
     let log = output(scene, pod).await?;
     for line in lines {
@@ -244,7 +243,7 @@ pub async fn ends_saying(scene: &Scene<'_>, pod: Value, lines: Vec<String>) -> R
     Ok(())
 }
 
-/// What a pod that runs to its end has written.
+/// Runs a pod to completion and returns its log.
 async fn output(scene: &Scene<'_>, pod: Value) -> Result<String> {
     create::<Pod>(scene, pod).await?;
     let phase = |pod: &Pod| pod.status.as_ref().and_then(|status| status.phase.clone());
@@ -263,7 +262,7 @@ async fn uid(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-/// A container without limits may use what the node has.
+/// The limits of a container default to the node's allocatable resources.
 async fn no_limits(scene: &Scene<'_>) -> Result<()> {
     let [cpu, memory, ..] = resource_fields();
     let cpu_line = format!("CPU_LIMIT={}", allocatable(scene, "cpu").await?);
@@ -271,7 +270,7 @@ async fn no_limits(scene: &Scene<'_>) -> Result<()> {
     says(scene, env_of(&[cpu, memory]), vec![cpu_line, memory_line]).await
 }
 
-/// How much of this the node has for pods, as a whole number.
+/// The node's allocatable amount of a resource, as an integer.
 pub async fn allocatable(scene: &Scene<'_>, what: &str) -> Result<i64> {
     let nodes: Api<Node> = Api::all(scene.client.clone());
     let node = nodes.list(&ListParams::default()).await?.items.pop().context("a node")?;

@@ -1,5 +1,5 @@
-//! Webhooks in a pod behind Services, shared by all trials that need some; each trial registers them
-//! for its own namespaces alone and waits until requests show that they are asked.
+//! Webhook servers in a pod behind Services, shared by all tests that need them. Each test registers webhooks for its
+//! own namespaces only, and waits until they take effect.
 
 use crate::cluster::Namespace;
 use crate::image;
@@ -27,22 +27,22 @@ use std::time::Duration;
 use tokio::sync::OnceCell;
 
 const NAMESPACE: &str = "webhook-servers";
-/// The Services, their ports, and the pod's.
+/// The names and ports of the Services, and the pod's port.
 pub const ADMISSION: (&str, u16) = ("e2e-test-webhook", 8443);
 pub const CONVERSION: (&str, u16) = ("e2e-test-crd-conversion-webhook", 9443);
 const PORT: u16 = 8444;
 
-/// The key and value by which an object is known to be bad.
+/// The key and value that make the webhooks deny an object.
 pub const DISALLOWED: (&str, &str) = ("webhook-e2e-test", "webhook-disallow");
 
 static CA_BUNDLE: OnceCell<String> = OnceCell::const_new();
 
-/// The CA of the servers, base64 of PEM; they run from the first call on.
+/// Returns the servers' CA as base64-encoded PEM. The first call starts them.
 pub async fn ca_bundle(scene: &Scene<'_>) -> Result<&'static str> {
     Ok(CA_BUNDLE.get_or_try_init(|| start(&scene.client)).await?)
 }
 
-/// A `clientConfig` that leads to a path of the servers.
+/// A `clientConfig` for a path on the servers.
 pub fn client_config((service, port): (&str, u16), path: &str, ca_bundle: Option<&str>) -> Value {
     let service = json!({"namespace": NAMESPACE, "name": service, "path": path, "port": port});
     match ca_bundle {
@@ -51,7 +51,7 @@ pub fn client_config((service, port): (&str, u16), path: &str, ca_bundle: Option
     }
 }
 
-/// Makes an object from its JSON.
+/// Creates an object from JSON.
 pub async fn create<K>(api: &Api<K>, object: Value) -> Result<K>
 where
     K: Resource + Clone + Debug + Serialize + DeserializeOwned,
@@ -105,7 +105,7 @@ fn deployment() -> Value {
                 "volumes": [volume]}}}})
 }
 
-/// Makes a secret with a certificate for Services of a namespace; gives its CA, base64 of PEM.
+/// Creates a Secret with a serving certificate for these Services, and returns its CA as base64-encoded PEM.
 pub async fn serving_secret(
     client: &Client,
     namespace: &str,
@@ -142,18 +142,18 @@ pub async fn until_endpoints(client: &Client, namespace: &str, service: &str) ->
     }
 }
 
-/// Between two looks at what no watch tells of.
+/// Sleeps between two polls of state that cannot be watched.
 pub async fn pause() {
     tokio::time::sleep(Duration::from_millis(50)).await;
 }
 
-/// A trial with webhooks: they see what happens in its namespace, and their configurations are known
-/// to be used when the markers' namespace refuses a marker.
+/// A test with webhooks that apply to its namespace. A configuration is known to be in effect once a marker ConfigMap
+/// is denied in the markers' namespace.
 pub struct Hooked<'a> {
     pub scene: &'a Scene<'a>,
     pub ca_bundle: &'static str,
     markers: Namespace<'a>,
-    /// ConfigMaps that were tried.
+    /// The number of ConfigMaps that the test has tried to create.
     made: AtomicUsize,
 }
 
@@ -169,7 +169,7 @@ impl<'a> Hooked<'a> {
         Ok(hooked)
     }
 
-    /// The label of all that this trial's webhooks see; a name for what is its own, too.
+    /// The label key that this test's webhooks select on. It also serves as a unique name.
     pub fn label_key(&self) -> &str {
         self.scene.namespace()
     }
@@ -181,7 +181,7 @@ impl<'a> Hooked<'a> {
         Ok(())
     }
 
-    /// One more namespace that the webhooks see, with a label of its own besides.
+    /// Creates another namespace that the webhooks apply to, with an additional label.
     pub async fn namespace(&self, suffix: &str, label: &str) -> Result<Namespace<'a>> {
         let key = self.label_key();
         let namespace = self.scene.cluster.namespace(&format!("{key}-{suffix}"));
@@ -201,7 +201,7 @@ impl<'a> Hooked<'a> {
             "namespaceSelector": {"matchLabels": {self.label_key(): "true"}}})
     }
 
-    /// One that refuses bad ConfigMaps, unless their namespace is exempt.
+    /// A webhook that denies disallowed ConfigMaps, unless their namespace is exempt.
     pub fn deny_configmaps(&self) -> Value {
         let operations = ["CREATE", "UPDATE", "DELETE"];
         let rule = (&operations[..], ["", "v1", "configmaps"]);
@@ -211,13 +211,13 @@ impl<'a> Hooked<'a> {
         hook
     }
 
-    /// One that marks ConfigMaps.
+    /// A webhook that adds a key to ConfigMaps.
     pub fn mutate_configmaps(&self, stage: u8) -> Value {
         let name = format!("adding-configmap-data-stage-{stage}");
         self.hook(&name, "/mutating-configmaps", (&["CREATE"], ["", "v1", "configmaps"]))
     }
 
-    /// What refuses markers, and nothing else.
+    /// A webhook that denies only markers.
     fn marker(&self) -> Value {
         let rule = (&["CREATE"][..], ["", "v1", "configmaps"]);
         let mut hook = self.hook("is-webhook-configuration-ready", "/always-deny", rule);
@@ -240,7 +240,7 @@ impl<'a> Hooked<'a> {
         Api::all(self.scene.client.clone())
     }
 
-    /// Registers validating webhooks and waits until they are asked.
+    /// Registers validating webhooks and waits until they take effect.
     pub async fn validate(
         &self,
         name: &str,
@@ -251,7 +251,7 @@ impl<'a> Hooked<'a> {
         Ok(made)
     }
 
-    /// Registers mutating webhooks and waits until they are asked.
+    /// Registers mutating webhooks and waits until they take effect.
     pub async fn mutate(
         &self,
         name: &str,
@@ -279,9 +279,9 @@ impl<'a> Hooked<'a> {
         Api::namespaced(self.scene.client.clone(), self.scene.namespace())
     }
 
-    /// The data of a ConfigMap after it was made; it is gone again.
+    /// Creates a ConfigMap, deletes it, and returns its data as admitted.
     pub async fn made_of(&self, data: Value) -> Result<Value> {
-        // A generated name would come after the webhooks, and conditions look at it.
+        // Match conditions use the name, and a generated name would be assigned only after the webhooks.
         let name = format!("map-{}", self.made.fetch_add(1, Ordering::Relaxed));
         let map = json!({"metadata": {"name": name}, "data": data});
         let made = create(&self.maps(), map).await?;
@@ -290,7 +290,7 @@ impl<'a> Hooked<'a> {
     }
 }
 
-/// What was refused, with these words.
+/// Checks that the result is an error that contains `words`.
 pub fn refused<T: Debug>(result: Result<T>, words: &str) -> Result<()> {
     match result {
         Ok(made) => bail!("not rejected: {made:?}"),

@@ -1,4 +1,4 @@
-//! Pods as the API shows them: their lives, statuses, generations, classes.
+//! Pods in the API: lifecycle, status, generation, QoS class and RuntimeClass.
 
 use crate::steps::SECOND_IMAGE;
 use crate::wire::{Patch, Rest, pod, refused};
@@ -61,7 +61,7 @@ pub const TESTS: &[Test] = &[
     ),
 ];
 
-/// A pod, once it runs, and its path.
+/// Creates a pod, waits until it runs, and returns its path.
 async fn running(scene: &Scene<'_>, pod: Value) -> Result<(Rest, String)> {
     let (rest, path) = (scene.rest(), scene.path("v1", "pods"));
     let created = rest.create(&path, &pod).await?;
@@ -181,7 +181,7 @@ async fn host_ip(scene: &Scene<'_>) -> Result<()> {
     rest.wait(&path, |pod| pod["status"]["hostIP"].is_string()).await.map(drop)
 }
 
-/// A pod that no node takes.
+/// An unschedulable pod.
 fn unscheduled(name: &str) -> Value {
     let mut pod = pod(name);
     pod["spec"]["nodeSelector"] = json!({"nowhere": "true"});
@@ -199,7 +199,7 @@ async fn quality(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-/// What is changed in a pod.
+/// A change to a pod.
 type Change = fn(&mut Value);
 
 async fn generation(scene: &Scene<'_>) -> Result<()> {
@@ -231,7 +231,7 @@ async fn many_generations(scene: &Scene<'_>) -> Result<()> {
     const UPDATES: u32 = 500;
     let (rest, path) = running(scene, pod("generation")).await?;
     for left in (0..UPDATES).rev() {
-        // A deadline may only come nearer.
+        // `activeDeadlineSeconds` may only decrease.
         let patch = json!({"spec": {"activeDeadlineSeconds": 10_000 + left}});
         rest.patch(&path, Patch::Merge, &patch).await?;
     }

@@ -1,4 +1,4 @@
-//! Admission policies in CEL at work.
+//! Validating and mutating CEL admission policies.
 
 use crate::wire::{code, refused, until};
 use crate::world::{Scene, Test};
@@ -26,7 +26,7 @@ pub const TESTS: &[Test] = &[
 
 const GROUP: &str = "/apis/admissionregistration.k8s.io/v1";
 
-/// A policy for Deployments in the trial's namespace, bound; it is removed again in the end.
+/// Runs `test` with a bound policy for Deployments in the test's namespace, and then deletes the policy.
 async fn with_policy(
     scene: &Scene<'_>,
     which: &str,
@@ -69,14 +69,13 @@ fn workload(name: &str, replicas: u32) -> Value {
     }})
 }
 
-/// What would be created: the policy is all that matters, and of the replicas that it asks for no pod
-/// is to come in the way of other trials.
+/// Creates a workload as a dry run: only the policy matters, and real pods would disturb other tests.
 async fn create(scene: &Scene<'_>, plural: &str, name: &str, replicas: u32) -> Result<Value> {
     let path = format!("{}?dryRun=All", scene.path("apps/v1", plural));
     scene.rest().create(&path, &workload(name, replicas)).await
 }
 
-/// Waits until a Deployment that breaks the policy is refused, and tells how.
+/// Waits until a Deployment that violates the policy is denied, and returns the message.
 async fn denied(scene: &Scene<'_>, name: &str, replicas: u32) -> Result<String> {
     let mut message = String::new();
     until(async || match create(scene, "deployments", name, replicas).await {
@@ -133,7 +132,7 @@ async fn variables(scene: &Scene<'_>) -> Result<()> {
     .await
 }
 
-/// Waits until a new Deployment has been changed so.
+/// Binds a mutating policy and waits until new Deployments satisfy `wanted`.
 async fn mutated(scene: &Scene<'_>, expression: &str, wanted: fn(&Value) -> bool) -> Result<()> {
     let spec = json!({
         "reinvocationPolicy": "Never",

@@ -1,4 +1,4 @@
-//! Probes that keep a container as it is, and those that don't call it ready.
+//! Liveness and readiness probes.
 
 use crate::containers::{container, pod};
 use crate::image::SERVER;
@@ -30,13 +30,13 @@ pub const TESTS: &[Test] = tests! { "[sig-node] Probing container", "[NodeConfor
     "with readiness probe that fails should never be ready and never restart" => never_ready;
 };
 
-/// Where the server of gRPC tells how it is.
+/// The port of the gRPC health service.
 const GRPC: u16 = 5000;
-/// Tells in the container's log that a probe was there.
+/// A command that records a probe in the container's log.
 const TELL: &str = "echo /healthz > /proc/1/fd/1";
-/// A probe that was made so often and changed nothing will not.
+/// After this many probes without a restart, none is expected.
 const ENOUGH: usize = 4;
-/// Seconds until a container is asked for the first time.
+/// The initial delay of the readiness probe, in seconds.
 const DELAY: i64 = 3;
 
 /// A pod of one container with a probe.
@@ -58,7 +58,7 @@ fn status(pod: &Pod) -> Result<&ContainerStatus> {
 }
 
 async fn kept(scene: &Scene<'_>, line: &str, mut probe: Value) -> Result<()> {
-    // What serves needs a moment to listen.
+    // The server needs a moment to start listening.
     probe["initialDelaySeconds"] = 1.into();
     create::<Pod>(scene, probed(line, "livenessProbe", probe)).await?;
     until_probed(scene, "/healthz").await?;
@@ -71,7 +71,7 @@ async fn goes_on(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-/// A server that is well, and says of a service `ailing` that it is not.
+/// A gRPC server that reports every service as healthy, except `ailing`.
 fn grpc_server(service: &str) -> Value {
     let probe = json!({"grpc": {"port": GRPC, "service": service}, "periodSeconds": 1,
         "initialDelaySeconds": 1, "failureThreshold": 1});
@@ -92,7 +92,7 @@ async fn ails(scene: &Scene<'_>) -> Result<()> {
     wait(scene, "pod", again).await.map(drop)
 }
 
-/// Each restart counts one more, however long the next one takes.
+/// The restart count increases by one at a time, however long the back-off is.
 async fn again_and_again(scene: &Scene<'_>) -> Result<()> {
     let probe = json!({"exec": {"command": ["false"]}, "failureThreshold": 1});
     create::<Pod>(scene, probed("exec sleep 600", "livenessProbe", probe)).await?;

@@ -29,10 +29,10 @@ pub const TESTS: &[Test] = &[
     ),
 ];
 
-/// How often each path is asked; the suite asks 20 times.
+/// How often each path is requested. Upstream uses 20.
 const ROUNDS: usize = 4;
 
-/// Sends a request and gives status, headers and text.
+/// Sends a request and returns the response's head and body.
 async fn ask(
     scene: &Scene<'_>,
     method: &str,
@@ -76,7 +76,7 @@ async fn through_a_service_and_a_pod(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-/// A server of several ports, some of them by TLS.
+/// A server with several ports, some of them with TLS.
 fn porter(name: &str, labels: &Value) -> Value {
     let link = "<a href=\"/rewriteme\">test</a>";
     let env: Vec<Value> = [
@@ -90,7 +90,7 @@ fn porter(name: &str, labels: &Value) -> Value {
     ]
     .map(|(name, value)| json!({"name": name, "value": value}))
     .into();
-    // The first one is what the pod's proxy takes if none is named.
+    // The pod proxy defaults to the first port.
     let ports: Vec<Value> =
         [("main", 80), ("dest1", 160), ("dest2", 162), ("tlsdest1", 460), ("tlsdest2", 462)]
             .map(|(name, port)| json!({"name": name, "containerPort": port}))
@@ -104,7 +104,7 @@ fn porter(name: &str, labels: &Value) -> Value {
             "spec": {"terminationGracePeriodSeconds": 0, "containers": [container]}}}})
 }
 
-/// What each path has to answer.
+/// The expected response body for each path.
 fn answers(ns: &str, service: &str, pod: &str) -> Vec<(String, String)> {
     let proxy =
         |resource: &str, name: &str| format!("/api/v1/namespaces/{ns}/{resource}/{name}/proxy");
@@ -138,7 +138,7 @@ fn answers(ns: &str, service: &str, pod: &str) -> Vec<(String, String)> {
     wanted
 }
 
-/// A pod that tells the method that it is asked by, and a service before it; their proxies.
+/// Creates a pod that echoes the request method, and a Service for it. Returns their proxy paths.
 async fn echoing(scene: &Scene<'_>) -> Result<[String; 2]> {
     let (ns, client) = (scene.namespace(), &scene.client);
     let pods: Api<Pod> = Api::namespaced(client.clone(), ns);
@@ -160,7 +160,7 @@ async fn echoing(scene: &Scene<'_>) -> Result<[String; 2]> {
         .map(|name| format!("/api/v1/namespaces/{ns}/{name}/proxy")))
 }
 
-/// Asks until the server answers, for a running pod may not listen yet; the suite does so too.
+/// Retries until the server responds, as upstream does, because a running pod may not be listening yet.
 async fn until_answered(scene: &Scene<'_>, method: &str, path: &str) -> Result<()> {
     loop {
         let (head, text) = ask(scene, method, path).await?;

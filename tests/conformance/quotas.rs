@@ -1,4 +1,4 @@
-//! ResourceQuota: what is used is counted at once, and nothing goes beyond it.
+//! ResourceQuota: usage is counted promptly, and limits are enforced.
 
 use crate::wire::{Patch, Rest, refused, text};
 use crate::world::{Scene, Test};
@@ -30,7 +30,7 @@ tests! {
     "apply changes to a resourcequota status" => status;
 }
 
-/// The quotas of the trial's namespace.
+/// The quotas of the test's namespace.
 struct Quotas<'a> {
     scene: &'a Scene<'a>,
     rest: Rest,
@@ -41,7 +41,7 @@ impl<'a> Quotas<'a> {
         Self { scene, rest: scene.rest() }
     }
 
-    /// The suite's quota, with what else is to be limited.
+    /// Creates upstream's test quota, with the additional limits in `more`.
     async fn with_test_quota(scene: &'a Scene<'a>, more: Value) -> Result<Self> {
         let quotas = Self::new(scene);
         let mut hard = json!({
@@ -69,7 +69,7 @@ impl<'a> Quotas<'a> {
         format!("{}/{name}", self.scene.path("v1", "resourcequotas"))
     }
 
-    /// Waits until the quota tells that so much is used.
+    /// Waits until the quota's status reports this usage.
     async fn used(&self, name: &str, used: Value) -> Result<()> {
         let wanted = |quota: &Value| contains(&quota["status"]["used"], &used);
         self.rest.wait(&self.path(name), wanted).await.with_context(|| format!("{used}"))?;
@@ -83,7 +83,7 @@ fn merge(into: &mut Value, more: Value) {
     }
 }
 
-/// Whether all quantities of the second are in the first.
+/// Whether `all` contains every quantity of `some`.
 fn contains(all: &Value, some: &Value) -> bool {
     let equal = |(name, amount): (&String, &Value)| match (
         Quantity::from_value(&all[name]),
@@ -95,7 +95,7 @@ fn contains(all: &Value, some: &Value) -> bool {
     some.as_object().into_iter().flatten().all(equal)
 }
 
-/// The same names, nothing of any.
+/// The same resource names, each with a quantity of zero.
 fn nothing(of: &Value) -> Value {
     let names = of.as_object().into_iter().flatten();
     Value::Object(names.map(|(name, _)| (name.clone(), "0".into())).collect::<Map<_, _>>())
@@ -178,7 +178,7 @@ async fn replica_sets(scene: &Scene<'_>) -> Result<()> {
     life(scene, "count/replicasets.apps", ("apps/v1", "replicasets"), object).await
 }
 
-/// A pod that asks for this and goes to no node.
+/// An unschedulable pod with these resources.
 fn pod(name: &str, requests: &Value, limits: &Value) -> Value {
     json!({"metadata": {"name": name}, "spec": {
         "nodeSelector": {"x-test.k8s.io/unsatisfiable": "not-schedulable"},
@@ -222,7 +222,7 @@ async fn pods(scene: &Scene<'_>) -> Result<()> {
     quotas.used("test-quota", left).await
 }
 
-/// Each pod is counted by its own of two quotas, and by the other not at all.
+/// Each pod counts only against the quota of its own scope.
 async fn two_scopes(
     scene: &Scene<'_>,
     hard: Value,
@@ -311,7 +311,7 @@ async fn lifecycle(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-/// The status is whatever is written to it, until it is made right again.
+/// The status keeps what a client writes until the controller corrects it.
 async fn status(scene: &Scene<'_>) -> Result<()> {
     let quotas = Quotas::new(scene);
     let collection = scene.path("v1", "resourcequotas");

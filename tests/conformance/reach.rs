@@ -1,5 +1,5 @@
-//! Who reaches whom by which protocol, and how soon a Service leads somewhere. The pods are the suite's
-//! `netexec`, which also asks others on request.
+//! Connectivity between pods, nodes and Services by protocol, and endpoint latency. The pods run an equivalent of
+//! upstream's `netexec`, which dials other pods on request.
 
 use crate::image::SERVER;
 use crate::pod_hooks::until_endpoints;
@@ -27,10 +27,10 @@ pub const TESTS: &[Test] = tests! { "[sig-network]", "[Conformance]";
     "Service endpoints latency should not be very high" => soon;
 };
 
-/// Where a pod listens, by HTTP and by UDP.
+/// The HTTP and UDP ports of a pod.
 const PORTS: (u16, u16) = (8080, 8081);
 
-/// A pod that tells its name and asks others for theirs.
+/// Starts a pod that serves its hostname and can dial other pods.
 async fn start(scene: &Scene<'_>, name: &str, ports: (u16, u16), more: Value) -> Result<Pod> {
     let arguments =
         ["netexec".to_owned(), format!("--port={}", ports.0), format!("--udp-port={}", ports.1)];
@@ -46,7 +46,7 @@ async fn start(scene: &Scene<'_>, name: &str, ports: (u16, u16), more: Value) ->
     wait(scene, name, is_ready).await
 }
 
-/// Waits until `asker`, which listens on this port, is told `wanted` at `place`.
+/// Waits until the pod `client`, which listens on `port`, gets the response `wanted` from `place`.
 async fn until_told(
     scene: &Scene<'_>,
     (asker, port): (&str, u16),
@@ -64,9 +64,9 @@ async fn until_told(
     told.await.with_context(|| format!("{protocol} to {host}:{of_host}: {last}"))
 }
 
-/// A pod of the node's own network, or one like the others, is answered by each.
+/// Checks that a client pod, on the host network if `from_node`, reaches each server pod.
 async fn pods_answer(scene: &Scene<'_>, from_node: bool, protocol: &str) -> Result<()> {
-    // On the node's network the trials share the ports.
+    // On the host network, concurrent tests need distinct ports.
     let ports = match (from_node, protocol) {
         (false, _) => PORTS,
         (true, "udp") => (18_080, 18_081),
@@ -82,7 +82,7 @@ async fn pods_answer(scene: &Scene<'_>, from_node: bool, protocol: &str) -> Resu
     Ok(())
 }
 
-/// One port of a node is three pods': at its loopback address, at its own, and there for datagrams.
+/// Three pods share a host port: TCP on the loopback address, and TCP and UDP on the node's address.
 async fn host_ports(scene: &Scene<'_>) -> Result<()> {
     const PORT: u16 = 54_323;
     let asker = start(scene, "asker", (18_084, 18_085), json!({"hostNetwork": true})).await?;

@@ -1,4 +1,4 @@
-//! ReplicationControllers and ReplicaSets: as many pods as wanted, which they adopt and let go.
+//! ReplicationControllers and ReplicaSets: scaling, and adopting and releasing pods.
 
 use crate::run::{eventually, run};
 use crate::steps::{
@@ -56,7 +56,7 @@ pub const TESTS: &[Test] = &[
     ),
 ];
 
-/// A kind that keeps so many pods.
+/// A kind that maintains a number of pod replicas.
 trait Replicated: Namespaced {
     fn selector(labels: Value) -> Value;
 }
@@ -86,7 +86,7 @@ async fn keep<K: Replicated>(scene: &Scene<'_>, name: &str, replicas: i32) -> Re
     create(scene, json!({"metadata": {"name": name, "labels": labels}, "spec": spec})).await
 }
 
-/// Waits until so many pods are counted as ready.
+/// Waits until the status counts this many ready pods.
 async fn count(scene: &Scene<'_>, name: &str, replicas: i32) -> Result<ReplicationController> {
     wait(scene, name, |rc: &ReplicationController| {
         let status = rc.status.clone().unwrap_or_default();
@@ -112,7 +112,7 @@ async fn serves<K: Replicated>(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-/// The pods of a selector, once there are any.
+/// Waits until a selector matches some pods, and returns them.
 async fn eventually_some(scene: &Scene<'_>, selector: &str) -> Result<Vec<Pod>> {
     let params = WatchParams::default().labels(selector);
     let mut events = pin!(api::<Pod>(scene).watch(&params, "0").await?);
@@ -187,7 +187,7 @@ async fn let_go(scene: &Scene<'_>, selector: &str) -> Result<()> {
 
 type EventResult = kube::Result<WatchEvent<ReplicationController>>;
 
-/// Reads the watch until an event is as wanted.
+/// Reads the watch until an event satisfies `wanted`.
 async fn until(
     events: &mut (impl Stream<Item = EventResult> + Unpin),
     wanted: impl Fn(&WatchEvent<ReplicationController>) -> bool,
@@ -255,7 +255,7 @@ async fn scale(scene: &Scene<'_>) -> Result<()> {
     wait(scene, name, counted(1)).await?;
     let mut scale = api.get_scale(name).await?;
     ensure!(scale.status.as_ref().is_some_and(|status| status.replicas == 1));
-    // The update is meant whatever the version is by now.
+    // Update unconditionally.
     scale.metadata.resource_version = None;
     scale.spec.get_or_insert_default().replicas = Some(2);
     api.replace_scale(name, &PostParams::default(), &scale).await?;

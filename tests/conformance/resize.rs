@@ -1,4 +1,4 @@
-//! Other amounts of CPU and memory for a pod that runs, there and back again.
+//! In-place resizing of a running pod's CPU and memory.
 
 use crate::steps::{IMAGE, api, container_status, create, exec, is_ready, wait};
 use crate::world::{Scene, Test};
@@ -43,7 +43,7 @@ pub const TESTS: &[Test] = &[
 
 const POD: &str = "resized";
 
-/// Requested and limited thousandths of a core, requested and limited MiB; 0 where nothing is said.
+/// CPU request and limit in millicores, then memory request and limit in MiB. 0 means unset.
 type Of = [i64; 4];
 
 fn resources([cpu, cpu_limit, memory, memory_limit]: Of) -> Value {
@@ -88,7 +88,7 @@ async fn created(scene: &Scene<'_>, of: &[Of]) -> Result<Pod> {
     actuated(scene, of).await
 }
 
-/// Waits until the pod's containers have these amounts, and holds the kernel's view against them.
+/// Waits until the container statuses report these amounts, and verifies them against the cgroups.
 async fn actuated(scene: &Scene<'_>, of: &[Of]) -> Result<Pod> {
     let wanted: Vec<ResourceRequirements> =
         of.iter().map(|of| serde_json::from_value(resources(*of))).collect::<Result<_, _>>()?;
@@ -108,7 +108,7 @@ async fn actuated(scene: &Scene<'_>, of: &[Of]) -> Result<Pod> {
     Ok(pod)
 }
 
-/// What the container's cgroup says, of whichever version it is.
+/// Checks the container's cgroup settings, under cgroup v1 or v2.
 async fn in_the_kernel(scene: &Scene<'_>, container: &str, of: Of) -> Result<()> {
     let [cpu, cpu_limit, _, memory_limit] = of;
     let read = async |v1: &str, v2: &str| -> Result<String> {
@@ -185,7 +185,7 @@ async fn replaced(scene: &Scene<'_>) -> Result<()> {
     }
     let pod = actuated(scene, &[after]).await?;
     ensure!(pod.metadata.generation == Some(2), "{:?}", pod.metadata.generation);
-    // Both ways of reading show one object.
+    // The `resize` subresource returns the same pod.
     let client: &Client = &scene.client;
     let request = http::Request::get(&path).body(Vec::new())?;
     let shown: Pod = client.request(request).await?;

@@ -1,4 +1,4 @@
-//! Requests and answers as they are, for trials that ask what no typed client shows.
+//! Raw HTTP requests and responses, for tests that check what a typed client hides.
 
 use anyhow::{Context, Result, ensure};
 use http::{HeaderMap, Method, Request};
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 /// How long a condition may take to come true.
 pub const PATIENCE: Duration = Duration::from_secs(120);
 
-/// What the server answered.
+/// A response with its complete body.
 #[derive(Debug)]
 pub struct Answer {
     pub status: u16,
@@ -85,7 +85,7 @@ pub async fn apply(client: &Client, path: &str, manifest: &str) -> Result<Answer
     send(client, Method::PATCH, &path, &yaml, manifest).await
 }
 
-/// Asks until there is a value.
+/// Polls until there is a value.
 pub async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Result<Option<T>>) -> Result<T> {
     let started = Instant::now();
     loop {
@@ -97,7 +97,7 @@ pub async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Result<Option<T>
     }
 }
 
-/// Letters and digits that nobody else uses.
+/// Returns a unique alphanumeric string.
 pub fn unique() -> String {
     format!("{:08x}", rand::random::<u32>())
 }

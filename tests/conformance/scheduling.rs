@@ -1,4 +1,4 @@
-//! Where pods go and why not, and that those of higher priority take the place of others.
+//! Scheduler predicates and preemption.
 
 use crate::steps::{IMAGE, api, create, gone, is_ready, pod_spec, wait, web_pod};
 use crate::world::{Scene, Test};
@@ -46,11 +46,11 @@ pub const TESTS: &[Test] = &[
     ),
 ];
 
-/// A resource of which a node has only as much as a trial says.
+/// An extended resource whose capacity the tests set.
 const SLOT: &str = "example.com/slot";
 const FINALIZER: &str = "example.com/held";
 
-/// Gives the only node so many slots, or takes them away.
+/// Sets the only node's number of slots, or removes the resource.
 async fn set_slots(scene: &Scene<'_>, slots: Option<u32>) -> Result<()> {
     let nodes: Api<Node> = Api::all(scene.client.clone());
     let node = nodes.list(&ListParams::default()).await?.items.pop().context("a node")?;
@@ -60,7 +60,7 @@ async fn set_slots(scene: &Scene<'_>, slots: Option<u32>) -> Result<()> {
     Ok(())
 }
 
-/// Makes a class of this priority for the trial and gives its name.
+/// Creates a PriorityClass for the test and returns its name.
 async fn class(scene: &Scene<'_>, priority: i32) -> Result<String> {
     let name = format!("{}-{priority}", scene.namespace());
     let class = json!({"metadata": {"name": name, "labels": label(scene)}, "value": priority});
@@ -91,7 +91,7 @@ fn spec(class: &str, slots: u32) -> Value {
     })
 }
 
-/// Creates a pod that fits nowhere and waits until that is told, with these words.
+/// Creates a pod and waits until it is unschedulable with a message that contains `why`.
 async fn refused(scene: &Scene<'_>, name: &str, spec: Value, why: &str) -> Result<()> {
     create::<Pod>(scene, json!({"metadata": {"name": name}, "spec": spec})).await?;
     let told = |pod: &Pod| {
@@ -144,7 +144,7 @@ async fn ports(scene: &Scene<'_>) -> Result<()> {
     refused(scene, "one", on("127.0.0.1"), "didn't have free ports").await
 }
 
-/// Fills two slots with a pod of low and one of medium priority; gives both.
+/// Fills two slots with a low-priority and a medium-priority pod, and returns both.
 async fn fill(scene: &Scene<'_>) -> Result<[Pod; 2]> {
     set_slots(scene, Some(2)).await?;
     let mut pods = Vec::new();
@@ -204,7 +204,7 @@ async fn condition(scene: &Scene<'_>) -> Result<()> {
     clean(scene).await
 }
 
-/// Sets of rising priority, each with larger pods, push out what stands below them.
+/// ReplicaSets of increasing priority and pod size preempt those of lower priority.
 async fn replica_sets(scene: &Scene<'_>) -> Result<()> {
     set_slots(scene, Some(10)).await?;
     for (priority, replicas, slots, ready) in
@@ -224,7 +224,7 @@ async fn replica_sets(scene: &Scene<'_>) -> Result<()> {
     clean(scene).await
 }
 
-/// Waits until each set has so many ready pods.
+/// Waits until the ReplicaSets have these numbers of ready pods.
 async fn have_ready(scene: &Scene<'_>, counts: &[i32]) -> Result<()> {
     for (index, count) in counts.iter().enumerate() {
         let has = |set: &ReplicaSet| {

@@ -1,4 +1,4 @@
-//! What kubectl and OpenAPI tell of custom kinds while their definitions come, change and go.
+//! The published OpenAPI schemas of CustomResourceDefinitions, and kubectl's use of them.
 
 use crate::fixtures::{self, definition, name, open_schema, path, text, undefine};
 use crate::rest::{self, unique, until};
@@ -77,8 +77,8 @@ fn waldo() -> Value {
                 "items": {"type": "object"}}}}}})
 }
 
-/// Defines a kind with a schema in these versions and waits until OpenAPI shows them all as
-/// `expected`, if that is known.
+/// Defines a kind with a schema in these versions and waits until OpenAPI publishes them all. They must equal
+/// `expected`, if it is given.
 async fn publish(
     scene: &Scene<'_>,
     schema: &Value,
@@ -108,26 +108,26 @@ async fn clean_up(scene: &Scene<'_>, definition: &Value) -> Result<()> {
     Ok(())
 }
 
-/// What OpenAPI calls a kind: `com.example.group.v1.Kind`.
+/// The OpenAPI definition name of a kind: `com.example.group.v1.Kind`.
 fn title(definition: &Value, version: &str) -> String {
     let (group, version) = version.split_once('/').unwrap_or(("", version));
     let group: Vec<&str> = group.rsplit('.').collect();
     format!("{}.{version}.{}", group.join("."), text(definition, "/spec/names/kind"))
 }
 
-/// What OpenAPI says of a kind.
+/// The published OpenAPI definition of a kind.
 async fn published(scene: &Scene<'_>, title: &str) -> Result<Option<Value>> {
     let document = rest::get(&scene.client, "/openapi/v2").await?.ok()?;
     Ok(document["definitions"].get(title).cloned())
 }
 
-/// Waits until all versions that are served are shown as expected.
+/// Waits until all served versions are published, and compares them with `expected`.
 async fn shown(scene: &Scene<'_>, definition: &Value, expected: Option<&Value>) -> Result<()> {
     for version in fixtures::served(definition) {
         let title = title(definition, &version);
         let mut found = until(&title, async || published(scene, &title).await).await?;
         let Some(expected) = expected else { continue };
-        // What every kind has, the suite leaves out too.
+        // Like upstream, ignore the fields that every kind has.
         let out = found.as_object_mut().context("a schema")?;
         out.remove("x-kubernetes-group-version-kind");
         if let Some(properties) = out.get_mut("properties").and_then(Value::as_object_mut) {
@@ -144,11 +144,11 @@ async fn gone(scene: &Scene<'_>, title: &str) -> Result<()> {
     until(&what, async || Ok(published(scene, title).await?.is_none().then_some(()))).await
 }
 
-/// A trial's kubectl and a kind's names for it.
+/// Runs kubectl on one custom resource.
 struct Kubectl<'a> {
     scene: &'a Scene<'a>,
     plural: &'a str,
-    /// The begin of an object, up to its metadata.
+    /// The JSON fields `kind`, `apiVersion` and `metadata` of an object.
     head: String,
 }
 
@@ -166,7 +166,7 @@ impl<'a> Kubectl<'a> {
         self.scene.cluster.kubectl_with(&KUBECTL, &args, input)
     }
 
-    /// What a command says to an object.
+    /// Runs a command with an object on standard input.
     fn says(&self, command: &str, rest: &str) -> Ran {
         self.run(&[command, "-f", "-"], &format!("{{{},{rest}}}", self.head))
     }
@@ -179,7 +179,7 @@ impl<'a> Kubectl<'a> {
         }
     }
 
-    /// Neither creates nor applies an object, and says one of these.
+    /// Checks that `create` and `apply` both fail with one of these messages.
     fn refuses(&self, rest: &str, wanted: &[&str]) {
         for command in ["create", "apply"] {
             let said = self.says(command, rest).fails();

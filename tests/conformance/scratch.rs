@@ -1,4 +1,4 @@
-//! `emptyDir`: who may write to it, on disk and in memory, and who shares it.
+//! `emptyDir` volumes: permissions on disk and in memory, and sharing between containers.
 
 use crate::outputs::{ends_saying, pod, script};
 use crate::steps::{IMAGE, create};
@@ -26,7 +26,7 @@ pub const TESTS: &[Test] = tests! { "[sig-storage] EmptyDir", "[Conformance]";
     "wrapper volumes should not conflict" => beside_others;
 };
 
-/// What the kernel says of the volume's device if it is in memory.
+/// A command that prints "in memory" if the volume is a tmpfs.
 const IN_MEMORY: &str = "grep -q ' /v tmpfs ' /proc/mounts && echo in memory";
 
 async fn writes(scene: &Scene<'_>, user: u32, mode: &str, medium: &str) -> Result<()> {

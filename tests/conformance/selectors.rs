@@ -1,6 +1,6 @@
 //! Field selectors of custom kinds, across versions that a webhook converts.
 //!
-//! The suite's webhook is a pod behind a Service; this one answers in the test's own process.
+//! Upstream's webhook is a pod behind a Service. This one runs in the test process.
 
 use crate::fixtures::{define, definition, object, resource, undefine};
 use crate::hooks::HookServer;
@@ -74,7 +74,7 @@ async fn listed(api: &Api<DynamicObject>, fields: &str) -> Result<Names> {
 
 type Seen = Result<(bool, String)>;
 
-/// Who came into a selection of a watch, and who left it.
+/// Streams the objects that enter (`true`) or leave (`false`) a watch's selection.
 async fn watched(
     api: &Api<DynamicObject>,
     fields: &str,
@@ -89,7 +89,7 @@ async fn watched(
     })))
 }
 
-/// The same of an informer.
+/// Like [`watched`], but through an informer.
 fn informed(api: &Api<DynamicObject>, fields: &str) -> Pin<Box<dyn Stream<Item = Seen>>> {
     let events = watcher(api.clone(), watcher::Config::default().fields(fields));
     Box::pin(events.map_err(Into::into).try_filter_map(async |event| {
@@ -105,7 +105,7 @@ fn name_of(object: DynamicObject) -> String {
     object.metadata.name.unwrap_or_default()
 }
 
-/// The next changes are that all of these came, or left.
+/// Checks that the next events are these objects entering or leaving the selection.
 async fn expect(
     stream: &mut Pin<Box<dyn Stream<Item = Seen>>>,
     come: bool,

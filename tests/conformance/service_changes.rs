@@ -1,4 +1,4 @@
-//! Services whose type or affinity changes, and clients that stay with one pod.
+//! Changing a Service's type, and session affinity.
 
 use crate::services::{Asker, ROUNDS};
 use crate::steps::update;
@@ -27,7 +27,7 @@ pub const TESTS: &[Test] = tests! { "[sig-network] Services should", "[Conforman
 /// The only node's address.
 const NODE: &str = "10.99.0.11";
 
-/// Where a Service answers from outside its own address, if it does.
+/// The node address and port of a Service, if it has a node port.
 fn node_port(service: &Service) -> Option<String> {
     let ports = service.spec.as_ref()?.ports.as_ref()?;
     ports.first()?.node_port.map(|port| format!("{NODE}:{port}"))
@@ -37,7 +37,7 @@ fn web(kind: &str) -> Value {
     json!({"type": kind, "selector": {"app": "web"}, "ports": [{"port": 80}]})
 }
 
-/// Pods behind a Service become a name elsewhere.
+/// Changes a Service with pods to `ExternalName`.
 async fn leads_away(scene: &Scene<'_>, from: &str) -> Result<()> {
     let asker = Asker::new(scene).await?;
     asker.pods(&["server"], json!({"app": "web"}), 80).await?;
@@ -58,7 +58,7 @@ async fn leads_away(scene: &Scene<'_>, from: &str) -> Result<()> {
     }
 }
 
-/// A name elsewhere becomes pods behind a Service.
+/// Changes an `ExternalName` Service to one with pods.
 async fn leads_to_pods(scene: &Scene<'_>, to: &str) -> Result<()> {
     let asker = Asker::new(scene).await?;
     asker.pods(&["server"], json!({"app": "web"}), 80).await?;
@@ -76,7 +76,7 @@ async fn leads_to_pods(scene: &Scene<'_>, to: &str) -> Result<()> {
     Ok(())
 }
 
-/// With each affinity in turn a client meets one pod, or all.
+/// Sets each affinity in turn and checks that a client reaches one pod (`ClientIP`) or all of them.
 async fn affinity(scene: &Scene<'_>, kind: &str, turns: &[&str]) -> Result<()> {
     let (asker, pods) = (Asker::new(scene).await?, ["a", "b", "c"]);
     asker.pods(&pods, json!({"app": "web"}), 80).await?;

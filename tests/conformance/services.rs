@@ -1,4 +1,4 @@
-//! Services and their names, asked from inside a pod.
+//! Services and their DNS names, tested from inside a pod.
 
 use crate::image::SERVER;
 use crate::pod_hooks::until_endpoints;
@@ -39,10 +39,10 @@ tests! {
     "Services should serve multiport endpoints from pods" => multiport;
 }
 
-/// How often a Service is asked where it is to answer from one pod, or from all.
+/// How many requests are sent to check whether a Service uses one pod or all of them.
 pub const ROUNDS: usize = 15;
 
-/// A pod that asks others.
+/// A client pod that sends HTTP requests and DNS queries.
 pub struct Asker<'a> {
     pub scene: &'a Scene<'a>,
 }
@@ -54,7 +54,7 @@ impl<'a> Asker<'a> {
         Ok(Asker { scene })
     }
 
-    /// What a page says; empty if it isn't had.
+    /// Fetches `/hostname` from `place`. Returns an empty string on failure.
     pub async fn page(&self, place: &str) -> Result<String> {
         let url = format!("http://{place}/hostname");
         exec(self.scene, "asker", "web", &["wget", "-q", "-O", "-", &url]).await
@@ -66,7 +66,7 @@ impl<'a> Asker<'a> {
             .with_context(|| format!("{place} does not lead to {wanted}"))
     }
 
-    /// What cluster DNS says of a whole name.
+    /// Looks up a fully qualified name in cluster DNS.
     async fn look_up(&self, kind: &str, name: &str) -> Result<String> {
         let kind = format!("-type={kind}");
         exec(self.scene, "asker", "web", &["nslookup", &kind, name]).await
@@ -78,12 +78,12 @@ impl<'a> Asker<'a> {
             .with_context(|| format!("{name} ({kind}) does not lead to {wanted}"))
     }
 
-    /// A whole name in the trial's namespace.
+    /// The fully qualified name of a Service in the test's namespace.
     pub fn name(&self, service: &str) -> String {
         format!("{service}.{}.svc.cluster.local", self.scene.namespace())
     }
 
-    /// Pods that tell their names on this port, all of them ready.
+    /// Creates pods that serve their hostnames on this port, and waits until they are ready.
     pub async fn pods(&self, names: &[&str], labels: Value, port: u16) -> Result<()> {
         for name in names {
             let arguments = json!(["netexec", format!("--port={port}")]);
@@ -103,13 +103,13 @@ impl<'a> Asker<'a> {
         create(self.scene, json!({"metadata": {"name": name}, "spec": spec})).await
     }
 
-    /// The address of a pod that serves.
+    /// Waits until a pod is ready and returns its IP.
     async fn address(&self, pod: &str) -> Result<String> {
         let pod = wait::<Pod>(self.scene, pod, is_ready).await?;
         pod.status.and_then(|s| s.pod_ip).context("an address")
     }
 
-    /// A slice that somebody makes for a Service: one pod's address and one port.
+    /// Creates a custom EndpointSlice for a Service, with one pod's address and one port.
     async fn slice(&self, service: &str, pod: &str, port: (&str, u16)) -> Result<()> {
         let slice = json!({
             "metadata": {"name": format!("{service}-{pod}-{}", port.0),
@@ -126,7 +126,7 @@ impl<'a> Asker<'a> {
     }
 }
 
-/// The name under which an address's own name is found.
+/// The reverse DNS name of an address.
 fn reversed(ip: &str) -> String {
     let parts: Vec<&str> = ip.rsplit('.').collect();
     format!("{}.in-addr.arpa", parts.join("."))
@@ -194,7 +194,7 @@ async fn slices_by_port(asker: &Asker<'_>) -> Result<()> {
     asker.until_page("sliced:81", "two").await
 }
 
-/// Traffic goes where the Endpoints say, as long as there are any.
+/// Traffic follows the Endpoints object until it is deleted.
 async fn mirrored(asker: &Asker<'_>) -> Result<()> {
     asker.pods(&["one", "two"], json!({}), 8080).await?;
     asker.service("custom", json!({"ports": [{"port": 80}]})).await?;
@@ -260,11 +260,11 @@ async fn external_name(asker: &Asker<'_>) -> Result<()> {
     let kubernetes = "kubernetes.default.svc.cluster.local";
     asker.service("away", json!({"type": "ExternalName", "externalName": kubernetes})).await?;
     asker.until_known("cname", &asker.name("away"), kubernetes).await?;
-    // The whole chain comes at once.
+    // The answer contains the whole CNAME chain.
     asker.until_known("a", &asker.name("away"), "10.43.0.1").await
 }
 
-/// A pod with a name below a headless Service; its address.
+/// Creates a pod with a hostname under a headless Service, and returns its IP.
 async fn named_pod(asker: &Asker<'_>) -> Result<String> {
     let spec = json!({"clusterIP": "None", "selector": {"app": "host"}, "ports": [{"port": 80}]});
     asker.service("below", spec).await?;
@@ -285,7 +285,7 @@ async fn hostname(asker: &Asker<'_>) -> Result<()> {
     Ok(())
 }
 
-/// A pod finds itself without asking anybody.
+/// A pod resolves its own name from `/etc/hosts`.
 async fn own_entries(asker: &Asker<'_>) -> Result<()> {
     let ip = named_pod(asker).await?;
     let hosts = exec(asker.scene, "named-pod", "web", &["cat", "/etc/hosts"]).await?;
@@ -297,7 +297,7 @@ async fn own_entries(asker: &Asker<'_>) -> Result<()> {
     Ok(())
 }
 
-/// A pod asks whom it names and nobody else.
+/// A pod with `dnsPolicy: None` has only the name servers that it specifies.
 async fn name_servers(asker: &Asker<'_>) -> Result<()> {
     let mut pod = web_pod("own-servers", json!({}));
     pod["spec"]["dnsPolicy"] = "None".into();

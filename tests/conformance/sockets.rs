@@ -42,7 +42,7 @@ async fn open(scene: &Scene<'_>, path: &str, protocol: &str) -> Result<Socket> {
     Ok(WebSocketStream::from_raw_socket(connection, Role::Client, None).await)
 }
 
-/// A pod that runs and has said a word.
+/// Starts a pod that logs one line, and returns its path.
 async fn speaker(scene: &Scene<'_>) -> Result<String> {
     let path = scene.path("v1", "pods");
     let mut pod = pod("speaker");
@@ -91,7 +91,7 @@ async fn log(scene: &Scene<'_>) -> Result<()> {
     watched(scene).await
 }
 
-/// What the suite does not ask, and browsers do.
+/// Watches over a WebSocket. Upstream does not test this, but browsers use it.
 async fn watched(scene: &Scene<'_>) -> Result<()> {
     let path = format!("{}?watch=1", scene.path("v1", "pods"));
     let mut socket = open(scene, &path, "any.example.com").await?;

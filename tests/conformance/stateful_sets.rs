@@ -1,5 +1,5 @@
-//! StatefulSets: pods in order, that halt when one is broken, and change template one after the other.
-//! And the ControllerRevisions that remember the templates.
+//! StatefulSets: ordered scaling that halts at an unhealthy pod, rolling updates, and the ControllerRevisions that
+//! record the templates.
 
 use crate::steps::{IMAGE, SECOND_IMAGE, exec};
 use crate::wire::{self, Patch, Rest, Watch, name, text};
@@ -49,7 +49,7 @@ fn set(replicas: u32, policy: &str) -> Value {
     })
 }
 
-/// A set of a trial with what the trial does to it.
+/// A test's StatefulSet and the operations on it.
 struct Set<'a> {
     scene: &'a Scene<'a>,
     rest: Rest,
@@ -65,7 +65,7 @@ impl<'a> Set<'a> {
         Ok(Set { scene, rest, path: format!("{sets}/ss"), pods })
     }
 
-    /// Waits until the controller has seen the present spec and says this of it.
+    /// Waits until the controller has observed the current spec and the status satisfies `wanted`.
     async fn wait(&self, wanted: impl Fn(&Value) -> bool) -> Result<Value> {
         let seen = |set: &Value| {
             set["status"]["observedGeneration"] == set["metadata"]["generation"]
@@ -93,7 +93,7 @@ impl<'a> Set<'a> {
         self.patch(json!({ "updateStrategy": rolling })).await
     }
 
-    /// Makes a pod unready, and waits until that is known.
+    /// Makes a pod unready and waits until its status shows that.
     async fn break_pod(&self, pod: &str) -> Result<()> {
         exec(self.scene, pod, "web", &["rm", "-f", "/tmp/ready"]).await?;
         let unready = |pod: &Value| !is_ready(pod);
@@ -127,7 +127,7 @@ fn is_complete(status: &Value) -> bool {
     status["currentRevision"] == status["updateRevision"] && status["updatedReplicas"] == 3
 }
 
-/// The names of the next pods of which this is said.
+/// The names of the pods in the next `count` events of this type.
 async fn next(watch: &mut Watch, kind: &str, count: usize) -> Result<Vec<String>> {
     let mut names = Vec::new();
     while names.len() < count {
@@ -137,7 +137,7 @@ async fn next(watch: &mut Watch, kind: &str, count: usize) -> Result<Vec<String>
     Ok(names)
 }
 
-/// A pod that its node refuses is made again until the node takes it.
+/// A pod that its node rejects is recreated until the node admits it.
 async fn evicted(scene: &Scene<'_>) -> Result<()> {
     const PORT: u16 = 21_017;
     let rest = scene.rest();
@@ -193,7 +193,7 @@ async fn rolled(scene: &Scene<'_>) -> Result<()> {
 async fn phased(scene: &Scene<'_>) -> Result<()> {
     let set = Set::create(scene, &set(3, "OrderedReady")).await?;
     set.ready(3).await?;
-    // Beyond the last: nothing changes.
+    // A partition beyond the last ordinal updates no pod.
     set.set_partition(3).await?;
     set.set_image(SECOND_IMAGE).await?;
     let status = set.wait(|status| status["currentRevision"] != status["updateRevision"]).await?;
@@ -202,7 +202,7 @@ async fn phased(scene: &Scene<'_>) -> Result<()> {
     let is_canary = |status: &Value| status["updatedReplicas"] == 1 && status["readyReplicas"] == 3;
     set.wait(is_canary).await?;
     ensure!(set.images().await? == [IMAGE, IMAGE, SECOND_IMAGE]);
-    // Pods that are made again have the template that they had.
+    // Recreated pods keep their previous template.
     for pod in ["ss-0", "ss-2"] {
         let mut watch = set.watch_pods().await?;
         set.rest.delete(&format!("{}/{pod}", set.pods), &Value::Null).await?;
@@ -241,7 +241,7 @@ async fn in_order(scene: &Scene<'_>) -> Result<()> {
     let mut watch = set.watch_pods().await?;
     set.patch(json!({"replicas": 0})).await?;
     set.wait(|status| status["replicas"] == 3).await?;
-    // The last one goes though it is broken, once those before it serve.
+    // The last pod is deleted although it is unready, once its predecessors are ready.
     set.restore_pod("ss-0").await?;
     set.restore_pod("ss-1").await?;
     let mut serving = BTreeSet::new();
@@ -253,7 +253,7 @@ async fn in_order(scene: &Scene<'_>) -> Result<()> {
     set.ready(0).await.map(drop)
 }
 
-/// Reads on until an event is as wanted. Gives the pods that served before it.
+/// Reads events until one satisfies `wanted`. Returns the pods that were ready before it.
 async fn until(
     watch: &mut Watch,
     serving: &mut BTreeSet<String>,
@@ -316,7 +316,7 @@ async fn collection(scene: &Scene<'_>) -> Result<()> {
     set.rest.gone(&set.path).await
 }
 
-/// The suite asks this of a DaemonSet's revisions; a StatefulSet's are the same.
+/// Upstream tests the revisions of a DaemonSet. Those of a StatefulSet behave the same.
 async fn revisions(scene: &Scene<'_>) -> Result<()> {
     let set = Set::create(scene, &set(1, "OrderedReady")).await?;
     set.ready(1).await?;
@@ -330,7 +330,7 @@ async fn revisions(scene: &Scene<'_>) -> Result<()> {
     let path = format!("{all}/{}", name(&initial)?);
     let patched = rest.patch(&path, Patch::Strategic, &label("patched")).await?;
     ensure!(patched["metadata"]["labels"]["test"] == "patched", "{patched}");
-    // One of the same template, made by a user.
+    // A user-created revision with the same template.
     let new = json!({
         "metadata": {
             "name": "ss-second",

@@ -1,4 +1,4 @@
-//! Steps that many trials take: objects made from JSON, conditions waited for on a watch, pods.
+//! Steps that many tests share: creating objects from JSON, waiting for conditions, and working with pods.
 
 use crate::kubectls;
 use crate::world::Scene;
@@ -14,15 +14,15 @@ use std::fmt::Debug;
 use std::sync::LazyLock;
 use tokio::io::AsyncReadExt;
 
-/// The demo's web server, which answers with its pod's name and has a shell.
+/// The demo's web server, which responds with its pod's name and has a shell.
 pub const IMAGE: &str = "registry.rkube.local/web:1";
-/// Its next version.
+/// The next version of [`IMAGE`].
 pub const SECOND_IMAGE: &str = "registry.rkube.local/web:2";
 
-/// The newest kubectl that is here.
+/// The newest kubectl on this machine.
 pub static KUBECTL: LazyLock<String> = LazyLock::new(kubectls::newest);
 
-/// A kind that lives in namespaces and is read as a typed struct.
+/// A namespaced kind with a typed struct.
 pub trait Namespaced:
     Resource<DynamicType = (), Scope = NamespaceResourceScope>
     + Clone
@@ -47,18 +47,17 @@ impl<K> Namespaced for K where
 {
 }
 
-/// The kind's objects in the trial's namespace.
+/// The kind's API in the test's namespace.
 pub fn api<K: Namespaced>(scene: &Scene<'_>) -> Api<K> {
     Api::namespaced(scene.client.clone(), scene.namespace())
 }
 
-/// Creates an object.
 pub async fn create<K: Namespaced>(scene: &Scene<'_>, object: Value) -> Result<K> {
     let object: K = serde_json::from_value(object)?;
     Ok(api(scene).create(&PostParams::default(), &object).await?)
 }
 
-/// Waits until an object is as wanted and gives it.
+/// Waits until an object satisfies `wanted`, and returns it.
 pub async fn wait<K: Namespaced>(
     scene: &Scene<'_>,
     name: &str,
@@ -75,7 +74,7 @@ pub async fn gone<K: Namespaced>(scene: &Scene<'_>, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Reads an object, changes it and puts it back, again if somebody else was faster.
+/// Reads, changes and replaces an object, retrying on conflict.
 pub async fn update<K: Namespaced>(
     scene: &Scene<'_>,
     name: &str,
@@ -92,12 +91,12 @@ pub async fn update<K: Namespaced>(
     }
 }
 
-/// A pod's spec: containers of [`IMAGE`], and an end at once.
+/// A pod spec with these containers and no termination grace period.
 pub fn pod_spec(containers: Value) -> Value {
     json!({"terminationGracePeriodSeconds": 0, "containers": containers})
 }
 
-/// A pod of one container that serves.
+/// A pod with one web server container.
 pub fn web_pod(name: &str, labels: Value) -> Value {
     let spec = pod_spec(json!([{"name": "web", "image": IMAGE}]));
     json!({"metadata": {"name": name, "labels": labels}, "spec": spec})
@@ -108,19 +107,19 @@ pub fn phase(pod: &Pod) -> &str {
     pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default()
 }
 
-/// Whether a pod serves.
+/// Whether a pod is ready and not terminating.
 pub fn is_ready(pod: &Pod) -> bool {
     let conditions = pod.status.iter().flat_map(|s| s.conditions.iter().flatten());
     conditions.into_iter().any(|c| c.type_ == "Ready" && c.status == "True")
         && pod.metadata.deletion_timestamp.is_none()
 }
 
-/// The pods of the trial's namespace that a selector finds.
+/// The pods in the test's namespace that match a selector.
 pub async fn pods(scene: &Scene<'_>, selector: &str) -> Result<Vec<Pod>> {
     Ok(api::<Pod>(scene).list(&ListParams::default().labels(selector)).await?.items)
 }
 
-/// The pods of a selector, each waited for until it serves.
+/// Waits until each pod that matches a selector is ready, and returns them.
 pub async fn ready_pods(scene: &Scene<'_>, selector: &str) -> Result<Vec<Pod>> {
     let mut ready = Vec::new();
     for pod in pods(scene, selector).await? {
@@ -129,7 +128,7 @@ pub async fn ready_pods(scene: &Scene<'_>, selector: &str) -> Result<Vec<Pod>> {
     Ok(ready)
 }
 
-/// What a command in a container of a pod wrote.
+/// Runs a command in a container and returns its standard output.
 pub async fn exec(
     scene: &Scene<'_>,
     pod: &str,

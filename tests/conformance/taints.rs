@@ -1,4 +1,4 @@
-//! Taints that drive pods away, and how long these may stay.
+//! `NoExecute` taints and `tolerationSeconds`.
 
 use crate::steps::{api, create, is_ready, wait, web_pod};
 use crate::wire::{Patch, Rest, name, until};
@@ -25,7 +25,7 @@ const SECOND: &str = "example.com/second";
 struct Node(Rest, String);
 
 impl Node {
-    /// Gives it a taint by each of these keys and no other.
+    /// Replaces the node's taints with one for each key.
     async fn taint(&self, keys: &[&str]) -> Result<()> {
         let taint = |key: &&str| json!({"key": key, "value": "away", "effect": "NoExecute"});
         let taints: Vec<Value> = keys.iter().map(taint).collect();
@@ -33,7 +33,7 @@ impl Node {
     }
 }
 
-/// Whatever comes of it, the node takes pods again.
+/// Runs `test` and removes the node's taints afterwards, even if it fails.
 async fn with_node(
     scene: &Scene<'_>,
     trial: impl AsyncFnOnce(&Scene<'_>, &Node) -> Result<()>,
@@ -46,12 +46,12 @@ async fn with_node(
     done
 }
 
-/// How long a pod tolerates what; for ever without a number.
+/// A toleration for `key`, unlimited if `seconds` is `None`.
 fn tolerates(key: &str, seconds: Option<u32>) -> Value {
     json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds})
 }
 
-/// Makes a pod and waits until it runs.
+/// Creates a pod and waits until it is ready.
 async fn start(scene: &Scene<'_>, name: &str, tolerations: Value) -> Result<()> {
     let mut pod = web_pod(name, json!({}));
     pod["spec"]["tolerations"] = tolerations;
@@ -67,7 +67,7 @@ async fn leaves(scene: &Scene<'_>, name: &str) -> Result<()> {
     .await
 }
 
-/// Another pod leaves after the time at which this one would have had to, had its taint stayed.
+/// The second pod is evicted later than the first would have been if its taint had stayed.
 async fn cancelled(scene: &Scene<'_>, node: &Node) -> Result<()> {
     start(scene, "stays", json!([tolerates(FIRST, Some(5)), tolerates(SECOND, None)])).await?;
     start(scene, "leaves", json!([tolerates(FIRST, None), tolerates(SECOND, Some(6))])).await?;
@@ -79,7 +79,7 @@ async fn cancelled(scene: &Scene<'_>, node: &Node) -> Result<()> {
     Ok(())
 }
 
-/// Of several times that a pod names the shortest counts.
+/// The shortest of a pod's `tolerationSeconds` applies.
 async fn one_after_the_other(scene: &Scene<'_>, node: &Node) -> Result<()> {
     start(scene, "soon", json!([tolerates(FIRST, Some(600)), tolerates(FIRST, Some(1))])).await?;
     start(scene, "later", json!([tolerates(FIRST, Some(6))])).await?;

@@ -1,5 +1,4 @@
-//! Volumes made of objects, of the pod's own fields, and of nothing: what a container finds in them,
-//! by whom it may be read, and how changes arrive.
+//! ConfigMap, Secret, downward API and projected volumes: their contents, permissions and updates.
 
 use crate::outputs::{ends_saying, pod, script};
 use crate::steps::{api, create, exec, is_ready, update, wait};
@@ -11,7 +10,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
 use kube::api::{Api, DeleteParams};
 use serde_json::{Value, json};
 
-/// What a volume is made of.
+/// The source of a volume.
 #[derive(Clone, Copy, PartialEq)]
 enum Kind {
     ConfigMap,
@@ -19,7 +18,7 @@ enum Kind {
     Downward,
 }
 
-/// By itself, or as a source of a projected volume.
+/// A volume's source, and whether it is wrapped in a projected volume.
 #[derive(Clone, Copy)]
 struct Volume(Kind, bool);
 
@@ -80,7 +79,7 @@ macro_rules! of_fields {
     };
 }
 
-/// The trials by what their volumes are made of.
+/// The tests, grouped by volume source.
 pub const GROUPS: &[&[Test]] = &[
     of_config_maps!("ConfigMap", Volume(Kind::ConfigMap, false)),
     of_config_maps!("Projected configMap", Volume(Kind::ConfigMap, true)),
@@ -130,7 +129,7 @@ impl Volume {
         json!({"name": name, "projected": {"defaultMode": mode, "sources": [{source: more}]}})
     }
 
-    /// An object whose key `data-1` has this value, and two more.
+    /// Creates an object whose key `data-1` has this value, with two more keys.
     async fn make(self, scene: &Scene<'_>, name: &str, value: &str) -> Result<()> {
         let metadata = json!({"name": name});
         let data = json!({"data-1": value, "data-2": "value-2", "data-3": "value-3"});
@@ -256,13 +255,13 @@ async fn namesake(scene: &Scene<'_>, volume: Volume) -> Result<()> {
     plain(scene, volume).await
 }
 
-/// A pod that stays, with these volumes, once it runs.
+/// Starts a long-running pod with these volumes and waits until it is ready.
 async fn staying(scene: &Scene<'_>, volumes: &[Value]) -> Result<()> {
     create::<Pod>(scene, with("exec sleep 600", volumes, json!({}))).await?;
     wait(scene, "output", is_ready).await.map(drop)
 }
 
-/// Waits until a file of the pod's says this; an empty text stands for no file.
+/// Waits until a file in the pod has this content. An empty string stands for a missing file.
 async fn until_says(scene: &Scene<'_>, file: &str, wanted: &str) -> Result<()> {
     until(async || Ok(exec(scene, "output", "main", &["cat", file]).await? == wanted)).await
 }
@@ -299,7 +298,7 @@ async fn binary(scene: &Scene<'_>, volume: Volume) -> Result<()> {
     says(scene, pod, "value-1 de ad be ef").await
 }
 
-/// Pods that start together, each with many volumes: none waits for another's.
+/// Starts several pods at once, each with many volumes. None may block another.
 async fn many_at_once(scene: &Scene<'_>, volume: Volume) -> Result<()> {
     const VOLUMES: usize = 50;
     let name = |n: usize| format!("source-{n}");
@@ -335,7 +334,7 @@ async fn combined(scene: &Scene<'_>, _: Volume) -> Result<()> {
     says(scene, with(line, &[volume], json!({})), "outputvalue-1value-1").await
 }
 
-/// The source of a volume with one file of the pod's own.
+/// A downward API source with one file for a field of the pod.
 fn own_field(path: &str, field: &str) -> Value {
     json!({"items": [{"path": path, "fieldRef": {"fieldPath": field}}]})
 }

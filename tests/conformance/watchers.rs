@@ -1,4 +1,4 @@
-//! Watches: what they begin with, what they carry on from, who sees what.
+//! Watches: start versions, resuming, selectors and event order.
 
 use crate::wire::{Patch, Rest, Watch, text};
 use crate::world::{Scene, Test};
@@ -31,7 +31,7 @@ pub const TESTS: &[Test] = &[
 
 const LABEL: &str = "watch-this-configmap";
 
-/// ConfigMaps in the trial's namespace.
+/// ConfigMaps in the test's namespace.
 struct Maps {
     rest: Rest,
     path: String,
@@ -63,7 +63,7 @@ impl Maps {
         self.rest.delete(&format!("{}/{name}", self.path), &Value::Null).await.map(drop)
     }
 
-    /// A watch of those with one of the labels (`a,b`), from a version or what is there.
+    /// Watches the ConfigMaps with one of the labels (`a,b`), from `version`, or from the current state if it is empty.
     async fn watch(&self, labels: &str, version: &str) -> Result<Watch> {
         let path = &self.path;
         let selector = format!("{LABEL}+in+({labels})");
@@ -71,7 +71,7 @@ impl Maps {
     }
 }
 
-/// The next event is of this type and shows the object as the write answered it.
+/// Checks that the next event has this type and the object that the write returned.
 async fn expect(watch: &mut Watch, kind: &str, object: &Value) -> Result<()> {
     let seen = watch.expect(kind).await?;
     ensure!(seen["metadata"]["resourceVersion"] == object["metadata"]["resourceVersion"]);
@@ -79,7 +79,7 @@ async fn expect(watch: &mut Watch, kind: &str, object: &Value) -> Result<()> {
     Ok(())
 }
 
-/// What is not for a watch would come before the next that is: so each sees its own alone.
+/// Each watch sees only its own objects: any other event would arrive before the expected one.
 async fn three_watches(scene: &Scene<'_>) -> Result<()> {
     let maps = Maps::new(scene);
     let mut a = maps.watch("a", "").await?;
@@ -150,7 +150,7 @@ async fn label_changed(scene: &Scene<'_>) -> Result<()> {
     watch.expect("DELETED").await.map(drop)
 }
 
-/// Watches that begin at every version that a first one saw tell the same from there on.
+/// Starts a watch at every version that the first watch reports, and checks that all report the same order.
 async fn same_order(scene: &Scene<'_>) -> Result<()> {
     const EVENTS: usize = 40;
     let maps = Maps::new(scene);

@@ -66,7 +66,7 @@ fn pod(name: &str, container: &str, labels: Value) -> Value {
         "spec": {"containers": [{"name": container, "image": image::WEB}]}})
 }
 
-/// A webhook that can't be called, for nobody vouches for it.
+/// A webhook that cannot be called because it has no CA bundle.
 fn failing(hooked: &Hooked<'_>, name: &str, policy: &str) -> Value {
     let mut hook = hooked.hook(name, "/configmaps", (&["CREATE"], CONFIGMAPS));
     hook["clientConfig"] = client_config(crate::pod_hooks::ADMISSION, "/configmaps", None);
@@ -198,7 +198,7 @@ async fn honors_timeouts(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Waits until bad ConfigMaps are refused, or are not.
+/// Waits until disallowed ConfigMaps are denied (`wanted`) or admitted.
 async fn until_refused(hooked: &Hooked<'_>, wanted: bool) -> Result<()> {
     loop {
         match hooked.made_of(bad_data()).await {
@@ -209,7 +209,7 @@ async fn until_refused(hooked: &Hooked<'_>, wanted: bool) -> Result<()> {
     }
 }
 
-/// Waits until ConfigMaps are marked, or are not.
+/// Waits until ConfigMaps are mutated (`wanted`) or left unchanged.
 async fn until_marked(hooked: &Hooked<'_>, wanted: bool) -> Result<()> {
     loop {
         let made = hooked.made_of(json!({"mutation-start": "yes"})).await?;
@@ -220,7 +220,7 @@ async fn until_marked(hooked: &Hooked<'_>, wanted: bool) -> Result<()> {
     }
 }
 
-/// What puts back the operation that an update has taken away.
+/// A patch that restores the `CREATE` operation.
 fn create_again() -> Result<Patch<()>> {
     let path = "/webhooks/0/rules/0/operations";
     let patch = json!([{"op": "replace", "path": path, "value": ["CREATE"]}]);

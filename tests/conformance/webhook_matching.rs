@@ -89,7 +89,7 @@ async fn in_discovery(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-/// A kind that holds anything, stored in version v1.
+/// Defines a kind that accepts any fields and is stored in version v1.
 async fn any_kind(scene: &Scene<'_>) -> Result<Custom> {
     let none = json!({"strategy": "None"});
     Custom::define(scene, versions([anything(), anything()], 0), none).await
@@ -130,7 +130,7 @@ async fn denies_custom_objects(scene: &Scene<'_>) -> Result<()> {
     custom.remove().await
 }
 
-/// Registers two webhooks that mark objects of a kind, and makes one.
+/// Registers two mutating webhooks for a kind, and creates an object of it.
 async fn marked(scene: &Scene<'_>, hooked: &Hooked<'_>, custom: &Custom) -> Result<DynamicObject> {
     let path = "/mutating-custom-resource";
     let first = "mutate-custom-resource-data-stage-1";
@@ -285,7 +285,7 @@ async fn mutating_conditions(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-/// What is no expression.
+/// A match condition that does not compile.
 fn nonsense() -> [MatchCondition; 1] {
     let expression = "... [] bad expression".to_owned();
     [MatchCondition { name: "invalid-expression-1".into(), expression }]

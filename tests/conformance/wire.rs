@@ -1,5 +1,4 @@
-//! The API in its own words: JSON over plain requests, so that what a trial says is what goes over
-//! the wire and nothing is lost in a type.
+//! An untyped JSON client, so that a test sends exactly what it specifies and no field is lost in a typed struct.
 
 use crate::rest::{self, PATIENCE};
 use crate::world::Scene;
@@ -10,19 +9,19 @@ use http::{Method, Request, header};
 use kube::Client;
 use serde_json::{Value, json};
 
-/// How a patch is meant.
+/// The patch type.
 #[derive(Clone, Copy)]
 pub enum Patch {
     Merge,
     Strategic,
 }
 
-/// Requests as administrator.
+/// Sends requests as the administrator.
 #[derive(Clone)]
 pub struct Rest(pub Client);
 
 impl Rest {
-    /// Sends a request and reads what comes back; what the server refuses is a [`kube::Error::Api`].
+    /// Sends a request and decodes the response. An error status becomes a [`kube::Error::Api`].
     pub async fn send(
         &self,
         method: Method,
@@ -41,7 +40,7 @@ impl Rest {
         self.0.request(request).await.context(what)
     }
 
-    /// A text as it is, whatever its type.
+    /// Returns the response body as text, whatever its content type.
     pub async fn text(&self, path: &str) -> Result<String> {
         let request = Request::get(path).body(Vec::new())?;
         self.0.request_text(request).await.with_context(|| format!("GET {path}"))
@@ -81,7 +80,7 @@ impl Rest {
         }
     }
 
-    /// Watches the collection at the path, whose parameters may say more.
+    /// Watches the collection at the path, which may have query parameters.
     pub async fn watch(&self, path: &str) -> Result<Watch> {
         let mark = if path.contains('?') { '&' } else { '?' };
         let request = Request::get(format!("{path}{mark}watch=1")).body(Vec::new())?;
@@ -89,7 +88,7 @@ impl Rest {
         Ok(Watch(lines.map(|line| Ok(serde_json::from_str(&line?)?)).boxed()))
     }
 
-    /// Reads, changes and puts back, again when somebody else was faster.
+    /// Reads, changes and replaces an object, retrying on conflict.
     pub async fn update(&self, path: &str, change: impl Fn(&mut Value)) -> Result<Value> {
         loop {
             let mut object = self.get(path.trim_end_matches("/status")).await?;
@@ -101,7 +100,7 @@ impl Rest {
         }
     }
 
-    /// Waits until something is at the path and as wanted.
+    /// Waits until the object at the path exists and satisfies `wanted`.
     pub async fn wait(&self, path: &str, wanted: impl Fn(&Value) -> bool) -> Result<Value> {
         let mut last = Value::Null;
         let found = until(async || {
@@ -132,7 +131,7 @@ pub async fn until(mut condition: impl AsyncFnMut() -> Result<bool>) -> Result<(
     rest::until("the condition", async || Ok(condition().await?.then_some(()))).await
 }
 
-/// The HTTP status of a refusal; 0 for what is none.
+/// The HTTP status code of an API error, or 0 for any other error.
 pub fn code(error: &anyhow::Error) -> u16 {
     match error.downcast_ref::<kube::Error>() {
         Some(kube::Error::Api(status)) => status.code,
@@ -140,7 +139,7 @@ pub fn code(error: &anyhow::Error) -> u16 {
     }
 }
 
-/// The message of a request that has to be refused with this status.
+/// Checks that the request was rejected with this status code, and returns the message.
 pub fn refused<T>(result: Result<T>, status: u16) -> Result<String> {
     let error =
         result.err().with_context(|| format!("the request succeeded, expected status {status}"))?;
@@ -176,7 +175,7 @@ impl Watch {
         Ok(object)
     }
 
-    /// Reads on until an event is as wanted.
+    /// Reads events until one satisfies `wanted`.
     pub async fn until(&mut self, mut wanted: impl FnMut(&str, &Value) -> bool) -> Result<Value> {
         loop {
             let (kind, object) = self.next().await?;
@@ -211,7 +210,7 @@ pub fn name(object: &Value) -> Result<&str> {
     text(object, "/metadata/name")
 }
 
-/// A pod whose container does what it is told to until it is ended.
+/// A pod whose container sleeps until it is terminated.
 pub fn pod(name: &str) -> Value {
     let sleep = "trap exit TERM; while :; do sleep 1000 & wait; done";
     json!({
@@ -230,7 +229,7 @@ impl Scene<'_> {
         Rest(self.client.clone())
     }
 
-    /// The path of a collection in the trial's namespace.
+    /// The path of a collection in the test's namespace.
     pub fn path(&self, version: &str, plural: &str) -> String {
         collection(version, self.namespace(), plural)
     }

@@ -1,4 +1,4 @@
-//! Deployments, ReplicaSets and Jobs as the API shows them: their lives, statuses, scales.
+//! Deployments and ReplicaSets: lifecycle, rollouts, status and scale.
 
 use crate::steps::SECOND_IMAGE;
 use crate::wire::{Patch, Rest, pod, text, until};
@@ -55,7 +55,7 @@ pub const TESTS: &[Test] = &[
     ),
 ];
 
-/// So many of the pod that does nothing.
+/// A workload with this many replicas of an idle pod.
 fn workload(name: &str, replicas: u32) -> Value {
     let labels = json!({"name": name});
     json!({
@@ -122,7 +122,7 @@ async fn deployment(scene: &Scene<'_>) -> Result<()> {
     watch.until(|kind, _| kind == "DELETED").await.map(drop)
 }
 
-/// Conditions that nobody else writes stay, whichever way they came in.
+/// Custom conditions are kept, whether they are written by update or by patch.
 pub async fn status(scene: &Scene<'_>, plural: &str) -> Result<()> {
     let rest = scene.rest();
     let path = create(scene, plural, 1).await?;
@@ -160,7 +160,7 @@ pub async fn scale(scene: &Scene<'_>, plural: &str) -> Result<()> {
     let sub = format!("{path}/scale");
     let mut scale = rest.get(&sub).await?;
     ensure!(scale["kind"] == "Scale" && scale["spec"]["replicas"] == 1, "{scale}");
-    // Its version is of now: the status may have been written since.
+    // Update unconditionally, because the status may have been written since the read.
     scale["metadata"]["resourceVersion"] = Value::Null;
     scale["spec"]["replicas"] = 2.into();
     let scaled = rest.replace(&sub, &scale).await?;
@@ -208,7 +208,7 @@ async fn collection(scene: &Scene<'_>) -> Result<()> {
     until(async || Ok(rest.items(&pods).await?.is_empty())).await
 }
 
-/// A ReplicaSet's pods become a Deployment's of the same selector, and make room for new ones.
+/// A Deployment adopts a ReplicaSet with the same selector and replaces its pods.
 async fn rolled(scene: &Scene<'_>) -> Result<()> {
     let rest = scene.rest();
     let sets = scene.path("apps/v1", "replicasets");
@@ -233,7 +233,7 @@ async fn rolled(scene: &Scene<'_>) -> Result<()> {
 
 const REVISION: &str = "deployment.kubernetes.io/revision";
 
-/// All pods are of the newest template, and no other is left.
+/// Waits until all pods have the newest template and no others are left.
 async fn completed(rest: &Rest, path: &str, replicas: u64) -> Result<()> {
     let done = |d: &Value| {
         let count = |field: &str| d["status"][field].as_u64().unwrap_or(0);
@@ -292,7 +292,7 @@ async fn without_history(scene: &Scene<'_>) -> Result<()> {
     .await
 }
 
-/// The replicas of each set of a Deployment's pods, in the order of its templates.
+/// The replica counts of the ReplicaSets, ordered by revision.
 async fn replicas(scene: &Scene<'_>) -> Result<Vec<u64>> {
     let revision = |set: &Value| -> Option<u64> {
         set["metadata"]["annotations"][REVISION].as_str()?.parse().ok()
@@ -302,7 +302,7 @@ async fn replicas(scene: &Scene<'_>) -> Result<Vec<u64>> {
     Ok(sets.iter().filter_map(|set| set["spec"]["replicas"].as_u64()).collect())
 }
 
-/// A template that can't start, and the one before it, give way to a third.
+/// A third template replaces both a template that cannot start and its predecessor.
 async fn rolled_over(scene: &Scene<'_>) -> Result<()> {
     let rest = scene.rest();
     let path = create(scene, "deployments", 1).await?;
@@ -315,7 +315,7 @@ async fn rolled_over(scene: &Scene<'_>) -> Result<()> {
     until(async || Ok(replicas(scene).await? == [0, 0, 1])).await
 }
 
-/// What is scaled in the midst of a rollout grows on both sides as they are.
+/// Scaling during a rollout grows the old and the new ReplicaSet proportionally.
 async fn scaled_in_proportion(scene: &Scene<'_>) -> Result<()> {
     let rest = scene.rest();
     let mut object = workload("test", 10);

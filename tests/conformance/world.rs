@@ -1,4 +1,4 @@
-//! What a trial is given: the cluster, a client, a namespace of its own.
+//! The test harness, which gives each test the cluster, a client and its own namespace.
 
 use crate::cluster::{Cluster, Namespace};
 use anyhow::{Context, Result};
@@ -12,12 +12,12 @@ use std::time::Duration;
 use tokio::runtime::Runtime;
 use tokio::sync::RwLock;
 
-/// How long a trial may take; the suite's own limits are longer.
+/// How long a test may take. Upstream's timeouts are longer.
 const LIMIT: Duration = Duration::from_secs(300);
 
 type Run = for<'a> fn(&'a Scene<'a>) -> LocalBoxFuture<'a, Result<()>>;
 
-/// One trial under its name in the suite.
+/// A test with its upstream name.
 pub struct Test {
     pub name: &'static str,
     run: Run,
@@ -29,7 +29,7 @@ impl Test {
         Self { name, run, alone: false }
     }
 
-    /// A trial that changes what others see.
+    /// A test that changes shared state and must run alone.
     pub const fn serial(name: &'static str, run: Run) -> Self {
         Self { name, run, alone: true }
     }
@@ -43,7 +43,7 @@ impl Test {
     }
 }
 
-/// Trials by their titles: the suite's name has the same words before and behind each of them.
+/// Defines tests by their titles. Each upstream name is the title between a common prefix and suffix.
 macro_rules! tests {
     ($before:literal, $behind:literal; $($title:literal => $run:expr;)*) => {
         &[$($crate::world::Test::new(
@@ -54,12 +54,12 @@ macro_rules! tests {
 }
 pub(crate) use tests;
 
-/// What all trials share.
+/// The state that all tests share.
 #[derive(Clone)]
 pub struct World {
     cluster: Arc<Cluster>,
     runtime: Arc<Runtime>,
-    /// Held for writing by who must be alone.
+    /// Serial tests hold this lock for writing, and all others for reading.
     turn: Arc<RwLock<()>>,
     number: Arc<AtomicUsize>,
 }
@@ -96,19 +96,19 @@ impl World {
     }
 }
 
-/// What one trial has.
+/// The context of one test.
 pub struct Scene<'a> {
     /// The cluster, for kubectl and rkubectl.
     pub cluster: &'a Cluster,
-    /// How an administrator reaches it.
+    /// The administrator's client configuration.
     pub config: Config,
-    /// A client as administrator.
+    /// A client that authenticates as the administrator.
     pub client: Client,
     namespace: Namespace<'a>,
 }
 
 impl Scene<'_> {
-    /// The trial's own namespace.
+    /// The test's namespace.
     pub fn namespace(&self) -> &str {
         &self.namespace.name
     }

@@ -1,4 +1,4 @@
-//! Services reached from outside of the cluster, and by programs of the nodes themselves.
+//! Services reached from outside the cluster and from host processes on the nodes.
 
 use crate::Test;
 use crate::cluster::Cluster;
@@ -55,7 +55,7 @@ pub fn addresses(cluster: &Cluster, ns: &str, name: &str, count: usize) -> Vec<S
     })
 }
 
-/// What is answered at `place`; empty if nothing is.
+/// The HTTP response from the address `place`; empty on failure.
 pub fn page(place: &str) -> String {
     let ask = || -> std::io::Result<String> {
         let mut stream = TcpStream::connect(place)?;
@@ -76,7 +76,7 @@ pub fn until_page(what: &str, wanted: &str, page: impl Fn() -> String) {
     });
 }
 
-/// Does something as a program of a node would.
+/// Runs `what` in a node's network namespace.
 pub fn on_node<T: Send>(cluster: &Cluster, node: &str, what: impl FnOnce() -> T + Send) -> T {
     let dir = cluster.data_dir();
     let find = format!("node-init --hostname {node} .*{}", dir.display());
@@ -105,7 +105,7 @@ fn everywhere(cluster: &Cluster) {
     until_page("the node port at localhost", "Hello from ", || {
         page(&format!("127.0.0.1:{node_port}"))
     });
-    // On the node itself, though it has no way out.
+    // On the node itself, even without a default route.
     let route = |verb: &str| {
         let words = ["route", verb, "default", "via", "10.99.0.1"];
         on_node(cluster, "node-1", || run("ip", &words).ok());
@@ -125,7 +125,7 @@ fn everywhere(cluster: &Cluster) {
     route("add");
 }
 
-/// Listens on a port of a node and says `own` to all, until the sender is dropped.
+/// Listens on a port of a node and responds with `own`, until the sender is dropped.
 fn listen(cluster: &Cluster, node: &str, port: u16) -> mpsc::Sender<()> {
     let listener =
         on_node(cluster, node, || TcpListener::bind(("0.0.0.0", port)).expect("a free port"));
@@ -153,7 +153,7 @@ fn programs(cluster: &Cluster) {
     let all = addresses(cluster, ns, "web", 3);
     let (first, second) = (format!("{}:8101", all[0]), format!("{}:8101", all[1]));
     until_page(&first, "Hello from ", || page(&first));
-    // It comes later, and has its port all the same.
+    // The host process gets the port although it binds it later.
     let program = listen(cluster, "node-1", 8101);
     until_page(&first, "own", || page(&first));
     assert_eq!(on_node(cluster, "node-1", || page("127.0.0.1:8101")), "own");
@@ -167,7 +167,7 @@ fn programs(cluster: &Cluster) {
     drop(program);
     assert_eq!(addresses(cluster, ns, "web", 3), all);
     until_page(&first, "Hello from ", || page(&first));
-    // By the kubelet's port the cluster lives: nobody else gets it even while that is away.
+    // The kubelet's port is reserved: no Service gets it, even while the kubelet is down.
     let greedy = "apiVersion: v1\nkind: Service\nmetadata: {name: greedy, namespace: programs}\n\
         spec: {type: LoadBalancer, selector: {app: web}, ports: [{port: 10250, targetPort: 8080}]}\n";
     cluster.apply(greedy);
@@ -214,7 +214,7 @@ fn local(cluster: &Cluster) {
         let status = if name == node { "200 OK" } else { "503 Service Unavailable" };
         until_page(&name, status, || page(&format!("{ip}:{port}")));
     }
-    // Only those who may.
+    // Only clients in the source ranges may connect.
     let patch = r#"{"spec": {"loadBalancerSourceRanges": ["192.0.2.0/24"]}}"#;
     cluster.rkubectl(&["-n", ns, "patch", "svc", "web", "-p", patch]).ok();
     let ask = format!("http://{ip}:8103/");
@@ -237,10 +237,10 @@ fn host_ports(cluster: &Cluster) {
         until_page(&place, "Hello from ", || on_node(cluster, "node-2", || page(&place)));
     }
     until_page("localhost of this machine", "Hello from ", || page("127.0.0.1:8105"));
-    // Whatever the client calls itself.
+    // Regardless of the client's source address.
     let ask = ["-s", "--max-time", "5", "--interface", &ip, "http://127.0.0.1:8105/"];
     assert!(on_node(cluster, "node-2", || run("curl", &ask).ok()).starts_with("Hello from "));
-    // Neighbours see nothing of the loopback device, and the port goes with its pod.
+    // The port is not on other nodes' loopback, and it closes when the pod is deleted.
     assert_eq!(on_node(cluster, "node-1", || page("127.0.0.1:8105")), "");
     cluster.rkubectl(&["-n", ns, "delete", "pod", "web"]).ok();
     eventually("the port is closed", 10, || {
@@ -249,7 +249,7 @@ fn host_ports(cluster: &Cluster) {
     });
 }
 
-/// Answers every datagram with these words, for as long as the program runs. Says at which port.
+/// Replies to every datagram with `words` until the process exits. Returns the port.
 pub fn say(words: &'static str) -> u16 {
     let socket = UdpSocket::bind("0.0.0.0:0").expect("a port");
     let port = socket.local_addr().expect("its port").port();
@@ -264,7 +264,7 @@ pub fn say(words: &'static str) -> u16 {
 fn datagrams(cluster: &Cluster) {
     let namespace = cluster.namespace("datagrams");
     let ns = namespace.name.as_str();
-    // The endpoints are this program's, outside of the cluster.
+    // The endpoints are in this process, outside the cluster.
     let lead = |port: u16| {
         cluster.apply(&format!(
             "apiVersion: discovery.k8s.io/v1\nkind: EndpointSlice\naddressType: IPv4\n\
@@ -281,7 +281,7 @@ fn datagrams(cluster: &Cluster) {
     let (node_port, cluster_ip) = (spec("ports[0].nodePort"), spec("clusterIP"));
     let node =
         cluster.get(&["node", "node-1"], "{.status.addresses[?(@.type=='InternalIP')].address}");
-    // Clients that keep their ports, and ask before there is anybody.
+    // Clients that keep their source ports and send before any endpoint exists.
     let bound = || UdpSocket::bind("0.0.0.0:0").expect("a port");
     let clients = [
         (bound(), format!("{node}:{node_port}")),

@@ -1,4 +1,4 @@
-//! The demo's page as a browser shows it.
+//! Loads the demo's page in a real browser.
 
 use crate::Test;
 use crate::cluster::Cluster;
@@ -9,12 +9,12 @@ use std::process::Command;
 
 pub const TESTS: &[Test] = &[("browser_trusts_an_ingress_with_tls", shows)];
 
-/// The page at a URL, whose host is the node's.
+/// Loads a URL, resolving its host to the node.
 fn browse(home: &Path, node: &str, url: &str) -> Ran {
     let resolve = format!("--host-resolver-rules=MAP *.web.example {node}");
     let profile = format!("--user-data-dir={}", home.join("profile").display());
     let mut browser = Command::new("chromium-headless-shell");
-    // Its own sandbox needs a user that isn't root; this page is ours.
+    // Chromium's sandbox needs a non-root user; the page is trusted.
     browser.args(["--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--timeout=10000"]);
     browser.args([&resolve, &profile, "--dump-dom", url]).env("HOME", home);
     finish(&mut browser, "a browser")

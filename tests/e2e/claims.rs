@@ -17,7 +17,7 @@ pub fn claim(name: &str, size: &str, mode: &str) -> Value {
         "spec": {"accessModes": [mode], "resources": {"requests": {"storage": size}}}})
 }
 
-/// A pod that sleeps with a volume at `/data`, as an ordinary user with a group for the files.
+/// A sleeping pod with a volume at `/data`, a non-root user and an fsGroup.
 pub fn pod(name: &str, volume: Value) -> Value {
     let mut volume = volume;
     volume["name"] = "data".into();
@@ -52,7 +52,7 @@ impl Place<'_> {
         self.k(&["wait", "--for=condition=Ready", &format!("pod/{pod}"), "--timeout=60s"]);
     }
 
-    /// What a shell in the pod says; its errors too.
+    /// Runs a script in the pod and returns its stdout and stderr.
     pub fn sh(&self, pod: &str, script: &str) -> String {
         let script = format!("{{ {script}; }} 2>&1");
         let args = ["-n", self.ns, "exec", pod, "--", "sh", "-c", &script];
@@ -75,14 +75,14 @@ fn sizes(cluster: &Cluster) {
     assert!(full.contains("No space left on device"), "{full}");
     assert_eq!(place.get("pvc/c", "{.status.capacity.storage}"), "32Mi");
 
-    // Whoever uses the claim too comes to its volume, and finds what was written.
+    // A second pod with the same claim is scheduled to the volume's node and sees the data.
     place.apply(&[pod("reader", volume())]);
     place.runs("reader");
     assert_eq!(place.sh("reader", "cat /data/small"), "kept\n");
     let node = |pod: &str| place.get(&format!("pod/{pod}"), "{.spec.nodeName}");
     assert_eq!(node("reader"), node("writer"));
 
-    // Where the kernel forbids to enlarge what is in use, it grows once nobody uses it.
+    // If the kernel forbids online expansion, the volume grows once it is unused.
     place.k(&["delete", "pod", "writer", "reader"]);
     let patch = r#"{"spec": {"resources": {"requests": {"storage": "64Mi"}}}}"#;
     place.k(&["patch", "pvc", "c", "-p", patch]);
@@ -94,7 +94,7 @@ fn sizes(cluster: &Cluster) {
     place.runs("reader");
     let more = "dd if=/dev/zero of=/data/more bs=1M count=20 && echo done";
     assert!(place.sh("writer", more).ends_with("done\n"));
-    // It stays as long as somebody does, and goes then.
+    // A deleted claim remains until its last pod is gone.
     place.k(&["delete", "pvc", "c", "--wait=false"]);
     place.k(&["delete", "pod", "writer"]);
     assert_eq!(place.sh("reader", "cat /data/small"), "kept\n");
@@ -159,7 +159,7 @@ fn ephemeral(cluster: &Cluster) {
     place.apply(&[settings("old"), pod]);
     place.runs("p");
     assert_eq!(place.sh("p", "echo x > /data/f && chmod 600 /data/f && cat /data/f"), "x\n");
-    // Other volumes are made anew when their objects change; this one is left alone.
+    // Other volumes are rewritten when their objects change; this one must be left alone.
     place.apply(&[settings("new")]);
     eventually("the pod has new settings", 30, || {
         (place.sh("p", "cat /settings/a") == "new").then_some(())

@@ -1,5 +1,5 @@
-//! `rkube server` with its node directly on a machine, killed there and cleaned away: what
-//! `rkube cleanup` ends and keeps, and what a node does that finds an earlier one's containers.
+//! `rkube server` with an embedded node, killed and cleaned up: what `rkube cleanup` stops and keeps, and how a node
+//! handles containers left by an earlier one.
 
 use crate::Test;
 use crate::cluster::Cluster;
@@ -23,7 +23,7 @@ fn clean_and_use_again(_: &Cluster) {
 
     machine.serve(&[]);
     let second = machine.container_after(&first);
-    // The node's data goes while its containers run; the next node has to end them.
+    // Delete the node's data while its containers run; the next node must stop them.
     machine.run(&["pkill", "-KILL", "-x", "rkube"]).ok();
     let agent = machine.data().join("agent").display().to_string();
     machine.run(&["rm", "-rf", &agent]);
@@ -36,8 +36,7 @@ fn clean_and_use_again(_: &Cluster) {
     machine.assert_nothing_left();
 }
 
-/// IPv6 behind a firewall, no certificate authorities, the plugins where Fedora has them, and then a
-/// containerd that is not the node's own.
+/// IPv6 behind a firewall, no CA bundle, CNI plugins at Fedora's path, and then an external containerd.
 fn other_machine(_: &Cluster) {
     let mut machine = Machine::start();
     let dir = machine.dir.path().display().to_string();

@@ -1,4 +1,4 @@
-//! The official clients in other languages: `make clients` brings them, `tests/clients` uses them.
+//! Runs the scripts in `tests/clients` with the official Python and JavaScript clients, which `make clients` installs.
 
 use crate::Test;
 use crate::cluster::Cluster;
@@ -12,7 +12,7 @@ fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// What `make clients` has made.
+/// The path of something that `make clients` installed.
 fn made(name: &str) -> PathBuf {
     let path = root().join("target/clients").join(name);
     assert!(path.exists(), "{} is missing: `make clients` installs it", path.display());
@@ -36,7 +36,7 @@ fn python(cluster: &Cluster) {
 }
 
 fn javascript(cluster: &Cluster) {
-    // A module looks for what it imports beside itself.
+    // Node resolves imports relative to the script.
     let script = made("node/node_modules").with_file_name("trial.mjs");
     std::fs::copy(root().join("tests/clients/node/trial.mjs"), &script).expect("a copy");
     trial(cluster, Path::new("node"), &script, "javascript");

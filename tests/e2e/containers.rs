@@ -67,8 +67,8 @@ fn terminal(cluster: &Cluster) {
         crate::kubectls::kubectls().into_iter().map(|(_, path)| path).collect();
     programs.push(env!("CARGO_BIN_EXE_rkubectl").into());
     for program in programs {
-        // In a process group of its own, as `timeout` makes by default, the program would be
-        // stopped as soon as it set the terminal.
+        // In a separate process group, which `timeout` creates by default, kubectl would be stopped as soon as it
+        // configured the terminal.
         let line = format!(
             "stty rows 33 cols 101; KUBECONFIG={} timeout --foreground 60 {program} -n {ns} exec -it p -- sh -c '{sized}'",
             cluster.kubeconfig()
@@ -235,7 +235,7 @@ fn deadlines(cluster: &Cluster) {
     eventually_is(cluster, ns, "never", "waiting.reason", "ErrImageNeverPull");
 }
 
-/// A process that ends with the test.
+/// A process that is killed on drop.
 struct Running(Child);
 
 impl Drop for Running {
@@ -245,7 +245,7 @@ impl Drop for Running {
     }
 }
 
-/// A registry on the nodes' network that wants the user `user` with the password `sesame`.
+/// Starts a registry on the nodes' network that requires the user `user` with the password `sesame`.
 fn start_private_registry(dir: &Path, address: &str) -> Running {
     let hash = "$2y$05$abcdefghijklmnopqrstuuKcS.CYWVYVaLiiCKrrc0A5s3mGesJ9O";
     std::fs::write(dir.join("htpasswd"), format!("user:{hash}\n")).unwrap();
@@ -312,7 +312,7 @@ fn rotation(cluster: &Cluster) {
         (rotated && newest.contains("tick")).then_some(())
     });
     assert_eq!(cluster.rkubectl(&["-n", ns, "logs", "p", "--tail=1"]).ok(), "tick\n");
-    // Those before the rotation are still there.
+    // Lines from before the rotation are still served.
     let all = cluster.rkubectl(&["-n", ns, "logs", "p"]).ok();
     assert_eq!(all.lines().filter(|line| line.starts_with("0123")).count(), 200_000);
 }
@@ -331,7 +331,7 @@ fn killed_containerd(cluster: &Cluster) {
     wait_ready(cluster, ns, "stays");
     let started = state(cluster, ns, "stays", "running.startedAt");
     run("pkill", &["-KILL", "-f", "containerd --config .*node-2/agent"]).ok();
-    // It ends while nobody watches.
+    // The container exits while containerd is down.
     std::fs::write(cluster.data_dir().join("end"), "").unwrap();
     eventually_is(cluster, ns, "ender", "terminated.exitCode", "7");
     assert_eq!(state(cluster, ns, "stays", "running.startedAt"), started);

@@ -1,4 +1,4 @@
-//! The API server by itself: bad input, identities, restarts.
+//! The API server alone: invalid input, authentication and restarts.
 
 use crate::Test;
 use crate::cluster::Cluster;
@@ -87,7 +87,7 @@ fn nobody_gets_in(_: &Cluster) {
     assert_eq!(curl(&["https://127.0.0.1:6443/version"]), "200");
     let dots = "https://127.0.0.1:6443/api/v1/namespaces/../pods";
     assert_ne!(curl(&["--path-as-is", dots]), "200");
-    // A node's own server lets only the API server in.
+    // The kubelet's server accepts only the API server.
     assert_ne!(curl(&["https://10.99.0.11:10250/pods"]), "200");
 }
 

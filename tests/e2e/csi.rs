@@ -1,4 +1,4 @@
-//! Volumes of a storage driver, which is installed as others are and runs in containers.
+//! Volumes of a CSI driver that is installed like any other and runs in containers.
 
 use crate::Test;
 use crate::claims::{Place, claim, pod};
@@ -21,7 +21,7 @@ pub const TESTS: &[Test] = &[
 
 const DRIVER: &str = "folders.test.rkube.io";
 
-/// Runs the driver instead of the tests, if this program was started as that in a container.
+/// Runs the driver instead of the tests if `RKUBE_TEST_DRIVER` is set, as it is in the driver's containers.
 pub fn as_driver() -> Option<ExitCode> {
     std::env::var_os("RKUBE_TEST_DRIVER")?;
     let Err(error) = rkube_csi_driver::run(std::env::args_os()) else {
@@ -46,7 +46,7 @@ impl<'a> Scene<'a> {
         Self::start_as(cluster, name, str::to_owned)
     }
 
-    /// Installs the driver with another manifest.
+    /// Installs the driver with a modified manifest.
     fn start_as(cluster: &'a Cluster, name: &str, change: impl FnOnce(&str) -> String) -> Self {
         let folder = tempfile::tempdir().expect("a directory");
         let pool = Pool::open(folder.path()).expect("a pool");
@@ -86,7 +86,7 @@ impl<'a> Scene<'a> {
         self.cluster.get(&args, "{.items[0].metadata.name}")
     }
 
-    /// What a person wants to know who looks for the cause of a failure.
+    /// Prints objects, logs and the journal, for debugging a failure.
     fn tell_all(&self) {
         let (driver, user) = (["-n", &self.system.name], ["-n", &self.namespace.name]);
         let say = |place: &[&str], args: &[&str]| {
@@ -101,7 +101,7 @@ impl<'a> Scene<'a> {
         eprintln!("{:#?}", self.pool.journal().entries());
     }
 
-    /// Nothing is left of any volume: in the API, with the driver or on the nodes.
+    /// Asserts that no volume remains in the API, in the driver or on the nodes.
     fn assert_nothing_left(&self) {
         self.place().k(&["delete", "pods,pvc", "--all", "--timeout=60s"]);
         eventually("all volumes are gone", 60, || {
@@ -128,7 +128,7 @@ impl Drop for Scene<'_> {
         if std::thread::panicking() {
             self.tell_all();
         }
-        // After a failure there may be some.
+        // A failed test may have left pods and claims.
         let args = ["-n", &self.namespace.name, "delete", "pods,pvc", "--all", "--timeout=30s"];
         self.cluster.rkubectl(&args);
         let names = ["csidriver/folders.test.rkube.io", "storageclass/folders"];
@@ -162,7 +162,7 @@ fn moves(cluster: &Cluster) {
     place.runs("writer");
     assert_eq!(place.sh("writer", "echo kept > /data/f && stat -c %g /data/f"), "2000\n");
 
-    // One node at a time: the second pod is told why it waits.
+    // The volume attaches to one node at a time; an event explains why the second pod waits.
     place.apply(&[on(nodes[2], user("reader", "c"))]);
     eventually("the reader has a multi-attach event", 30, || {
         let about = "involvedObject.name=reader,reason=FailedAttachVolume";
@@ -186,7 +186,7 @@ fn moves(cluster: &Cluster) {
     }
     scene.assert_nothing_left();
     let mut calls = scene.pool.journal().done(&volumes[0].id).expect("calls");
-    // Whoever loses an answer asks again.
+    // A call is repeated if its response is lost.
     calls.dedup();
     let on_one_node = ["ControllerPublishVolume", "NodeStageVolume", "NodePublishVolume"];
     assert_eq!(calls[..4], [&["CreateVolume"], &on_one_node[..]].concat()[..]);
@@ -260,7 +260,7 @@ fn inline(cluster: &Cluster) {
 }
 
 fn zones(cluster: &Cluster) {
-    // Each node is a zone of its own.
+    // Each node is a separate zone.
     let scene = Scene::start_as(cluster, "csi-zones", |manifest| {
         let manifest = manifest.replace("Immediate", "WaitForFirstConsumer");
         let manifest = manifest.replace("--attach,", "--attach, --zone=any,");

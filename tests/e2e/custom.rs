@@ -1,5 +1,4 @@
-//! Custom kinds as operators bring them, with a real kubectl, and the controllers that care for their
-//! objects.
+//! Custom resources as operators install them, with upstream kubectl, and their garbage collection.
 
 use crate::Test;
 use crate::cluster::Cluster;
@@ -36,7 +35,7 @@ fn large_set(cluster: &Cluster) {
     k(&["apply", "--server-side", "-f", "-"], &yaml(first)).ok();
     k(&["apply", "-f", "-"], &yaml(second)).ok();
     k(&["wait", "--for=condition=Established", "--timeout=30s", "-f", "-"], &yaml(&all)).ok();
-    // Whoever knows that they are established finds them everywhere.
+    // Once established, the kinds must appear in discovery and in both OpenAPI documents.
     let version = format!("apis/{}/v1", definitions::GROUP);
     let resources = raw(cluster, &format!("/{version}"))["resources"].take();
     let v2 = raw(cluster, "/openapi/v2")["definitions"].take();

@@ -52,7 +52,7 @@ fn one_after_another(cluster: &Cluster) {
 fn claiming(name: &str) -> Value {
     let mut pod = pod(name);
     let spec = &mut pod["spec"];
-    // Without any grace the object would go before the node has let go of the device.
+    // With no grace period, the Pod would be deleted before the node has unprepared the device.
     spec["terminationGracePeriodSeconds"] = 1.into();
     spec["resourceClaims"] = json!([{"name": "g", "resourceClaimTemplateName": "gadget"}]);
     spec["containers"][0]["resources"] = json!({"claims": [{"name": "g"}]});

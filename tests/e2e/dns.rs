@@ -1,4 +1,4 @@
-//! Cluster DNS with settings of its administrator.
+//! Cluster DNS with custom configuration.
 
 use crate::Test;
 use crate::balancers::{on_node, serve as serve_web};
@@ -16,12 +16,12 @@ pub const TESTS: &[Test] = &[
     ("a_dns_server_of_the_host_runs_beside_cluster_dns", host_port_53),
 ];
 
-/// Where this program is for the nodes.
+/// The address at which the nodes reach this process.
 const HERE: &str = "10.99.0.1";
 const SETTINGS: [&str; 4] = ["-n", "kube-system", "configmap", "kube-dns"];
 const CUSTOM: [&str; 4] = ["-n", "kube-system", "configmap", "coredns-custom"];
 
-/// Takes the settings back whatever happens.
+/// Deletes the ConfigMap on drop.
 struct Settings<'a>(&'a Cluster, [&'a str; 4]);
 
 impl Drop for Settings<'_> {
@@ -30,14 +30,14 @@ impl Drop for Settings<'_> {
     }
 }
 
-/// Gives 192.0.2.7 to whoever asks for an address.
+/// Responds to every query with the A record 192.0.2.7.
 fn serve(socket: &UdpSocket) {
     let mut message = [0; 1500];
     while let Ok((length, from)) = socket.recv_from(&mut message) {
         let mut answer = message[..length].to_vec();
         answer[2] |= 0x80;
         answer[7] = 1;
-        // Without what may follow the question.
+        // Drop the additional section.
         answer[10..12].copy_from_slice(&[0, 0]);
         let end = 12 + answer[12..].iter().position(|byte| *byte == 0).expect("a name") + 5;
         answer.truncate(end);

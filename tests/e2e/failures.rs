@@ -1,4 +1,4 @@
-//! Things die; the cluster goes on.
+//! The cluster recovers when containers, agents, nodes or the control plane are killed.
 
 use crate::Test;
 use crate::cluster::Cluster;
@@ -58,7 +58,7 @@ fn killed_agent(cluster: &Cluster) {
         let path = "{.status.conditions[?(@.type=='Ready')].status}";
         (cluster.get(&["node", "node-2"], path) == "True").then_some(())
     });
-    // The agent has taken over what runs once it answers for it.
+    // The agent has adopted the running containers once it serves their logs.
     eventually("logs of every pod", 20, || {
         let ran = cluster.rkubectl(&["-n", ns, "logs", "-l", "app=d"]);
         (ran.code == 0).then_some(())
@@ -85,7 +85,7 @@ fn killed_node(cluster: &Cluster) {
     let namespace = cluster.namespace("node");
     let ns = namespace.name.as_str();
     start(cluster, ns, "3");
-    // At once started again, it is as if it had been away for a moment.
+    // An immediate restart looks like a brief outage.
     cluster.node("kill", "node-3");
     cluster.node("start", "node-3");
     cluster.node("kill", "node-3");

@@ -1,4 +1,4 @@
-//! Clusters with both families of addresses and with IPv6 alone, over each way between nodes.
+//! Dual-stack and IPv6-only clusters, with each pod network backend.
 
 use crate::Test;
 use crate::balancers::{addresses, on_node, page, until_page};
@@ -21,8 +21,8 @@ pub const TESTS: &[Test] = &[
 const NS: &str = "default";
 const HELLO: &str = "Hello from web";
 
-/// Runs a test in a network of its own, with a cluster that has the pod `client` on its first node, and the pod `web`
-/// behind a load balancer on its second one.
+/// Runs a test in a new network namespace, with a cluster that has the pod `client` on its first node and the pod
+/// `web`, behind a load balancer, on its second.
 fn with_cluster(environment: &[(&'static str, &'static str)], test: fn(&Cluster)) {
     let apart = || {
         unshare(CloneFlags::CLONE_NEWNET).expect("a network");
@@ -75,12 +75,12 @@ fn pod_ips(cluster: &Cluster, name: &str) -> Vec<String> {
     list(cluster, &format!("pod/{name}"), "{.status.podIPs[*].ip}")
 }
 
-/// What a pod is answered; empty if nothing.
+/// The body that the pod `from` fetches from `place`; empty on failure.
 fn ask(cluster: &Cluster, from: &str, place: &str) -> String {
     exec(cluster, NS, from, &format!("timeout 2 wget -qO- http://{place}/ || true"))
 }
 
-/// All ways to `web`, in each family; `second` are the addresses of its node, in the cluster's order.
+/// Checks every path to `web` in each IP family. `second` holds its node's addresses, in the cluster's family order.
 fn reach(cluster: &Cluster, second: &[&str]) {
     let of_node =
         |node| list(cluster, node, "{.status.addresses[?(@.type=='InternalIP')].address}");
@@ -98,7 +98,7 @@ fn reach(cluster: &Cluster, second: &[&str]) {
     addresses(cluster, NS, "web", 2 * second.len());
     until_page("its name", HELLO, || ask(cluster, "client", "web:81"));
     let names = exec(cluster, NS, "client", "nslookup web.default.svc.cluster.local");
-    // More than fits in a packet, so that one too large for a tunnel would be missed.
+    // Larger than one packet, to detect packets that exceed a tunnel's MTU.
     exec(cluster, NS, "web", "yes | head -c 500000 >/www/big");
     for family in 0..second.len() {
         assert!(names.contains(&service[family]), "{names}");
@@ -174,7 +174,7 @@ fn both(_: &Cluster) {
     });
 }
 
-/// So many that a map chooses among them, and then a client's affinity. All are addresses of `web`'s node.
+/// Enough endpoints that an nftables map selects among them; then session affinity. All are addresses of `web`'s node.
 fn many_endpoints(cluster: &Cluster) {
     let spec = json!({"ipFamilyPolicy": "RequireDualStack", "ports": [{"port": 80}]});
     cluster.apply(
@@ -220,7 +220,7 @@ fn own_addresses(cluster: &Cluster) {
     let first = holder(cluster, NS, "fd00:10:99::200", "");
     cluster.rkubectl(&["label", "node", &first, &format!("{EXCLUDED}=")]).ok();
     let next = holder(cluster, NS, "fd00:10:99::200", &first);
-    // This machine has learnt it without asking.
+    // The host has learned the new MAC from an unsolicited announcement.
     let device = on_node(cluster, &next, || run("ip", &["-brief", "link", "show", "eth0"]).ok());
     let mac = device.split_whitespace().nth(2).expect("an address");
     let known = run("ip", &["neigh", "show", "fd00:10:99::200"]).ok();

@@ -1,4 +1,4 @@
-//! Machines whose firewall drops what it doesn't know, as Docker and ufw write it.
+//! Hosts with a default-drop firewall, as Docker and ufw configure it.
 
 use crate::Test;
 use crate::cluster::Cluster;
@@ -9,7 +9,7 @@ pub const TESTS: &[Test] = &[
     ("removed_rules_and_routes_are_restored", removed),
 ];
 
-/// What ufw and Docker make of the filter table, as far as it concerns others.
+/// The parts of ufw's and Docker's filter table that affect other software.
 const CLOSED: &str = "iptables-restore --wait <<END
 *filter
 :INPUT DROP [0:0]
@@ -25,7 +25,7 @@ COMMIT
 END";
 const OPEN: &str = "nft delete table ip filter";
 
-/// A shell in a node's network, or on the machine below all nodes.
+/// Runs a script in a node's network namespace, or on the host.
 fn shell(node: Option<&str>, script: &str) -> Ran {
     let Some(node) = node else { return run("sh", &["-ec", script]) };
     let agent = format!("agent .*--node-name={node} ");
@@ -35,7 +35,7 @@ fn shell(node: Option<&str>, script: &str) -> Ran {
 
 const PLACES: [Option<&str>; 3] = [None, Some("node-1"), Some("node-2")];
 
-/// Opens all firewalls again whatever happens.
+/// Removes all firewalls on drop.
 struct Closed;
 
 impl Drop for Closed {
@@ -79,7 +79,7 @@ spec: {{selector: {{app: {name}}}, ports: [{{port: 80, targetPort: 8080}}]}}
     let rules =
         || shell(Some("node-1"), "iptables-save -t filter | grep -c 'comment rkube '").stdout;
     assert_eq!(rules().trim(), "5");
-    // What an administrator writes anew gets them again.
+    // The rules are restored after an administrator reloads the firewall.
     shell(Some("node-1"), CLOSED).ok();
     eventually("the rules are back", 10, || (rules().trim() == "5").then_some(()));
     eventually("pods still connect", 20, page);
@@ -89,8 +89,8 @@ spec: {{selector: {{app: {name}}}, ports: [{{port: 80, targetPort: 8080}}]}}
     });
 }
 
-/// Files of rules begin with `flush ruleset`, so each load of one takes ours away, and systemd-networkd removes
-/// routes that it does not know.
+/// nftables rule files begin with `flush ruleset`, so loading one removes rkube's rules, and systemd-networkd removes
+/// foreign routes.
 fn removed(cluster: &Cluster) {
     let namespace = cluster.namespace("removed");
     let ns = namespace.name.as_str();
@@ -124,7 +124,7 @@ spec: {{podSelector: {{}}, ingress: [{{ports: [{{port: 8080}}]}}]}}
         let asked = shell(from, &format!("curl -s -m 2 http://{at}/"));
         asked.stdout.contains("Hello from web")
     };
-    // Chains, not what is counted and remembered in them.
+    // Compare chains only, without counters and set contents.
     let rules = || {
         let text = shell(Some("node-2"), "nft --stateless --terse list ruleset; ip -4 route").ok();
         let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();

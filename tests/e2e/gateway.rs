@@ -1,4 +1,4 @@
-//! The Gateway API, installed while the cluster runs and asked from outside of the nodes.
+//! The Gateway API, installed in a running cluster and accessed from outside the nodes.
 
 use crate::Test;
 use crate::balancers::addresses;
@@ -16,7 +16,7 @@ pub const TESTS: &[Test] = &[
 const GATEWAY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/manifests/gateway.yaml");
 const PAGE: &str = "Hello from rkube";
 
-/// The kinds, which go with all their objects when the test ends.
+/// The Gateway API's CRDs, deleted with all their objects on drop.
 struct Installed<'a>(&'a Cluster);
 
 impl<'a> Installed<'a> {
@@ -71,7 +71,8 @@ fn demo(cluster: &Cluster) {
     });
 }
 
-/// Port 443 ends TLS for the demo, and port 8443 passes it on to the API server. Port 80 can't, for the Ingress.
+/// Port 443 terminates TLS for the demo, and port 8443 passes TLS through to the API server. The listener on port 80
+/// conflicts with the Ingress.
 const ENTRANCE: &str = "
 apiVersion: gateway.networking.k8s.io/v1
 kind: Gateway

@@ -1,4 +1,4 @@
-//! Volumes that are the files of an image.
+//! Image volumes, which mount the files of an image.
 
 use crate::Test;
 use crate::claims::Place;

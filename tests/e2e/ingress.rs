@@ -1,4 +1,4 @@
-//! Ingresses, asked from outside of the nodes: by curl, a browser's protocol, and gRPC.
+//! Ingresses, accessed from outside the nodes with curl, WebSockets and gRPC.
 
 use crate::Test;
 use crate::cluster::Cluster;
@@ -36,7 +36,7 @@ pub fn nodes(cluster: &Cluster) -> Vec<String> {
     cluster.get(&["nodes"], path).split_whitespace().map(str::to_owned).collect()
 }
 
-/// Asks with these options of curl.
+/// Runs curl with these options.
 pub fn curl(options: &[&str]) -> Ran {
     run("curl", &[&["-sS", "-m", "10"], options].concat())
 }
@@ -181,7 +181,7 @@ fn policies(cluster: &Cluster) {
     until_closed(&nodes);
 }
 
-/// The last Ingress closes the ports.
+/// Waits for the ports to close, as they do when the last Ingress is deleted.
 fn until_closed(nodes: &[String]) {
     let is_closed =
         |port: &str, node: &String| curl(&[&format!("http://{node}:{port}/")]).code == 7;
@@ -190,7 +190,7 @@ fn until_closed(nodes: &[String]) {
     });
 }
 
-/// A certificate authority, and certificates of it.
+/// A test CA that issues certificates.
 pub struct Authority {
     file: tempfile::NamedTempFile,
     issuer: rcgen::Issuer<'static, rcgen::KeyPair>,
@@ -266,7 +266,7 @@ async fn listen(node: &str) -> (TcpListener, SocketAddr) {
     (listener, address)
 }
 
-/// An application outside of the cluster, as an Ingress sees it.
+/// Exposes a server outside the cluster through a Service and an Ingress.
 fn publish(cluster: &Cluster, ns: &str, name: &str, at: SocketAddr, protocol: &str) {
     let port = format!("{{name: p, port: 80, appProtocol: {protocol}}}");
     cluster.apply(&format!(
@@ -397,7 +397,7 @@ fn streams(cluster: &Cluster) {
     });
 }
 
-/// Answers as gRPC does: the status comes after the body.
+/// Responds as gRPC does, with the status in the trailers.
 async fn answer(
     request: Request<Incoming>,
 ) -> Result<
@@ -458,7 +458,7 @@ fn older_balancer(cluster: &Cluster) {
     k(&["patch", "service", "web", "-p", r#"{"spec":{"type":"LoadBalancer"}}"#]);
     let page = || curl(&[&format!("http://{}/", nodes[0])]).stdout;
     eventually("the load balancer", 60, || page().contains("Hello from rkube").then_some(()));
-    // An object's age is known in seconds.
+    // Creation timestamps have a resolution of one second.
     let born = cluster.get(&["-n", ns, "service", "web"], "{.metadata.creationTimestamp}");
     eventually("a younger Ingress", 30, || {
         k(&["create", "ingress", "late", "--rule", "/*=none:80"]);

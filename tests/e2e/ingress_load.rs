@@ -1,4 +1,4 @@
-//! An Ingress under load: whatever happens behind it, no request fails.
+//! An Ingress under load: no request fails during a rolling update or a node failure.
 
 use crate::Test;
 use crate::cluster::Cluster;
@@ -18,7 +18,7 @@ const CLIENTS: usize = 8;
 /// Longer than any request may take.
 const PATIENCE: Duration = Duration::from_secs(40);
 
-/// Asks again and again on a connection, and on a new one after each hundred; gives what went wrong.
+/// Sends requests until `is_over`, a hundred per connection. Returns the errors.
 fn ask(node: &str, is_over: &AtomicBool, answered: &AtomicUsize) -> Vec<String> {
     let mut faults = Vec::new();
     while !is_over.load(Ordering::Relaxed) {
@@ -42,7 +42,7 @@ fn ask(node: &str, is_over: &AtomicBool, answered: &AtomicUsize) -> Vec<String> 
     faults
 }
 
-/// One answer, to the end of its body.
+/// Reads one complete response.
 fn read(stream: &mut TcpStream) -> std::io::Result<String> {
     let (mut text, mut bytes) = (String::new(), [0; 4096]);
     loop {
@@ -64,7 +64,7 @@ fn read(stream: &mut TcpStream) -> std::io::Result<String> {
     }
 }
 
-/// Lets clients ask the node while `what` happens.
+/// Sends load to the node while `what` runs.
 fn under_load(node: &str, what: impl FnOnce(&AtomicUsize)) {
     let (is_over, answered) = (AtomicBool::new(false), AtomicUsize::new(0));
     let faults: Vec<String> = std::thread::scope(|scope| {
@@ -80,7 +80,7 @@ fn under_load(node: &str, what: impl FnOnce(&AtomicUsize)) {
     assert!(faults.is_empty(), "{} of {answered} failed: {:?}", faults.len(), &faults[..1]);
 }
 
-/// Says that it is over when it is dropped, also if something panics.
+/// Sets the flag on drop, including during a panic.
 pub struct Over<'a>(pub &'a AtomicBool);
 
 impl Drop for Over<'_> {

@@ -1,5 +1,5 @@
-//! Each kind of workload on several nodes, with what only real containers tell. They live side by side,
-//! since most of their time is waiting.
+//! Each workload kind on several nodes, for behaviour that needs real containers. They run concurrently, since they
+//! mostly wait.
 
 use crate::Test;
 use crate::cluster::Cluster;
@@ -18,7 +18,7 @@ fn all(cluster: &Cluster) {
     });
 }
 
-/// Three nodes take one pod each of what carries this label.
+/// A constraint that spreads the pods with this label evenly over the nodes.
 fn spread(app: &str) -> String {
     format!(
         "topologySpreadConstraints: [{{maxSkew: 1, topologyKey: kubernetes.io/hostname, \
@@ -26,14 +26,14 @@ fn spread(app: &str) -> String {
     )
 }
 
-/// What stands between the words, in order.
+/// The whitespace-separated words, sorted.
 fn sorted(text: &str) -> Vec<&str> {
     let mut words: Vec<&str> = text.split_whitespace().collect();
     words.sort_unstable();
     words
 }
 
-/// Pods keep their names, and are found by them, on whatever node they are and with whatever address.
+/// Pods keep their names and resolve by them, regardless of node and address.
 fn stateful_set(cluster: &Cluster) {
     let namespace = cluster.namespace("stateful");
     let ns = namespace.name.as_str();
@@ -71,7 +71,7 @@ fn stateful_set(cluster: &Cluster) {
     });
 }
 
-/// One pod a node; an update takes them one by one, and can be undone.
+/// One pod per node; an update replaces them one by one and can be undone.
 fn daemon_set(cluster: &Cluster) {
     let namespace = cluster.namespace("daemons");
     let ns = namespace.name.as_str();
@@ -96,7 +96,7 @@ fn daemon_set(cluster: &Cluster) {
     runs("1");
 }
 
-/// Each index runs once, and the pods of all nodes tell it in their logs.
+/// Each index runs once, and each pod logs its index.
 fn indexed_job(cluster: &Cluster) {
     let namespace = cluster.namespace("indexed");
     let ns = namespace.name.as_str();
@@ -118,7 +118,7 @@ fn indexed_job(cluster: &Cluster) {
     assert_eq!(lines, [0, 1, 2, 3, 4, 5].map(|index| format!("index {index}")));
 }
 
-/// It makes a job by itself and one when asked, and takes them along when it goes.
+/// The CronJob creates Jobs on schedule and on request, and they are deleted with it.
 fn cron_job(cluster: &Cluster) {
     let namespace = cluster.namespace("cron");
     let ns = namespace.name.as_str();
@@ -139,7 +139,7 @@ fn cron_job(cluster: &Cluster) {
     });
 }
 
-/// Pods that work hard get help, and are alone again once the work is done.
+/// The Deployment scales up under load and back down afterwards.
 fn autoscaler(cluster: &Cluster) {
     let namespace = cluster.namespace("scaled");
     let ns = namespace.name.as_str();

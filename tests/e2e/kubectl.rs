@@ -1,4 +1,4 @@
-//! Every real kubectl from 1.27 on that this machine has.
+//! Tests with every upstream kubectl from 1.27 on that is installed.
 
 use crate::Test;
 use crate::cluster::Cluster;
@@ -92,7 +92,7 @@ fn same_output(cluster: &Cluster) {
     ];
     for command in commands {
         let args = [&["-n", ns], *command].concat();
-        // Ages move on while we look: one of three looks has to agree.
+        // Ages advance between the two commands, so one match in three attempts is enough.
         let same = (0..3).any(|_| {
             let ours = cluster.rkubectl(&args);
             let theirs = cluster.kubectl(&newest, &args);

@@ -1,5 +1,5 @@
-//! A node dies in the midst of updates and jobs: what can go on elsewhere does, and what can't ends once
-//! the node is back or given up.
+//! A node dies during updates and Jobs: work that can move continues elsewhere, and the rest completes once the node
+//! returns or is marked out of service.
 
 use crate::Test;
 use crate::cluster::Cluster;
@@ -11,12 +11,12 @@ pub const TESTS: &[Test] = &[
     ("updates_and_jobs_complete_once_a_lost_node_is_out_of_service", given_up),
 ];
 
-/// Each workload has so many pods, one a node.
+/// Pods per workload, one per node.
 const PODS: usize = 3;
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 const UPDATED: [&str; 3] = ["deployment/web", "statefulset/named", "daemonset/everywhere"];
 
-/// A workload whose pods are spread over the nodes that take any.
+/// A workload whose pods are spread over the schedulable nodes.
 fn workload(kind: &str, name: &str, mut spec: Value, pod: Value) -> Value {
     let labels = json!({ "app": name });
     let mut pod = pod;
@@ -35,14 +35,14 @@ fn workload(kind: &str, name: &str, mut spec: Value, pod: Value) -> Value {
     json!({"apiVersion": group, "kind": kind, "metadata": {"name": name}, "spec": spec})
 }
 
-/// One of each kind, in a namespace of their own.
+/// One workload of each kind, in a dedicated namespace.
 struct Workloads<'a> {
     cluster: &'a Cluster,
     ns: &'a str,
 }
 
 impl<'a> Workloads<'a> {
-    /// Makes them and waits until all pods run.
+    /// Creates the workloads and waits until all pods run.
     fn start(cluster: &'a Cluster, ns: &'a str) -> Self {
         let own = Workloads { cluster, ns };
         let web = json!({"containers": [{"name": "web", "image": "registry.rkube.local/web:1"}]});
@@ -74,7 +74,7 @@ impl<'a> Workloads<'a> {
         own
     }
 
-    /// Begins to update all that can be, and kills the node whose turn comes last in the StatefulSet.
+    /// Starts the updates and kills the node whose StatefulSet pod is updated last.
     fn lose_a_node_while_updating(&self) -> Away<'a> {
         let node = self.get("pod/named-0", "{.spec.nodeName}");
         for workload in UPDATED {
@@ -105,7 +105,7 @@ impl<'a> Workloads<'a> {
             .ok();
     }
 
-    /// Lets the jobs' pods end, and those that replace any, until as many as wanted have succeeded.
+    /// Makes the Jobs' pods and their replacements exit, until enough have succeeded.
     #[track_caller]
     fn finish_jobs(&self) {
         let running = "{.items[?(@.status.phase=='Running')].metadata.name}";
@@ -114,7 +114,7 @@ impl<'a> Workloads<'a> {
             eventually(&format!("the pods of {job} succeed"), 120, || {
                 let pods = self.cluster.get(&["-n", self.ns, "pods", "-l", &selector], running);
                 for pod in pods.split_whitespace() {
-                    // Those of a dead node still count as running for a while, and can't be reached.
+                    // Pods of a dead node still count as running for a while, but are unreachable.
                     let touch = ["-n", self.ns, "exec", pod, "--", "touch", "/tmp/done"];
                     self.cluster.rkubectl(&touch);
                 }
@@ -160,7 +160,7 @@ impl<'a> Workloads<'a> {
     }
 }
 
-/// A node that is killed; whatever becomes of the test, the next one finds it well.
+/// A killed node, which is restarted and untainted on drop.
 pub struct Away<'a> {
     pub cluster: &'a Cluster,
     pub node: String,
@@ -188,7 +188,7 @@ fn comes_back(cluster: &Cluster) {
     let namespace = cluster.namespace("comes-back");
     let workloads = Workloads::start(cluster, &namespace.name);
     let away = workloads.lose_a_node_while_updating();
-    // A Deployment's pods are as good elsewhere, and so are a job's.
+    // Deployment and Job pods can be replaced on other nodes.
     let elsewhere = format!("{{.items[?(@.spec.nodeName!='{}')].status.phase}}", away.node);
     eventually("the Deployment runs elsewhere", 90, || {
         let pods = ["-n", workloads.ns, "pods", "-l", "app=web"];
@@ -197,7 +197,7 @@ fn comes_back(cluster: &Cluster) {
     });
     workloads.rolled_out("deployment/web");
     workloads.finish_jobs();
-    // The dead node's pod of this name may still run, for all that anybody knows.
+    // The StatefulSet pod is not replaced, because it may still run on the dead node.
     let old = workloads.get("pod/named-0", "{.spec.nodeName} {.spec.containers[0].image}");
     assert_eq!(old, format!("{} registry.rkube.local/web:1", away.node));
     drop(away);

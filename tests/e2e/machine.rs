@@ -1,4 +1,4 @@
-//! Namespaces that stand for a machine, on which rkube runs directly.
+//! A simulated host, made of Linux namespaces, on which rkube runs directly.
 
 use crate::run::{Ran, eventually, run};
 use std::path::{Path, PathBuf};
@@ -10,13 +10,13 @@ const POD: &str = r#"{"apiVersion":"v1","kind":"Pod","metadata":{"name":"p"},"sp
 "containers":[{"name":"c","image":"rkube.local/pause:1","imagePullPolicy":"Never",
 "volumeMounts":[{"name":"v","mountPath":"/v"}]}]}}"#;
 
-/// All on it ends with this.
+/// A simulated host. Dropping it kills all its processes.
 pub struct Machine {
     pub dir: tempfile::TempDir,
     outer: Child,
     init: String,
     servers: Mutex<Vec<Child>>,
-    /// What others have in its firewall.
+    /// The firewall rules that do not belong to rkube.
     pub rules: String,
 }
 
@@ -54,7 +54,7 @@ impl Machine {
         run("nsenter", &[&enter[..], command].concat())
     }
 
-    /// A script on the machine, in its folder, that finds rkube, its data and its cluster.
+    /// Runs a script on the machine, in its directory, with `PATH`, the data directory and the kubeconfig set.
     pub fn shell(&self, script: &str) -> Ran {
         let programs = Path::new(env!("CARGO_BIN_EXE_rkube")).parent().unwrap().display();
         let prelude = format!(
@@ -73,13 +73,13 @@ impl Machine {
         self.dir.path().join("data")
     }
 
-    /// The flags of every rkube here: a cgroup of its own, since the machine's are shared.
+    /// The flags for every rkube here. The cgroup root is unique, since cgroups are shared with the real host.
     pub fn flags(&self) -> [String; 2] {
         let own = self.dir.path().file_name().unwrap().to_string_lossy();
         [format!("--data-dir={}", self.data().display()), format!("--cgroup-root=/{own}")]
     }
 
-    /// Starts a server with its node and asks for the pod.
+    /// Starts a server with its node and creates the pod `p`.
     pub fn serve(&self, flags: &[&str]) {
         let log = std::fs::File::create(self.dir.path().join("log")).unwrap();
         let server = Command::new("nsenter")
@@ -99,7 +99,7 @@ impl Machine {
         self.apply_pod();
     }
 
-    /// Asks for the pod `p`, once there is a server.
+    /// Creates the pod `p`, retrying until the server is up.
     pub fn apply_pod(&self) {
         eventually("the pod is accepted", 60, || {
             let manifest = self.dir.path().join("pod.json");
@@ -114,7 +114,7 @@ impl Machine {
         self.run(&[&[env!("CARGO_BIN_EXE_rkubectl"), config.as_str()], args].concat())
     }
 
-    /// The pod's container once it is another than `before` and runs.
+    /// Waits until the pod runs a container other than `before`, and returns its ID.
     pub fn container_after(&self, before: &str) -> String {
         eventually("the pod runs in a new container", 60, || {
             let status = "{.status.containerStatuses[0]";

@@ -1,8 +1,7 @@
-//! The real binaries, a real containerd, a real registry, a real kubectl: a `rkube up` of three
-//! nodes, used as a person would.
+//! End-to-end tests against a three-node `rkube up`, with the real binaries, containerd, a registry and kubectl.
 //!
-//! The tests run in network, PID, mount and IPC namespaces that this program makes for itself, so
-//! that they disturb nobody, can run side by side, and leave nothing behind whatever happens.
+//! This binary creates new network, PID, mount and IPC namespaces for the tests, so that they do not affect the host,
+//! can run concurrently with other runs, and leave nothing behind.
 
 mod balancers;
 mod browser;
@@ -52,7 +51,7 @@ use std::sync::{Arc, Mutex};
 /// A test: its name and what it does with the cluster.
 pub type Test = (&'static str, fn(&Cluster));
 
-/// What failed, to be told once more after the cluster's logs.
+/// The failures, repeated after the cluster's logs.
 static FAILURES: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 fn main() -> ExitCode {
@@ -83,7 +82,7 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Does `what`; notes its panic under `name` and gives what it said.
+/// Runs `what`. If it panics, records the message under `name` and returns it.
 fn noted(name: &str, what: impl FnOnce()) -> Result<(), String> {
     catch_unwind(AssertUnwindSafe(what)).map_err(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str);

@@ -1,4 +1,4 @@
-//! What a node does for a container.
+//! Basic kubelet features: volumes, environment, probes, limits, logs and lifecycle hooks.
 
 use crate::Test;
 use crate::cluster::Cluster;

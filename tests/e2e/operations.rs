@@ -1,4 +1,5 @@
-//! What an operator does, and what he need not. All that takes systemd is tried by `make test-vms`.
+//! Operator tasks: certificate renewal, key rotation, node revocation, installation and upgrades. `make test-vms`
+//! covers what needs systemd.
 
 use crate::Test;
 use crate::cluster::{Cluster, demo_images};
@@ -24,8 +25,8 @@ fn until(machine: &Machine, script: &str) {
 
 fn years(_: &Cluster) {
     let machine = Machine::start();
-    // The file `clock` says by how much a command is ahead. Only the program itself gets the library, which
-    // shares a semaphore with its children and takes it along when it ends, as `setsid` would at once.
+    // The file `clock` holds the time offset. Only the binary itself preloads libfaketime, which shares a semaphore
+    // with its children and removes it on exit, as `setsid` would do immediately.
     let faked = |command: &str| {
         format!(
             "env FAKETIME_TIMESTAMP_FILE=$PWD/clock FAKETIME_NO_CACHE=1 DONT_FAKE_MONOTONIC=1 NO_FAKE_STAT=1 \
@@ -37,7 +38,7 @@ fn years(_: &Cluster) {
         |command: &str| machine.shell(&format!("setsid -f {} >>log 2>&1", faked(command))).ok();
     let set_clock = |ahead: &str| machine.shell(&format!("echo {ahead} >next; mv next clock")).ok();
     set_clock("+0");
-    // A leap makes the node look silent for a moment, and a second one within that moment would evict its pods.
+    // A clock jump makes the node look unreachable briefly, and a second jump in that window would evict its pods.
     start(&format!("{SERVER} --node-name=first --default-unreachable-toleration-seconds=99999999"));
     until(&machine, "rkube token create >token");
     start(&format!("{AGENT} --node-name=n --token=$(cat token)"));
@@ -52,12 +53,12 @@ fn years(_: &Cluster) {
 
     set_clock("+250d");
     until(&machine, "! cmp first.crt data/agent/pki/node.crt");
-    // All certificates end at once, as for machines that were asleep.
+    // All certificates expire at once, as on machines that were suspended.
     set_clock("+730d");
     until(&machine, &faked("rkubectl get --raw /api/v1/nodes/n/proxy/healthz"));
     let refused = machine.shell(&faked("rkubectl --kubeconfig copy get nodes")).fails();
     assert!(refused.contains("logged in"), "{refused}");
-    // Members ask each other over new connections.
+    // Members query each other over new connections.
     until(&machine, &faked("rkube member list | grep -c ' Ok$' | grep -x 2"));
     let pods = machine.shell(&faked("rkubectl get pod p -o yaml")).ok();
     assert!(pods.contains(&container), "{pods}");
@@ -85,7 +86,7 @@ fn rotated(_: &Cluster) {
         format!("rkubectl get secret lasting -o 'jsonpath={{.data.{entry}}}' | base64 -d")
     };
     until(&machine, &format!("{} | grep .", lasting("token")));
-    // A client that never learns of another CA, as most programs in pods.
+    // A client that never reloads its CA, like most applications in pods.
     let curl = "curl -sSfN --cacert first/ca.crt https://10.9.0.1:6443";
     let by_token = |from: &str| format!("{curl}/api --oauth2-bearer $({from})");
     let first_admin = "--cert first/admin.crt --key first/admin.key";
@@ -155,7 +156,7 @@ fn all_rotated(_: &Cluster) {
         |token: &str| format!("curl -sfk https://10.9.0.1:6443/api --oauth2-bearer {token}");
     shell(&by_token("$(cat stolen/token)"));
 
-    // What a thief has open: an upgraded connection to the API, and one to the node itself.
+    // The attacker's open connections: an upgraded one to the API, and one to the kubelet.
     let curl = "curl -vskN --http1.1 --cert stolen/admin.crt --key stolen/admin.key";
     let upgrade = "-H Connection:Upgrade -H Upgrade:websocket -H Sec-WebSocket-Version:13 \
         -H Sec-WebSocket-Key:AAAAAAAAAAAAAAAAAAAAAA==";
@@ -180,7 +181,7 @@ fn all_rotated(_: &Cluster) {
     until(&machine, &format!("! {curl} https://10.9.0.1:10250/healthz"));
     until(&machine, &by_token(pods_token));
 
-    // The thief's server, at an address that the node knows, would take it in by its first token.
+    // The attacker's server, at an address that the node knows, would accept the node's original token.
     until(&machine, "! pkill -f '^rkube agent'");
     shell("mkdir -p thief/server/pki; cp stolen/ca.* stolen/sa.key thief/server/pki");
     start(&format!("{SERVER} --data-dir=thief --secure-port=7443 --peer-port=2381"));
@@ -313,7 +314,7 @@ fn upgraded(_: &Cluster) {
         until(&machine, &format!("! pkill -f '^{from} .*node-name={name}$'"));
         start(to, name, command);
         let name = format!("{name}-{way}");
-        // Each takes writes and reads those of the others, whatever their versions.
+        // Each member accepts writes and sees those of the others, whatever their versions.
         for n in 0..3 {
             until(
                 &machine,

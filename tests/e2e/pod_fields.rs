@@ -1,4 +1,4 @@
-//! Fields of a pod that only a real runtime can carry out, and those that it refuses by name.
+//! Pod fields that need a real container runtime, and unsupported fields that are rejected by name.
 
 use crate::Test;
 use crate::cluster::Cluster;
@@ -107,7 +107,7 @@ fn full_hostname(cluster: &Cluster) {
     assert_eq!(exec(cluster, ns, "p", "cat /proc/sys/kernel/hostname"), expected);
 }
 
-/// An administrator adds a runtime to a node; what runs there goes on.
+/// An administrator adds a runtime to a node; running pods are not restarted.
 fn runtime_class(cluster: &Cluster) {
     let namespace = cluster.namespace("class");
     let ns = namespace.name.as_str();
@@ -153,7 +153,7 @@ fn runtime_class(cluster: &Cluster) {
     }
 }
 
-/// Waits for the event of a sandbox that can't be made, with these words in it.
+/// Waits for a `FailedCreatePodSandBox` event that contains `words`.
 fn told(cluster: &Cluster, ns: &str, pod: &str, words: &str) {
     let field = format!("--field-selector=involvedObject.name={pod},reason=FailedCreatePodSandBox");
     eventually(&format!("{pod}: {words}"), 60, || {

@@ -1,4 +1,4 @@
-//! How pods of one node reach each other: by links of their own, under their own addresses.
+//! Networking between pods of one node: point-to-point links that preserve source addresses.
 
 use crate::Test;
 use crate::cluster::Cluster;
@@ -117,7 +117,7 @@ fn earlier_bridge(cluster: &Cluster) {
     let earlier = conf.with_extension("tmp");
     std::fs::write(&earlier, earlier_conflist(&now)).unwrap();
     std::fs::rename(&earlier, &conf).unwrap();
-    // containerd hears of the change by itself, a moment later.
+    // containerd reloads the configuration automatically, after a short delay.
     let old = (0..20).find_map(|i| {
         let name = format!("old{i}");
         pod(cluster, ns, &name, "node-2", "");

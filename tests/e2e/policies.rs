@@ -1,4 +1,4 @@
-//! NetworkPolicies, asked of real pods: who reaches whom, by which protocol, at which port.
+//! NetworkPolicies with real pods: which pod reaches which, by protocol and port.
 
 use crate::Test;
 use crate::cluster::{Cluster, Namespace};
@@ -18,7 +18,7 @@ pub const TESTS: &[Test] = &[
 const PORTS: [u16; 2] = [80, 81];
 const PODS: [&str; 3] = ["a", "b", "c"];
 
-/// Who asks, and who is asked for what: `x/a`, `tcp`, 80.
+/// A source pod, a destination pod, a protocol and a port.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Talk {
     from: String,
@@ -94,7 +94,7 @@ spec:
         })
     }
 
-    /// All that works now.
+    /// The flows that currently succeed.
     fn working(&self) -> BTreeSet<Talk> {
         let asking: Vec<_> = self
             .pods
@@ -118,7 +118,7 @@ spec:
         answered.collect()
     }
 
-    /// Waits until just that works which should.
+    /// Waits until exactly the allowed flows succeed.
     #[track_caller]
     fn expect(&self, case: &str, allowed: impl Fn(&Talk) -> bool) {
         let expected: BTreeSet<Talk> =
@@ -174,7 +174,7 @@ fn truth_table(cluster: &Cluster) {
         !t.to.starts_with("x/") || from_w(t) || own(t)
     });
 
-    // What w/a may send. Answers to others are no business of it.
+    // Restrict the egress of w/a. Its responses to others are unaffected.
     scene.policy(1, "egress", "{podSelector: {matchLabels: {pod: a}}, policyTypes: [Egress], egress: [{to: [{namespaceSelector: {matchLabels: {ns: z}}}], ports: [{protocol: UDP}]}, {to: [{podSelector: {}}], ports: [{port: web}]}]}");
     let egress = |t: &Talk| {
         t.from != "w/a"
@@ -184,7 +184,7 @@ fn truth_table(cluster: &Cluster) {
     let ingress = |t: &Talk| !t.to.starts_with("x/") || from_w(t) || own(t);
     scene.expect("both directions", |t| egress(t) && ingress(t));
 
-    // A namespace changes its label, and two policies go.
+    // A namespace's label changes, and two policies are deleted.
     cluster
         .rkubectl(&["label", "namespace", &scene.namespaces[2].name, "ns=other", "--overwrite"])
         .ok();
@@ -215,10 +215,10 @@ fn cut_and_kept(cluster: &Cluster) {
     scene.policy(0, "deny", "{podSelector: {}, policyTypes: [Ingress, Egress]}");
     let since = Instant::now();
     eventually("the connection is cut", 10, || held.has_ended().then_some(()));
-    // The client itself waits 0.3 s for an answer.
+    // The client's own read timeout is 0.3 s.
     assert!(since.elapsed() < Duration::from_millis(1300), "cut after {:?}", since.elapsed());
 
-    // A pod that is made now sends nothing, from its first packet on.
+    // A new pod is isolated from its first packet.
     let try_it = format!(
         "if timeout 1 wget -qO- http://{}:8080/; then echo LEAK; else echo closed; fi; sleep 99",
         server.1
@@ -246,7 +246,7 @@ spec:
     eventually("the node is back", 30, || {
         (cluster.get(&["node", "node-1"], again) == "True").then_some(())
     });
-    // The agent has written its rules anew once it follows a change.
+    // Once the agent applies a change, it has rewritten its rules.
     scene.policy(
         0,
         "web",
@@ -295,7 +295,7 @@ spec: {{selector: {{pod: c}}, ports: [{{port: 80, targetPort: 8080}}]}}
 
     scene.policy(0, "deny", "{podSelector: {}, policyTypes: [Ingress, Egress]}");
     eventually("all traffic is blocked", 10, || (!works("a") && !works("b")).then_some(()));
-    // The server lets a and b in, and b may send to it; neither finds its name yet.
+    // The server admits a and b, and b may send to it; neither can resolve its name yet.
     scene.policy(0, "server", "{podSelector: {matchLabels: {pod: c}}, ingress: [{from: [{podSelector: {}}], ports: [{port: 8080}]}]}");
     scene.policy(0, "client", "{podSelector: {matchLabels: {pod: b}}, policyTypes: [Egress], egress: [{to: [{podSelector: {matchLabels: {pod: c}}}]}]}");
     scene.policy(0, "dns", "{podSelector: {}, policyTypes: [Egress], egress: [{to: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: kube-system}}, podSelector: {matchLabels: {k8s-app: kube-dns}}}], ports: [{protocol: UDP, port: 53}, {port: 53}]}]}");
@@ -303,7 +303,7 @@ spec: {{selector: {{pod: c}}, ports: [{{port: 80, targetPort: 8080}}]}}
     assert!(!works("a"), "a may only query DNS");
     scene.delete(0, "dns");
     eventually("b finds no name", 10, || (!works("b")).then_some(()));
-    // The node itself is none of their business: kubelets have to reach their pods.
+    // Policies do not apply to the node itself, because the kubelet must reach its pods.
     let why = cluster.rkubectl(&["-n", ns, "why", "pod/c"]).ok();
     assert!(why.contains("only what the NetworkPolicies deny, server allow"), "{why}");
 }

@@ -1,4 +1,4 @@
-//! Load balancers with addresses of their own, which move from node to node.
+//! Load balancers with virtual IPs, which fail over between nodes.
 
 use crate::Test;
 use crate::balancers::{addresses, page, say, serve, until_page};
@@ -18,7 +18,7 @@ pub const TESTS: &[Test] = &[
     ("an_address_moves_when_its_node_dies", moves),
 ];
 
-/// Addresses of the nodes' network, for as long as this is there.
+/// A pool of virtual IPs in the nodes' network, deleted on drop.
 pub struct Pool<'a>(&'a Cluster);
 
 impl<'a> Pool<'a> {
@@ -49,7 +49,7 @@ fn why(cluster: &Cluster, ns: &str, name: &str) -> String {
     cluster.rkubectl(&["-n", ns, "why", &format!("svc/{name}")]).ok()
 }
 
-/// The node that has the address, once it says so.
+/// Waits until a node other than `except` is reported to hold the address, and returns it.
 pub fn holder(cluster: &Cluster, ns: &str, address: &str, except: &str) -> String {
     let words = format!("{address} is at ");
     eventually(&format!("a node has {address}"), 30, || {
@@ -79,7 +79,7 @@ fn own_addresses(cluster: &Cluster) {
     assert_eq!(addresses(cluster, ns, "other", 1), ["10.99.0.201"]);
     until_page("the second address", "Hello from other-", || page("10.99.0.201:80"));
     until_page("the first address", "Hello from web-", || page("10.99.0.200:80"));
-    // Without a pool all is as before, and the address is nobody's.
+    // Without a pool, Services use the node addresses again and the virtual IP is released.
     drop(pool);
     addresses(cluster, ns, "web", 3);
     eventually("the address is released", 20, || page("10.99.0.200:80").is_empty().then_some(()));
@@ -154,7 +154,7 @@ fn of_ingresses(cluster: &Cluster) {
     });
 }
 
-/// The longest time without an answer, until it is over.
+/// The longest interval without a successful connection, until `is_over`.
 fn silence(at: &str, is_over: &AtomicBool) -> Duration {
     let at: SocketAddr = at.parse().expect("an address");
     let (mut last, mut longest) = (Instant::now(), Duration::ZERO);
@@ -175,7 +175,7 @@ fn moves(cluster: &Cluster) {
     serve(cluster, ns, "web", 8110, "");
     let at = "10.99.0.210:8110";
     until_page("the address", "Hello from ", || page(at));
-    // Not on the node of its pod, which is to live.
+    // Keep the address off the pod's node, which must survive.
     let own = cluster.get(&["-n", ns, "pods"], "{.items[0].spec.nodeName}");
     cluster.rkubectl(&["label", "node", &own, &format!("{EXCLUDED}=")]).ok();
     let first = holder(cluster, ns, "10.99.0.210", &own);

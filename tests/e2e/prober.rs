@@ -1,4 +1,4 @@
-//! This program in the network of a pod: it serves ports there, and tries to reach others.
+//! Runs this binary in a pod's network namespace, to serve ports and to probe other pods.
 
 use crate::cluster::Cluster;
 use crate::run::run;
@@ -7,12 +7,12 @@ use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::Duration;
 
-/// Says what to do there.
+/// The environment variable that selects the prober's role.
 const ROLE: &str = "RKUBE_TEST_PROBER";
-/// What a pod has to answer in.
+/// How long a probe waits for a response.
 const PATIENCE: Duration = Duration::from_millis(700);
 
-/// Does what it was started for in a pod's network; None if it was started otherwise.
+/// Runs the role that [`ROLE`] selects; `None` if it is unset.
 pub fn as_prober() -> Option<ExitCode> {
     let role = std::env::var(ROLE).ok()?;
     let targets: Vec<String> = std::env::args().skip(1).collect();
@@ -25,11 +25,11 @@ pub fn as_prober() -> Option<ExitCode> {
     Some(ExitCode::SUCCESS)
 }
 
-/// The network of a pod.
+/// A pod's network namespace.
 pub struct Net(String);
 
 impl Net {
-    /// That of a running pod, by its uid.
+    /// Finds the namespace of a running pod through its cgroup.
     pub fn of(cluster: &Cluster, ns: &str, name: &str) -> Self {
         let uid = cluster.get(&["-n", ns, "pod", name], "{.metadata.uid}");
         let path = format!("*/pod{uid}/*/cgroup.procs");
@@ -39,7 +39,7 @@ impl Net {
         Net(format!("--net=/proc/{}/ns/net", pid.expect("a process of the pod")))
     }
 
-    /// Starts this program there; it ends with the test.
+    /// Starts this binary in the namespace; it is killed when the test exits.
     pub fn start(&self, role: &str, targets: &[String]) -> Running {
         let child = Command::new("nsenter")
             .arg(&self.0)
@@ -55,24 +55,23 @@ impl Net {
     }
 }
 
-/// A prober at work.
+/// A running prober.
 pub struct Running(Child);
 
 impl Running {
-    /// What it says before it ends.
+    /// Reads stdout until the prober exits.
     pub fn output(mut self) -> String {
         let mut text = String::new();
         let _ = self.0.stdout.take().expect("an output").read_to_string(&mut text);
         text
     }
 
-    /// Waits for its first word.
+    /// Waits for the first byte of output.
     pub fn first_word(&mut self) {
         let mut word = [0];
         self.0.stdout.as_mut().expect("an output").read_exact(&mut word).expect("a word");
     }
 
-    /// Whether it has ended.
     pub fn has_ended(&mut self) -> bool {
         self.0.try_wait().expect("a child").is_some()
     }
@@ -116,7 +115,7 @@ fn serve(ports: &[String]) {
     }
 }
 
-/// Names those of these targets that answer, `tcp/ADDRESS:PORT` or `udp/ADDRESS:PORT`.
+/// Prints the targets that respond. Each is `tcp/ADDRESS:PORT` or `udp/ADDRESS:PORT`.
 fn ask(targets: &[String]) {
     let asked = targets.iter().cloned().map(|target| {
         std::thread::spawn(move || {
@@ -139,7 +138,7 @@ fn asked_by_udp(address: SocketAddr) -> bool {
     socket.connect(address).is_ok() && socket.send(b"?").is_ok() && socket.recv(&mut [0]).is_ok()
 }
 
-/// Keeps a connection open and busy, and ends once nothing comes back any more.
+/// Keeps a connection busy, and returns once the echo stops.
 fn hold(target: &str) {
     let mut stream = TcpStream::connect(target).expect("a connection");
     stream.set_read_timeout(Some(Duration::from_millis(300))).expect("a timeout");
@@ -151,7 +150,7 @@ fn hold(target: &str) {
     }
 }
 
-/// Tries to connect again and again, and ends once it is let in.
+/// Retries a connection until it succeeds.
 fn knock(target: &str) {
     let address: SocketAddr = target.parse().expect("an address");
     say("knocking");

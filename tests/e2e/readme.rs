@@ -82,7 +82,7 @@ fn check(cluster: &Cluster, line: &str, end: End, expected: &str) {
     });
 }
 
-/// One line at a terminal of its own. Dropping it ends the line.
+/// One command line on a new terminal. Dropping it kills the command.
 struct Shell {
     child: Child,
     output: tempfile::NamedTempFile,

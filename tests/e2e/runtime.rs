@@ -1,4 +1,4 @@
-//! What an agent believes while its container runtime is away.
+//! The agent's behaviour while its container runtime or the API server is unavailable.
 
 use crate::Test;
 use crate::cluster::Cluster;
@@ -45,7 +45,7 @@ fn blinks(cluster: &Cluster) {
     };
     for blink in ["1", "2", "3"] {
         run("pkill", &["-KILL", "-f", "containerd --config .*node-2/agent"]).ok();
-        // The agent looks at its runtime when its node changes.
+        // The agent checks its runtime when its Node changes.
         let label = format!("blink={blink}");
         cluster.rkubectl(&["label", "node", "node-2", "--overwrite", &label]).ok();
         eventually("containerd is back", 30, || answers().then_some(()));
@@ -96,7 +96,7 @@ fn end_during_start(cluster: &Cluster) {
     });
 }
 
-/// As a containerd leaves it that dies, or a machine that loses power, while the file is written.
+/// Simulates a containerd crash or a power loss while the CNI result file is written.
 fn torn_result(cluster: &Cluster) {
     let namespace = cluster.namespace("torn");
     let ns = namespace.name.as_str();

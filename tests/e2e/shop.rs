@@ -1,8 +1,7 @@
-//! The second example, `manifests/shop.yaml`: an order that was taken is never lost, whatever dies.
+//! The second example, `manifests/shop.yaml`: a confirmed order survives any failure.
 //!
-//! Orders come in without a pause while the database's pod, its node and the control plane are killed at
-//! random moments: each once, or as often as `RKUBE_SHOP_KILLS` says (`make soak-shop`). `RKUBE_SHOP_SEED`
-//! repeats the moments.
+//! Orders arrive continuously while the database's pod, its node and the control plane are killed at random times: each
+//! once, or `RKUBE_SHOP_KILLS` times (`make soak-shop`). `RKUBE_SHOP_SEED` reproduces the timing.
 
 use crate::Test;
 use crate::cluster::Cluster;
@@ -96,7 +95,7 @@ impl Shop<'_> {
         self.cluster.rkubectl(&psql)
     }
 
-    /// Orders one thing after the other; gives those that were confirmed.
+    /// Places orders sequentially and returns the confirmed ones.
     fn order_until(&self, closing: &AtomicBool) -> Vec<String> {
         let (mut taken, mut servers) = (Vec::new(), Vec::new());
         for number in 0.. {
@@ -119,7 +118,7 @@ impl Shop<'_> {
                 let pods = ["-n", self.ns, "get", "pods", "-l", "app=shop", "-o"];
                 let found =
                     self.cluster.rkubectl(&[&pods[..], &[&format!("jsonpath={ready}")]].concat());
-                // Without a control plane those of before still serve.
+                // While the control plane is down, keep using the known servers.
                 let now: Vec<String> = found.stdout.split_whitespace().map(str::to_owned).collect();
                 if found.code == 0 && !now.iter().all(|server| servers.contains(server)) {
                     servers = now;
@@ -156,13 +155,13 @@ impl Shop<'_> {
         self.k(&["wait", "--for=condition=Ready", "pod/db-0", "--timeout=60s"]);
     }
 
-    /// All that the database has of ours.
+    /// This test's orders in the database.
     fn orders(&self) -> BTreeSet<String> {
         let kept = self.ask("db-0", "select what from orders where what like 'test %'").ok();
         kept.lines().map(str::to_owned).collect()
     }
 
-    /// Claims stay when the database goes, and their volumes go with them.
+    /// Claims outlive the database, and their volumes are deleted with them.
     fn close(&self) {
         self.k(&["delete", "-f", MANIFEST]);
         let claims = self.cluster.get(&["-n", self.ns, "pvc"], "{.items[*].status.phase}");

@@ -1,5 +1,5 @@
-//! Nodes on different networks: `rkube server` and `rkube agent` as a person would start them on four machines,
-//! with a router between the nodes, and networks that don't let everything pass.
+//! Nodes on different subnets: `rkube server` and `rkube agent` on four simulated machines, with a router between the
+//! nodes and networks that filter traffic.
 
 use crate::Test;
 use crate::cluster::Cluster;
@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 
 pub const TESTS: &[Test] = &[("pods_on_nodes_in_different_subnets_reach_each_other", meet)];
 
-/// The machines; all ends with it.
+/// The simulated machines. Dropping this kills all their processes.
 struct Machines {
     dir: tempfile::TempDir,
     outer: Child,
@@ -76,7 +76,7 @@ impl Drop for Machines {
         }
         let _ = self.outer.kill();
         let _ = self.outer.wait();
-        // Named after the folder: another run may be beside this one.
+        // The cgroups are named after the directory, because other runs may be concurrent.
         let own = self.dir.path().file_name().expect("a name").to_string_lossy();
         let find = format!("find /sys/fs/cgroup -depth -type d -path '*/{own}*'");
         let remove = format!("{find} -exec rmdir {{}} + 2>/dev/null; {find}");
@@ -114,7 +114,7 @@ fn meet(_: &Cluster) {
     let ask = |from: &str, url: &str| {
         machines.rkubectl(&["exec", from, "--", "timeout", "10", "wget", "-qO-", url]).ok()
     };
-    // Through the router, and between neighbours whose network knows no pods.
+    // Through the router, and between nodes of one subnet that drops pod addresses.
     for (from, to) in [("p1", "p2"), ("p2", "p1"), ("p1", "p3"), ("p3", "p1")] {
         let url = format!("http://{}:8080/", ip(to));
         let exec = ["exec", from, "--", "timeout", "2", "wget", "-qO-", &url];
@@ -122,11 +122,11 @@ fn meet(_: &Cluster) {
             let answer = machines.rkubectl(&exec).stdout;
             answer.starts_with(&format!("Hello from {to}")).then_some(())
         });
-        // It sees the pod and not its node.
+        // The server sees the pod's address, not the node's.
         let seen = machines.rkubectl(&["logs", to]).ok();
         assert!(seen.contains(&format!("{}]", ip(from))), "{seen}");
     }
-    // More than fits in a packet, so that one too large for the tunnel would be missed.
+    // Larger than one packet, to detect packets that exceed the tunnel's MTU.
     machines.rkubectl(&["exec", "p2", "--", "sh", "-c", "yes | head -c 2000000 >/www/big"]).ok();
     let url = format!("http://{}:8080/big", ip("p2"));
     assert_eq!(ask("p1", &url).len(), 2_000_000);

@@ -1,4 +1,4 @@
-//! What nodes and pods use, as `top` shows it.
+//! Resource usage of nodes and pods, in `top` and in the kubelet's metrics.
 
 use crate::Test;
 use crate::cluster::Cluster;
@@ -11,7 +11,7 @@ pub const TESTS: &[Test] = &[
     ("agents_serve_the_series_of_the_standard_dashboards", dashboards),
 ];
 
-/// Two pods: one takes all of the fifth of a core that it may have, the other one sleeps.
+/// Creates two pods: one uses its whole 200m CPU limit, the other sleeps.
 fn pods(cluster: &Cluster, ns: &str) {
     for (name, script) in [("burns", "while :; do :; done"), ("sleeps", "exec sleep 1000")] {
         cluster.apply(&format!(
@@ -25,7 +25,7 @@ fn pods(cluster: &Cluster, ns: &str) {
     cluster.rkubectl(&all).ok();
 }
 
-/// Names and thousandths of a core, of lines that end with CPU and memory.
+/// Parses names and millicores from rows that end with CPU and memory.
 fn rows(table: &str) -> Vec<(String, u64)> {
     let rows = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
     rows.map(|row| {
@@ -40,7 +40,7 @@ fn top(cluster: &Cluster) {
     let namespace = cluster.namespace("top");
     let ns = namespace.name.as_str();
     pods(cluster, ns);
-    // One that has ended uses nothing, and has no line.
+    // A completed pod has no row.
     cluster.apply(&format!(
         "apiVersion: v1\nkind: Pod\nmetadata: {{name: ended, namespace: {ns}}}\n\
          spec: {{restartPolicy: Never, containers: [{{name: c, image: 'registry.rkube.local/web:1', command: ['true']}}]}}\n"
@@ -149,7 +149,7 @@ fn dashboards(cluster: &Cluster) {
     }
 }
 
-/// As Prometheus does: at the agent itself, with the token of a service account that has a role.
+/// Scrapes the agent directly with a service account token, as Prometheus does.
 fn ask_the_agent(cluster: &Cluster, ns: &str, node: &str) {
     let k = |args: &[&str]| cluster.rkubectl(args).ok();
     let address = "{.status.addresses[?(@.type=='InternalIP')].address}";

@@ -1,4 +1,4 @@
-//! A Deployment's life as a newcomer sees it.
+//! Basic workload operations, as a new user performs them.
 
 use crate::Test;
 use crate::cluster::Cluster;
@@ -30,7 +30,7 @@ fn deployment(cluster: &Cluster) {
     let ip = cluster.get(&["pods", "-l", "app=web"], "{.items[0].status.podIP}");
     let page = run("curl", &["-s", "--max-time", "5", &format!("http://{ip}:8080/")]).ok();
     assert!(page.starts_with("Hello from rkube from web-"), "{page}");
-    // Where a browser looks for it.
+    // Reachable at localhost, as from a browser.
     k(&["patch", "service", "web", "-p", r#"{"spec":{"type":"LoadBalancer"}}"#]).ok();
     eventually("the page at localhost", 30, || {
         let pages = ["http://localhost/", "http://127.0.0.1/", "http://[::1]/"];
@@ -129,7 +129,7 @@ fn port_forward(cluster: &Cluster) {
         let ran = run("curl", &["-s", "--max-time", "2", "http://127.0.0.1:18080/"]);
         (ran.code == 0).then_some(ran.stdout)
     });
-    // Nobody listens there: the caller is not kept waiting, and the terminal says why.
+    // Nothing listens on that port: the connection closes promptly, and stderr has the reason.
     let closed = run("curl", &["-s", "--max-time", "10", "http://127.0.0.1:18081/"]);
     let told = eventually("the reason", 10, || {
         let told = std::fs::read_to_string(told.path()).unwrap_or_default();

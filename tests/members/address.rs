@@ -1,4 +1,4 @@
-//! The address of the API that is no machine's.
+//! The API server's virtual IP.
 
 use crate::Test;
 use crate::cluster::{Cluster, PATIENCE, RKUBECTL};

@@ -1,4 +1,4 @@
-//! What must hold of what the clients saw, whatever happened to the members.
+//! Invariants over the clients' histories that must hold under any member failure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ pub struct Event {
     pub value: u64,
 }
 
-/// A write that was answered with success. For one that removes neither revision nor value counts.
+/// An acknowledged write. For a delete, the revision and value are ignored.
 #[derive(Clone, Debug)]
 pub struct Acked {
     pub kind: Kind,
@@ -31,20 +31,19 @@ pub struct Acked {
 #[derive(Clone, Debug, Default)]
 pub struct Records {
     pub acknowledged: Vec<Acked>,
-    /// Creates without an answer, or one that says that nobody knows.
+    /// Creates with no response or an unknown outcome.
     pub unknown: Vec<String>,
-    /// Creates that surely were not done, as the server says.
+    /// Creates that the server reported as not applied.
     pub refused: Vec<String>,
     pub watched: Vec<Vec<Event>>,
-    /// Promises that were seen to be broken on the way.
+    /// Violations detected during the run.
     pub broken: Vec<String>,
 }
 
 /// Objects by name: revision and value.
 pub type Objects = BTreeMap<String, (u64, u64)>;
 
-/// What is wrong, if anything. `start` was there when the watches began, `end` is what each member
-/// has after the last write.
+/// Returns the violations. `start` is the state when the watches began, `end` each member's state after the last write.
 pub fn judge(records: &Records, start: &Objects, end: &[Objects]) -> Vec<String> {
     let mut wrong = records.broken.clone();
     for (n, events) in records.watched.iter().enumerate() {
@@ -79,14 +78,14 @@ pub fn judge(records: &Records, start: &Objects, end: &[Objects]) -> Vec<String>
     wrong
 }
 
-/// Revisions of a watcher only rise.
+/// A watcher's revisions must strictly increase.
 fn order(events: &[Event]) -> Vec<String> {
     let pairs = events.windows(2).filter(|pair| pair[1].revision <= pair[0].revision);
     pairs.map(|pair| format!("{:?} came after {:?}", pair[1], pair[0])).collect()
 }
 
-/// What the events make of the start, and where they make no sense: what is there made again, what
-/// is not there changed, a counter that leaps or stands.
+/// Applies the events to `start`. Also returns the invalid ones: a repeated create, a change to a missing object, or a
+/// counter that does not increase by one.
 fn replay(events: &[Event], start: &Objects) -> (Objects, Vec<String>) {
     let (mut state, mut wrong) = (start.clone(), Vec::new());
     let mut ever: BTreeSet<&str> = BTreeSet::new();
@@ -128,7 +127,7 @@ fn difference(a: &Objects, b: &Objects) -> String {
         .join("; ")
 }
 
-/// The checks find what they are there for.
+/// Tests that the checks detect each kind of violation.
 pub fn find_what_they_should() {
     let event =
         |kind, name: &str, revision, value| Event { kind, name: name.into(), revision, value };

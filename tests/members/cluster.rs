@@ -1,4 +1,4 @@
-//! Members of a control plane as processes, and the means to use and to hurt them.
+//! Runs control plane members as processes, with helpers for requests and fault injection.
 
 use crate::net::Net;
 use crate::run::{Ran, eventually, run};
@@ -14,10 +14,10 @@ use std::time::Duration;
 pub const RKUBE: &str = env!("CARGO_BIN_EXE_rkube");
 pub const RKUBECTL: &str = env!("CARGO_BIN_EXE_rkubectl");
 
-/// Longer than an election takes on a busy machine.
+/// In seconds; longer than an election takes on a busy machine.
 pub const PATIENCE: u64 = 20;
 
-/// Machines for members m1, m2, … on a network of their own. Numbers of members begin at 0.
+/// Machines for members m1, m2, … on a dedicated network. Member indexes start at 0.
 pub struct Cluster {
     dir: tempfile::TempDir,
     pub net: Net,
@@ -26,7 +26,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Machines, and nothing on them.
+    /// Creates the machines without starting any member.
     pub fn machines(count: usize) -> Self {
         let dir = tempfile::Builder::new().prefix("rkube-members-").tempdir().expect("a directory");
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
@@ -39,7 +39,7 @@ impl Cluster {
         }
     }
 
-    /// Members that all vote, the first one the founder.
+    /// Starts `count` voters; the first bootstraps the cluster.
     pub fn start(count: usize) -> Self {
         let cluster = Cluster::machines(count);
         cluster.found(0);
@@ -53,7 +53,7 @@ impl Cluster {
         self.await_ready(member);
     }
 
-    /// Lets members join by the first one, one after the other, and waits until all vote.
+    /// Joins members through the first one, sequentially, and waits until all are voters.
     pub fn join_all(&self, members: std::ops::Range<usize>) {
         let voters = members.end;
         let token = self.token(0, &[]);
@@ -80,7 +80,7 @@ impl Cluster {
         self.dir.path().join(self.name(member))
     }
 
-    /// A path in the folder of this cluster.
+    /// A path in this cluster's directory.
     pub fn path(&self, name: &str) -> String {
         self.dir.path().join(name).display().to_string()
     }
@@ -104,7 +104,7 @@ impl Cluster {
         command
     }
 
-    /// Starts a member; its log goes on from its last one.
+    /// Starts a member, appending to its log.
     pub fn spawn(&self, member: usize, more: &[&str]) {
         self.start_process(member, self.server(member, more));
     }
@@ -132,7 +132,7 @@ impl Cluster {
         OpenOptions::new().create(true).append(true).open(path).expect("a log")
     }
 
-    /// Starts a server that is expected to end by itself, and waits for that.
+    /// Starts a server that is expected to exit, and waits for it.
     pub fn server_ends(&self, member: usize, more: &[&str]) -> Ran {
         let before = self.log(member).len();
         self.spawn(member, more);
@@ -142,13 +142,13 @@ impl Cluster {
         Ran { code: status.code().unwrap_or(-1), stdout: String::new(), stderr }
     }
 
-    /// All that a member has said.
+    /// A member's complete log.
     pub fn log(&self, member: usize) -> String {
         let path = self.dir.path().join(format!("{}.log", self.name(member)));
         std::fs::read(path).map(|l| String::from_utf8_lossy(&l).into_owned()).unwrap_or_default()
     }
 
-    /// Waits until a member's process has ended by itself.
+    /// Waits until a member's process exits.
     #[track_caller]
     pub fn await_end(&self, member: usize) -> ExitStatus {
         let mut process = self.processes[member].lock().unwrap();
@@ -196,8 +196,8 @@ impl Cluster {
         self.kubectl(RKUBECTL, member, args)
     }
 
-    /// Runs a kubectl against one member: it is named, or rkubectl would go on to the others that
-    /// the kubeconfig names too.
+    /// Runs a kubectl against one member. `--server` keeps rkubectl from failing over to the other members in the
+    /// kubeconfig.
     pub fn kubectl(&self, program: &str, member: usize, args: &[&str]) -> Ran {
         let (kubeconfig, url) = (self.kubeconfig(member), self.url(member));
         run(program, &[&["--kubeconfig", &kubeconfig, "--server", &url], args].concat())
@@ -207,7 +207,7 @@ impl Cluster {
         self.rkube(member, &[&["token", "create"], args].concat()).ok().trim().to_owned()
     }
 
-    /// Does something of tokio.
+    /// Runs a future on the cluster's runtime.
     pub fn block_on<F: Future>(&self, work: F) -> F::Output {
         self.runtime.block_on(work)
     }
@@ -216,7 +216,7 @@ impl Cluster {
         self.runtime.handle()
     }
 
-    /// A client that goes on from one to the next of these members, with the keys of `owner`.
+    /// A client that fails over between these members, with the credentials of `owner`.
     pub fn client(&self, owner: usize, members: &[usize]) -> kube::Client {
         let _context = self.runtime.enter();
         let urls: Vec<String> = members.iter().map(|&member| self.url(member)).collect();
@@ -228,12 +228,12 @@ impl Cluster {
         Endpoints::new(config, &urls).expect("a client").client()
     }
 
-    /// What a GET answers within `patience`; None without an answer.
+    /// The response to a GET, or `None` if there is none within `limit`.
     pub fn get(&self, client: &kube::Client, path: &str, patience: Duration) -> Option<Answer> {
         self.block_on(async { tokio::time::timeout(patience, get(client, path)).await.ok()? })
     }
 
-    /// What the member that a client speaks to says of all; nothing if it does not answer.
+    /// The member list as reported to this client; empty on failure.
     pub fn members_by(&self, client: &kube::Client) -> Vec<Value> {
         let answer = self.get(client, "/apis/rkube.dev/v1/members", Duration::from_secs(3));
         let answer = answer.filter(|a| a.code == 200);
@@ -255,13 +255,13 @@ impl Cluster {
         eventually("a member serves", PATIENCE, ready);
     }
 
-    /// Waits until so many vote, one leads and none lags; says who leads.
+    /// Waits until there are `voters` voters, one leader and no lag. Returns the leader.
     #[track_caller]
     pub fn await_voters(&self, voters: usize) -> usize {
         self.await_members(voters, 0)
     }
 
-    /// The same under load, where a member is always a little behind what is asked a moment later.
+    /// Like [`Self::await_voters`], but tolerates the small lag that members have under load.
     #[track_caller]
     pub fn await_health(&self, voters: usize) -> usize {
         self.await_members(voters, 100)
@@ -278,7 +278,7 @@ impl Cluster {
         })
     }
 
-    /// The ends of all logs, for a person who looks for the cause of a failure.
+    /// Prints the tail of every log, for debugging a failure.
     fn show_logs(&self) {
         let entries = std::fs::read_dir(self.dir.path()).into_iter().flatten().flatten();
         let mut logs: Vec<PathBuf> = entries.map(|e| e.path()).collect();
@@ -316,7 +316,7 @@ impl Drop for Cluster {
     }
 }
 
-/// What was answered.
+/// An HTTP response.
 #[derive(Debug)]
 pub struct Answer {
     pub code: u16,
@@ -335,7 +335,7 @@ async fn get(client: &kube::Client, path: &str) -> Option<Answer> {
     Some(Answer { code: head.status.as_u16(), warning, body })
 }
 
-/// The leader, if these are so many members, all voters in good health, none behind by more.
+/// The leader, if there are exactly `voters` members, all healthy voters and at most `lag` behind.
 fn settled(members: &[Value], voters: usize, lag: u64) -> Option<usize> {
     let good = |m: &Value| {
         let lags = m["status"]["lag"].as_u64().is_none_or(|behind| behind > lag);

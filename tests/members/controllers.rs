@@ -39,7 +39,7 @@ where
     cluster.block_on(listed).map(|list| list.items.len())
 }
 
-/// The leader dies while it makes a Deployment's pods; another goes on from what is there.
+/// The leader dies while creating a Deployment's pods; the next leader continues from the existing ones.
 fn nothing_is_made_twice() {
     let cluster = Cluster::start(3);
     let leader = cluster.await_voters(3);
@@ -74,7 +74,7 @@ fn nothing_is_made_twice() {
     assert!(scopes.iter().sum::<usize>() >= 2, "the leader scope did not move: {scopes:?}");
 }
 
-/// A program that ends when this is dropped.
+/// A process that is killed on drop.
 struct Running(Child);
 
 impl Drop for Running {
@@ -84,7 +84,7 @@ impl Drop for Running {
     }
 }
 
-/// A simulated node that knows the members by its kubeconfig, on a machine of its own.
+/// A hollow node finds the other members through its kubeconfig.
 fn a_node_goes_on() {
     let cluster = Cluster::start(3);
     let log = cluster.log_file("hollow");

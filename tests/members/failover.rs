@@ -1,4 +1,4 @@
-//! The leader killed, paused and cut off, again and again, under load from real clients.
+//! Repeatedly kills, pauses and partitions the leader under load from real clients.
 
 use crate::Test;
 use crate::checks::{Objects, judge};
@@ -16,10 +16,10 @@ pub const TESTS: &[Test] = &[
 
 /// The longest time after which a follower stands for election.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
-/// Steps between a fault and the next acknowledgement, each of which a busy machine may delay: it is
-/// noticed, votes are asked for, given and counted, and the client tries again.
+/// Steps between a fault and the next acknowledgement, each of which a busy machine may delay: detection, requesting,
+/// granting and counting votes, and the client's retry.
 const STEPS: u32 = 5;
-/// How long a pause or a cut lasts, and how long is measured after a kill.
+/// How long a pause or partition lasts, and the measurement window after a kill.
 const LASTS: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +32,7 @@ enum Fault {
 const FAULTS: [Fault; 3] = [Fault::Kill, Fault::Pause, Fault::Cut];
 
 impl Fault {
-    /// Hurts the leader and lets it come back; the time at which it was hurt.
+    /// Injects the fault into the leader and then restores it. Returns the time of the injection.
     fn inflict(self, cluster: &Cluster, leader: usize) -> Instant {
         // These are the times that are measured: nothing else is waited for.
         let wait_until = |end: Instant| {
@@ -63,7 +63,7 @@ impl Fault {
     }
 }
 
-/// A fault that was inflicted.
+/// An injected fault.
 struct Done {
     fault: Fault,
     leader: usize,
@@ -116,7 +116,7 @@ fn nothing_is_lost_and_writes_go_on() {
     assert!(report.is_empty(), "{}", report.join("\n"));
 }
 
-/// A counter as it was made; its revision counts for nothing, since it was changed at once.
+/// A counter's initial state. Its revision is irrelevant, since it is updated immediately.
 fn zeroed((name, _): (String, (u64, u64))) -> (String, (u64, u64)) {
     (name, (0, 0))
 }
@@ -132,7 +132,7 @@ fn objects(cluster: &Cluster, member: usize) -> Objects {
     own.map(|item| (name(item), (revision_of(item), value_of(item)))).collect()
 }
 
-/// All members, at one index, have one hash of all that they hold.
+/// Asserts that all members reach the same applied index with the same state hash.
 fn assert_one_state(cluster: &Cluster) {
     let client = cluster.client(0, &[0]);
     eventually("all members at one index and one state", 10, || {
@@ -162,8 +162,8 @@ fn gap(from: Instant, to: Instant, acknowledged: &[Instant]) -> Duration {
     longest
 }
 
-/// Prints the gaps; says which are too long, and when that was. The machine's own lateness is no
-/// fault of the members'.
+/// Prints the write gaps and returns those that are too long, with their times. The limits allow for the machine's
+/// scheduling delay.
 fn measure(done: &[Done], end: Instant, acknowledged: &[Instant], late: Duration) -> Vec<String> {
     let ends = done.iter().skip(1).map(|next| next.at).chain([end]);
     let gaps: Vec<Duration> =
@@ -180,7 +180,7 @@ fn measure(done: &[Done], end: Instant, acknowledged: &[Instant], late: Duration
             sorted.len()
         );
         let usual = match sorted.len() {
-            // Of a few faults the worst one is no percentile.
+            // With few samples, p99 is just the maximum, so use the median.
             0..100 => p50,
             _ => p99,
         };
@@ -208,7 +208,7 @@ fn rank(sorted: &[Duration], percent: usize) -> Duration {
     sorted.get(at).copied().unwrap_or_default()
 }
 
-/// The leader hands over before it ends, so nobody waits for an election's timeout.
+/// The leader transfers leadership before it exits, so writes do not wait for an election timeout.
 fn a_clean_stop_hands_over() {
     let cluster = Cluster::start(3);
     let load = Load::start(&cluster);
@@ -218,7 +218,7 @@ fn a_clean_stop_hands_over() {
         let leader = cluster.await_health(3);
         let from = Instant::now();
         cluster.stop(leader);
-        // What would be missing had nobody taken over.
+        // The outage that would occur without a transfer.
         std::thread::sleep(ELECTION_TIMEOUT);
         gaps.push(gap(from, Instant::now(), &load.acknowledged_at()));
         cluster.spawn(leader, &[]);

@@ -1,4 +1,4 @@
-//! Strangers who take connections and say nothing, more of them than the server has file descriptors.
+//! A flood of idle unauthenticated connections, more than the server has file descriptors.
 
 use crate::Test;
 use crate::cluster::Cluster;
@@ -18,16 +18,16 @@ pub const TESTS: &[Test] = &[(
     an_administrator_does_not_notice,
 )];
 
-/// What the server may open.
+/// The server's file descriptor limit.
 const DESCRIPTORS: usize = 400;
-/// At the API, and at the port for members.
+/// Connections to each of the API port and the peer port.
 const STRANGERS: usize = 640;
-/// Fewer than have room, or they would push each other out before they are greeted.
+/// Below the connection limit, or they would evict each other before their handshakes complete.
 const AT_ONCE: usize = 16;
 const REQUESTS: usize = 100;
-/// How long a stranger waits to be greeted.
+/// Timeout of a TLS handshake.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// Together more than a file of the log holds, so that the store needs a new one.
+/// In total more than one log segment, so that the store must open a new file.
 const WRITES: usize = 24;
 
 fn an_administrator_does_not_notice() {
@@ -54,8 +54,7 @@ fn an_administrator_does_not_notice() {
     assert!(cluster.runs(0), "{}", cluster.log(0));
 }
 
-/// The time within which 99 of 100 requests of an administrator are answered, each on a connection
-/// of its own.
+/// The p99 latency of an admin's requests, each on a new connection.
 fn slowest(cluster: &Cluster) -> Duration {
     let mut took: Vec<Duration> = (0..REQUESTS)
         .map(|_| {
@@ -70,7 +69,7 @@ fn slowest(cluster: &Cluster) -> Duration {
     took[REQUESTS * 99 / 100 - 1]
 }
 
-/// Opens connections that stay as they are until the process ends; how many were greeted.
+/// Opens connections that stay idle until the process exits. Returns how many completed the handshake.
 async fn flood(cluster: &Cluster) -> usize {
     let mut roots = RootCertStore::empty();
     let ca = std::fs::read(cluster.data_dir(0).join("server/pki/ca.crt")).unwrap();
@@ -87,7 +86,7 @@ async fn flood(cluster: &Cluster) -> usize {
         for _ in 0..STRANGERS / AT_ONCE {
             let greetings = (0..AT_ONCE).map(|_| tokio::time::timeout(PATIENCE, greet(port)));
             for stream in join_all(greetings).await.into_iter().filter_map(|g| g.ok().flatten()) {
-                // Dropped, it would leave room for others.
+                // Closing the connection would free its slot.
                 std::mem::forget(stream);
                 greeted += 1;
             }

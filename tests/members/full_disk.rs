@@ -1,4 +1,4 @@
-//! A member whose disk is full: it says so, its clients go on at others, and it comes back by itself.
+//! A member with a full disk reports it, its clients fail over, and it recovers automatically.
 
 use crate::Test;
 use crate::cluster::Cluster;
@@ -19,7 +19,7 @@ const STARVED: usize = 2;
 /// Longer than a client needs to find another member.
 const GOES_ON: Duration = Duration::from_secs(5);
 
-/// A small disk of its own below a member's data directory.
+/// A small tmpfs mounted at a member's data directory.
 struct SmallDisk(PathBuf);
 
 impl SmallDisk {
@@ -34,7 +34,7 @@ impl SmallDisk {
         self.0.join("filler")
     }
 
-    /// Takes all the room that is left.
+    /// Uses up all free space.
     fn fill(&self) {
         let mut file = std::fs::File::create(self.filler()).unwrap();
         let full = std::iter::repeat_with(|| file.write_all(&[7; 4096])).find_map(Result::err);
@@ -48,7 +48,7 @@ impl Drop for SmallDisk {
     }
 }
 
-/// Changes a large object until a member has no more room for the log.
+/// Updates a large object until the member has no space left for its log.
 fn write_until_full(cluster: &Cluster, writer: &Api<ConfigMap>) {
     let client = cluster.client(STARVED, &[STARVED]);
     let mut written = 0;
@@ -75,7 +75,7 @@ fn one_of_three_has_no_room() {
     disk.fill();
     write_until_full(&cluster, &healthy);
 
-    // Who watched here is let go, and who asks is served by another member.
+    // Watches on this member are closed, and requests are served by another member.
     let ended = async { tokio::time::timeout(GOES_ON, watch.for_each(async |_| {})).await };
     cluster.block_on(ended).expect("the watch ends");
     cluster.block_on(async {

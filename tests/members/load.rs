@@ -1,6 +1,6 @@
-//! Clients of a cluster that is hurt while they work: writers, readers, watchers. Each knows all
-//! members and goes on to the next when one does not answer. What they saw is judged afterwards
-//! ([`crate::checks`]); what can be judged at once is noted as broken.
+//! Writers, readers and watchers that run while faults are injected. Each knows all members and fails over when one
+//! does not respond. Their histories are checked afterwards ([`crate::checks`]); violations that are detectable
+//! immediately are recorded as broken.
 
 use crate::checks::{Acked, Event, Kind, Records};
 use crate::cluster::Cluster;
@@ -20,15 +20,15 @@ pub const MAPS: &str = "/api/v1/namespaces/load/configmaps";
 const SMALL: &str = "/api/v1/namespaces/default/configmaps";
 pub const COUNTERS: usize = 2;
 const WRITERS: usize = 6;
-/// One for each member to begin with; the last one goes on to the next member all the time.
+/// One starts on each member; the last one keeps switching members.
 const WATCHERS: usize = 4;
-/// After how many events the restless one leaves its member.
+/// The last watcher switches members after this many events.
 const RESTLESS: usize = 25;
-/// How long a client waits for an answer before it asks another member.
+/// How long a client waits for a response before it tries another member.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// Between two requests of a client: the two cores are for the members too.
+/// Interval between a client's requests, which leaves CPU for the members on a two-core machine.
 const PACE: Duration = Duration::from_millis(20);
-/// A writer removes what it made so many writes ago; a multiple of the kinds of writes.
+/// A writer deletes the object that it created this many writes ago; a multiple of the number of write kinds.
 const KEPT: u64 = 99;
 /// The name of the last write.
 const LAST: &str = "last";
@@ -38,11 +38,11 @@ const LAST: &str = "last";
 struct Seen {
     records: Mutex<Records>,
     acknowledged_at: Mutex<Vec<Instant>>,
-    /// The newest revision that was acknowledged to anybody.
+    /// The newest revision acknowledged to any client.
     newest: AtomicU64,
     /// The create that was acknowledged last.
     made_last: Mutex<Option<String>>,
-    /// By how much this busy machine woke a sleeper too late, in microseconds, at worst.
+    /// The worst timer delay on this machine, in microseconds.
     late: AtomicU64,
 }
 
@@ -68,14 +68,14 @@ impl Seen {
     }
 }
 
-/// What came of a request.
+/// The outcome of a request.
 enum Sent {
     Answer(u16, Value),
     /// It may have arrived.
     Unknown,
 }
 
-/// The ways to all members, the one in use among them.
+/// A client for each member, and the index of the current one.
 #[derive(Clone)]
 struct Ways {
     clients: Vec<kube::Client>,
@@ -118,7 +118,7 @@ impl Ways {
     }
 }
 
-/// Clients at work.
+/// The running clients.
 pub struct Load {
     seen: Arc<Seen>,
     ways: Ways,
@@ -129,7 +129,7 @@ pub struct Load {
 }
 
 impl Load {
-    /// Makes what the clients need, and starts them.
+    /// Creates the namespace and counters, and starts the clients.
     pub fn start(cluster: &Cluster) -> Self {
         cluster.rkubectl(0, &["create", "namespace", "load"]).ok();
         let clients = || (0..cluster.count()).map(|m| cluster.client(0, &[m])).collect();
@@ -171,12 +171,12 @@ impl Load {
         self.seen.acknowledged_at.lock().unwrap().clone()
     }
 
-    /// How late this machine was at worst: no figure can be better than that.
+    /// The worst timer delay on this machine, which bounds the precision of all measurements.
     pub fn late(&self) -> Duration {
         Duration::from_micros(self.seen.late.load(Ordering::Relaxed))
     }
 
-    /// Ends the clients and gives what they saw: the watchers all up to the last write.
+    /// Stops the clients and returns their histories. The watchers read up to the last write.
     pub fn finish(mut self, cluster: &Cluster) -> Records {
         self.stop.cancel();
         cluster.block_on(async {
@@ -214,8 +214,7 @@ pub fn value_of(object: &Value) -> u64 {
     object["data"]["value"].as_str().and_then(|v| v.parse().ok()).unwrap_or(u64::MAX)
 }
 
-/// Creates objects under names of its own, now and then adds to a counter that it shares, and
-/// removes what is old.
+/// Creates uniquely named objects, increments a shared counter, and deletes old objects.
 async fn write(own: usize, mut ways: Ways, seen: Arc<Seen>, stop: CancellationToken) {
     let mut pace = tokio::time::interval(PACE);
     pace.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -239,7 +238,7 @@ async fn create(ways: &mut Ways, name: &str, value: u64, seen: &Seen) {
             seen.acknowledge(Kind::Added, name, revision_of(&object), value);
             *seen.made_last.lock().unwrap() = Some(name.into());
         }
-        // Not done, says the server.
+        // The server guarantees that the write was not applied.
         Sent::Answer(503, _) => seen.refused(name),
         Sent::Answer(500.., _) | Sent::Unknown => seen.unknown(name),
         Sent::Answer(code, why) => seen.broken(format!("creating {name}: {code} {why}")),
@@ -256,7 +255,7 @@ async fn count_up(ways: &mut Ways, counter: usize, seen: &Seen) {
         Sent::Answer(200, object) => {
             seen.acknowledge(Kind::Modified, &name, revision_of(&object), value);
         }
-        // Another writer was faster, or nobody knows: the next read tells.
+        // A conflict or an unknown outcome; the next read resolves it.
         Sent::Answer(409 | 500.., _) | Sent::Unknown => {}
         Sent::Answer(code, why) => seen.broken(format!("counting {name} up: {code} {why}")),
     }
@@ -265,13 +264,13 @@ async fn count_up(ways: &mut Ways, counter: usize, seen: &Seen) {
 async fn remove(ways: &mut Ways, name: &str, seen: &Seen) {
     match ways.send(Method::DELETE, &format!("{MAPS}/{name}"), None).await {
         Sent::Answer(200, _) => seen.acknowledge(Kind::Deleted, name, 0, 0),
-        // It may never have been made.
+        // The object may never have been created.
         Sent::Answer(404 | 500.., _) | Sent::Unknown => {}
         Sent::Answer(code, why) => seen.broken(format!("removing {name}: {code} {why}")),
     }
 }
 
-/// Reads from whichever member: whatever was acknowledged before must be there.
+/// Reads from random members and checks that every acknowledged write is visible.
 async fn read_fresh(mut ways: Ways, seen: Arc<Seen>, stop: CancellationToken) {
     while !stop.is_cancelled() {
         ways.anywhere();
@@ -293,7 +292,7 @@ async fn read_fresh(mut ways: Ways, seen: Arc<Seen>, stop: CancellationToken) {
     }
 }
 
-/// Reads whatever a member has: for one client time must not go back.
+/// Reads with `resourceVersion=0` from random members and checks that the revision never decreases.
 async fn read_any(mut ways: Ways, seen: Arc<Seen>, stop: CancellationToken) {
     let path = format!("{SMALL}?resourceVersion=0");
     let mut before = 0;

@@ -1,11 +1,10 @@
-//! A control plane of several members, as real processes: each in a network namespace of its own,
-//! joined by a bridge, killed, paused and cut off under load from real clients.
+//! Tests a highly available control plane of real processes. Each member runs in a separate network namespace on a
+//! shared bridge, and is killed, paused and partitioned under load from real clients.
 //!
-//! The tests run in network, PID and mount namespaces that this program makes for itself, so that
-//! they disturb nobody, can run side by side, and leave nothing behind whatever happens. They need
-//! root, util-linux and iproute2, no container runtime. `RKUBE_FAULTS=n` makes `failover` do n
-//! faults of each kind instead of two; `make soak-members` goes on for long. `RKUBE_KEEP=1` keeps the
-//! folder of a test that failed.
+//! This binary creates new network, PID and mount namespaces for the tests, so that they do not affect the host, can
+//! run concurrently with other runs, and leave nothing behind. They need root, util-linux and iproute2, but no
+//! container runtime. `RKUBE_FAULTS=n` makes `failover` inject n faults of each kind instead of two; `make
+//! soak-members` is a long run. `RKUBE_KEEP=1` keeps the directory of a failed test.
 
 mod address;
 mod checks;
@@ -41,7 +40,7 @@ fn main() -> ExitCode {
     net::prepare();
     // As rkube does: without it the first handshake panics.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    // They measure, so they take turns.
+    // The tests measure time, so they run sequentially.
     arguments.test_threads = Some(1);
     libtest_mimic::run(&arguments, trials()).exit_code()
 }

@@ -1,4 +1,4 @@
-//! Who joins, who is refused, who has to go.
+//! Joining, rejecting and removing members.
 
 use crate::Test;
 use crate::cluster::{Cluster, RKUBECTL};
@@ -22,7 +22,7 @@ fn kubectls() -> [String; 2] {
     [rkube_testing::kubectls::newest(), RKUBECTL.into()]
 }
 
-/// The cells of a table, each row cut at its blanks.
+/// Splits a table's rows into cells at whitespace.
 fn rows(table: &str) -> Vec<Vec<String>> {
     table.lines().skip(1).map(|l| l.split_whitespace().map(str::to_owned).collect()).collect()
 }
@@ -50,7 +50,7 @@ fn members_join_and_any_serves() {
 fn a_member_comes_back_elsewhere() {
     let cluster = Cluster::start(3);
     cluster.kill(2);
-    // Where the others look for it nobody is.
+    // Nothing listens at the address that the others know.
     cluster.spawn(2, &["--peer-port", "2399"]);
     cluster.await_ready(2);
     cluster.await_voters(3);
@@ -131,7 +131,7 @@ fn who_must_not_join_is_refused() {
     assert!(said.contains(&nobody) && said.contains("Connection refused"), "{said}");
     assert!(!dir.exists(), "a rejected member leaves nothing behind");
 
-    // The disk is back: it goes on as who it was, though it is told to join.
+    // With its disk back, the member resumes its identity and ignores `--join`.
     std::fs::rename(&aside, &dir).unwrap();
     cluster.spawn(2, &["--join", &url, "--token", &token]);
     cluster.await_voters(3);
@@ -143,7 +143,7 @@ fn members_are_removed_and_replaced() {
     cluster.found(0);
     cluster.join_all(1..5);
 
-    // A lost disk: out with the old member, in with a new one under its name.
+    // A lost disk: remove the old member and join a new one under its name.
     cluster.kill(4);
     std::fs::remove_dir_all(cluster.data_dir(4)).unwrap();
     let said = cluster.rkube(0, &["member", "remove", "m5"]).ok();
@@ -152,7 +152,7 @@ fn members_are_removed_and_replaced() {
     cluster.spawn(4, &["--join", &cluster.url(1), "--token", &token]);
     cluster.await_ready(4);
 
-    // Whoever leads, and one that follows.
+    // Remove the leader, then a follower.
     let leader = cluster.await_voters(5);
     let asked = (leader + 1) % 5;
     goes_for_good(&cluster, leader, asked);
@@ -204,7 +204,7 @@ fn writes_go_on_while_their_member_is_removed() {
     }
 }
 
-/// A removed member ends, says why, and does so again when it is started again.
+/// A removed member exits with an explanation, and does so again when restarted.
 fn goes_for_good(cluster: &Cluster, member: usize, asked: usize) {
     cluster.rkube(asked, &["member", "remove", &cluster.name(member)]).ok();
     let status = cluster.await_end(member);

@@ -1,4 +1,4 @@
-//! The network: a bridge, and a namespace with a cable to it for each machine.
+//! The test network: a bridge, and a network namespace with a veth pair for each machine.
 
 use crate::run::run;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -6,14 +6,14 @@ use std::sync::atomic::{AtomicU8, Ordering};
 /// Each network takes the next /24.
 static NEXT: AtomicU8 = AtomicU8::new(1);
 
-/// Makes this program's own network namespace fit for use, and its own place for names of others.
+/// Brings up loopback and mounts a private `/run/netns`.
 pub fn prepare() {
     ip("link set lo up");
     std::fs::create_dir_all("/run/netns").expect("/run/netns");
     run("mount", &["-t", "tmpfs", "tmpfs", "/run/netns"]).ok();
 }
 
-/// A bridge with machines on it; this program sits on the bridge too. Gone when it is dropped.
+/// A bridge that connects the machines and this process. Removed on drop.
 pub struct Net {
     number: u8,
     machines: usize,
@@ -40,7 +40,7 @@ impl Net {
         format!("net{}-{machine}", self.number)
     }
 
-    /// The bridge's end of a machine's cable.
+    /// The bridge's end of a machine's veth pair.
     fn cable(&self, machine: usize) -> String {
         format!("v{}-{machine}", self.number)
     }
@@ -59,7 +59,7 @@ impl Net {
         ip(&format!("-n {name} link set lo up"));
     }
 
-    /// Nothing goes in or out of a machine from now on.
+    /// Partitions a machine from all others.
     pub fn cut(&self, machine: usize) {
         ip(&format!("link set {} down", self.cable(machine)));
     }
@@ -69,7 +69,7 @@ impl Net {
     }
 }
 
-/// Runs `ip` with these words.
+/// Runs `ip` with these space-separated arguments.
 #[track_caller]
 fn ip(words: &str) {
     let args: Vec<&str> = words.split_whitespace().collect();

@@ -1,4 +1,4 @@
-//! Without a quorum: what is refused, and what is served nevertheless.
+//! Which requests are rejected and which are still served without a quorum.
 
 use crate::Test;
 use crate::cluster::Cluster;
@@ -9,7 +9,7 @@ pub const TESTS: &[Test] =
     &[("only stale reads are served without a quorum", one_of_three_is_left)];
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
-/// Within which a request is refused.
+/// The longest that a rejection may take.
 const REFUSED_WITHIN: Duration = Duration::from_secs(8);
 
 fn one_of_three_is_left() {

@@ -1,4 +1,4 @@
-//! After a disaster: the state in a file, and one member out of three.
+//! Disaster recovery from a snapshot file and from one surviving member of three.
 
 use crate::Test;
 use crate::cluster::Cluster;
@@ -13,7 +13,7 @@ pub const TESTS: &[Test] = &[
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
-/// The revision of a cluster as a member tells it.
+/// The cluster's revision, as reported by a member.
 fn revision(cluster: &Cluster, member: usize) -> u64 {
     let client = cluster.client(member, &[member]);
     let list = cluster.get(&client, MAPS, Duration::from_secs(5)).expect("a list");
@@ -57,7 +57,7 @@ fn a_snapshot_is_a_new_cluster() {
     cluster.rkubectl(0, &["get", "configmap", "unsaved"]).fails();
     let after = revision(&cluster, 0);
     assert!(after > before, "revision {after} after {before}");
-    // What watched the lost cluster begins anew.
+    // Watches from the lost cluster get 410 Gone and must relist.
     let client = cluster.client(0, &[0]);
     let watch = format!("{MAPS}?watch=1&resourceVersion={before}&timeoutSeconds=1");
     let answer = cluster.get(&client, &watch, Duration::from_secs(5)).expect("an answer");
@@ -65,7 +65,7 @@ fn a_snapshot_is_a_new_cluster() {
         if answer.code == 200 { answer.body["object"]["code"].clone() } else { answer.code.into() };
     assert_eq!(code, 410, "{answer:?}");
 
-    // It grows again by new members in empty directories.
+    // New members with empty data directories can join.
     for member in 1..3 {
         std::fs::remove_dir_all(cluster.data_dir(member)).unwrap();
     }
@@ -92,8 +92,8 @@ fn one_of_three_is_recovered() {
     assert!(revision(&cluster, 1) >= before);
     make(&cluster, 1, "new");
 
-    // The old ones come back, together a quorum of the old cluster. They look for the one that was
-    // recovered, hear that their cluster was given up, and stop for good.
+    // The old members return and form a quorum of the old cluster. They contact the recovered member, learn that their
+    // cluster was replaced, and stop permanently.
     cluster.spawn(0, &[]);
     cluster.spawn(2, &[]);
     for member in [0, 2] {

@@ -1,4 +1,4 @@
-//! New keys for running members. Nodes and pods go through it in `tests/e2e/operations.rs`.
+//! Key rotation on running members. `tests/e2e/operations.rs` covers nodes and pods.
 
 use crate::Test;
 use crate::cluster::{Cluster, PATIENCE};
@@ -10,7 +10,7 @@ pub const TESTS: &[Test] = &[
     ("a stolen member is revoked, also during a rotation", stolen_member),
 ];
 
-/// What a member says to the administrator of `owner`.
+/// The status code that `member` returns for the admin credentials of `owner`.
 fn answers(cluster: &Cluster, owner: usize, member: usize) -> u16 {
     let answer = cluster.get(&cluster.client(owner, &[member]), "/api", Duration::from_secs(10));
     answer.expect("an answer").code
@@ -25,7 +25,7 @@ fn lost_member() {
     let file = |member, name: &str| cluster.data_dir(member).join("server").join(name);
     let read = |member, name: &str| std::fs::read_to_string(file(member, name)).unwrap();
     let answers = |owner, member| answers(&cluster, owner, member);
-    // Of a link that is made with a member's certificate.
+    // Whether the peer port accepts a connection with the certificate of `owner`.
     let is_peer = |owner| {
         let [cert, key] =
             ["pki/peer.crt", "pki/peer.key"].map(|name| file(owner, name).display().to_string());
@@ -68,7 +68,7 @@ fn lost_member() {
     rotate(1, &["storage-key"]).ok();
     cluster.rkubectl(1, &["create", "configmap", "kept"]).ok();
     cluster.kill(1);
-    // As its configuration still says.
+    // With the original join flags, as in its configuration.
     cluster.spawn(1, &["--join", &cluster.url(0), "--token", &first_token]);
     cluster.await_ready(1);
     cluster.await_health(3);
@@ -93,7 +93,7 @@ fn stolen_member() {
     assert!(cluster.rkube(1, &["member", "revoke", "m9"]).fails().contains("m9"));
     assert_eq!(keys(1), first_keys);
 
-    // The founder, which runs on and most likely leads, has the new keys as well.
+    // The first member, which keeps running and probably leads, has the new keys too.
     cluster.rkube(1, &["rotate", "ca"]).ok();
     cluster.rkube(1, &["rotate", "token-key"]).ok();
     let stolen = keys(0);

@@ -1,4 +1,4 @@
-//! A longer election timeout.
+//! Members with a longer election timeout, for high-latency networks.
 
 use crate::Test;
 use crate::cluster::{Cluster, PATIENCE};
@@ -27,7 +27,7 @@ fn kept_by_all() {
         (cluster.rkubectl((leader + 1) % 3, &["get", "namespace", "default"]).code == 0)
             .then_some(())
     });
-    // The usual timeout takes a second at most; with this one the links are the first to notice.
+    // The default timeout is at most a second; with the longer one, the peer connections detect the failure first.
     assert!(began.elapsed() > Duration::from_millis(1400), "{:?}", began.elapsed());
     cluster.signal(leader, "CONT");
 }

@@ -1,5 +1,5 @@
-//! What earlier releases stored opens whole. Each `<commit>.tar.gz` here was written by that
-//! commit's binaries through `write.sh`: the data directory of a `rkube up`, and a saved snapshot.
+//! Tests that data stored by earlier releases opens intact. Each `<commit>.tar.gz` was written by that commit's
+//! binaries through `write.sh`, and holds the data directory of a `rkube up` and a saved snapshot.
 
 use cluster::{Cluster, demo_images};
 use libtest_mimic::{Arguments, Trial};
@@ -26,7 +26,7 @@ fn main() -> ExitCode {
     if !arguments.list && !run::is_inside() {
         return run::go_inside();
     }
-    // Each has the machine's network to itself.
+    // The tests share one network namespace, so they run sequentially.
     arguments.test_threads = Some(1);
     libtest_mimic::run(&arguments, trials()).exit_code()
 }
@@ -44,7 +44,7 @@ fn trials() -> Vec<Trial> {
         .collect()
 }
 
-/// What a release wrote, in a folder of the test's own.
+/// A release's archive, unpacked into a temporary directory.
 struct Stored(tempfile::TempDir);
 
 impl Stored {
@@ -61,7 +61,7 @@ impl Stored {
     }
 }
 
-/// A cluster that is to go on with what the release left.
+/// A stopped cluster with the release's data directory.
 fn cluster_of(stored: &Stored) -> Cluster {
     let cluster = Cluster::stopped(1, &demo_images());
     std::fs::rename(stored.path("data"), cluster.data_dir()).expect("one file system");
@@ -75,7 +75,7 @@ fn goes_on(stored: &Stored) {
     cluster.up();
     assert_eq!(std::fs::read(&node).unwrap(), certificate, "the node need not join again");
     assert_kept(&cluster);
-    // Written behind the snapshot from which the control plane began.
+    // Written after the snapshot that the control plane starts from.
     assert_eq!(cluster.get(&["configmap", "kept"], "{.data.second}"), "two");
     assert_eq!(cluster.get(&["configmap", "after"], "{.data.written}"), "later");
     cluster.stop_and_look();

@@ -1,4 +1,4 @@
-//! Backups on a schedule and by hand, and a cluster from one.
+//! Scheduled and manual backups, and restoring a cluster from one.
 
 use crate::ports::free_port;
 use crate::run::eventually;

@@ -1,4 +1,4 @@
-//! What bad input gets, and a bad disk: an answer that says why, from a server that goes on.
+//! Bad input and a full disk get an error that gives the reason, and the server keeps running.
 
 use crate::curl::ask;
 use crate::ports::free_port;
@@ -40,7 +40,7 @@ fn config_map(name: &str, data: &str) -> String {
     )
 }
 
-/// The server is there, takes a proper object, and has none of the bad ones.
+/// Asserts that the server is running, stored no bad object, and accepts a valid one.
 #[track_caller]
 fn goes_on(server: &mut Server) {
     server.assert_alive();
@@ -100,7 +100,7 @@ fn bodies() {
     goes_on(&mut server);
 }
 
-/// Aliases that stand for a billion of values.
+/// Aliases that expand to a billion values.
 fn bomb() -> String {
     let first = "a0: &a0 [x,x,x,x,x,x,x,x,x,x]\n".to_string();
     let doubled = (1..10).fold(first, |text, n| {
@@ -180,7 +180,7 @@ fn numbers_and_masses() {
         "fieldSelector=a",
         "continue=x",
         "timeoutSeconds=x&watch=1",
-        // As upstream: everything but no is yes.
+        // As upstream, any value but false counts as true.
         "watch=maybe&timeoutSeconds=1",
     ] {
         let (code, answer) = send(&server, "GET", &format!("{path}?{query}"), JSON, b"");
@@ -189,7 +189,7 @@ fn numbers_and_masses() {
     goes_on(&mut server);
 }
 
-/// Runs curl with these arguments against a path; what happened.
+/// Runs curl with these arguments against a path.
 fn curl(server: &Server, args: &[&str], path: &str) -> Output {
     let mut command = Command::new("curl");
     command.args(["-sSk", "-A", "scenario/1", "-w", "\n%{http_code}"]).args(args);
@@ -294,7 +294,7 @@ fn a_data_directory_in_use() {
     assert_eq!(text(&kept.stdout), "configmap/good\n");
 }
 
-/// A server whose data directory is a small file system of its own; killed once, it starts again.
+/// A server whose data directory is a small tmpfs. It restarts once when killed.
 fn on_small_disk(data: &Path, port: u16) -> Command {
     let inner = server::command(data, port);
     let mut command = Command::new("unshare");

@@ -1,4 +1,4 @@
-//! A client that was away for longer than the server remembers changes. `make clients` brings it.
+//! A Python client whose watch falls behind the server's watch history. `make clients` installs the client.
 
 use crate::server::{Server, command, within};
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Tab in an interactive bash, with the scripts that the programs print.
+//! Tab completion in an interactive bash, with the scripts that the binaries generate.
 
 use crate::ports::free_port;
 use crate::server::{Server, within};
@@ -91,7 +91,7 @@ fn in_bash() {
     let others = [("k desc".to_owned(), "ribe "), ("rkube server --no-ag".to_owned(), "ent ")];
     let cases: Vec<_> = patient.chain(others).collect();
     let keys: String = cases.iter().map(|(typed, _)| format!("{typed}\t\x14")).collect();
-    // In a session of its own it leaves the terminal of the tests alone.
+    // A separate session keeps bash from touching the tests' terminal.
     let typing = r#"printf %s "$2" | setsid --wait bash --rcfile <(echo "$1") -i"#;
     let lines = bash(&server, typing, &[BASHRC, &keys]);
     assert_eq!(lines.lines().count(), cases.len(), "{lines}");

@@ -1,4 +1,4 @@
-//! Requests by curl, as the administrator.
+//! Sends requests with curl, as the admin.
 
 use crate::server::{Server, within};
 use std::process::Command;
@@ -6,10 +6,10 @@ use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What came back.
+/// An HTTP response.
 pub struct Answer {
     pub code: u16,
-    /// The head, in small letters.
+    /// The status line and headers, in lowercase.
     pub head: String,
     pub body: String,
 }
@@ -31,10 +31,10 @@ fn credential(server: &Server, key: &str) -> Vec<u8> {
     base64::engine::general_purpose::STANDARD.decode(value).expect("base64")
 }
 
-/// Sends a request with these headers. The agent is none that gets indented answers.
+/// Sends a request with these headers. The user agent is not one that gets pretty-printed responses.
 ///
-/// A connection that breaks without an answer is made once more, and told of: on a busy machine that
-/// happened once in some thousand requests, and why is not known yet.
+/// A connection that breaks without a response is logged and retried once: on a busy machine that happened once in a
+/// few thousand requests, for an unknown reason.
 pub fn ask(server: &Server, method: &str, path: &str, headers: &[&str], body: &[u8]) -> Answer {
     let answered = |(answer, errors): (Answer, String)| match answer.code {
         0 => Err(format!("{method} {path}: no response: {errors}")),
@@ -49,7 +49,7 @@ pub fn ask(server: &Server, method: &str, path: &str, headers: &[&str], body: &[
         .unwrap_or_else(|why| panic!("{why}"))
 }
 
-/// What came back, and what curl said; the code is 0 if nothing came.
+/// Returns the response and curl's stderr; the code is 0 if there was no response.
 fn send(
     server: &Server,
     method: &str,

@@ -1,9 +1,9 @@
-//! Scripts of rkubectl against a control plane without nodes, what bad input gets, and the wire.
+//! Tests against a control plane without nodes: rkubectl scripts, bad input, and the wire protocol.
 //!
-//! Each `*.txt` beside this file is a script: what a person types and what they see. A server is
-//! started for each, and every command's output is compared; what varies is written as a
-//! placeholder such as `<age>` (the list is in `pattern.rs`). `UPDATE_SCENARIOS=1` writes what came
-//! out into the scripts; `SCENARIO_KUBECTL=/path/to/kubectl` runs them with that kubectl.
+//! Each `*.txt` beside this file is a script of commands and their expected output. A server is started for each, and
+//! every command's output is compared; variable parts are written as placeholders such as `<age>` (listed in
+//! `pattern.rs`). `UPDATE_SCENARIOS=1` writes the actual output into the scripts; `SCENARIO_KUBECTL=/path/to/kubectl`
+//! runs them with that kubectl.
 
 mod backup;
 mod bad_input;

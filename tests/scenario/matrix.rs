@@ -1,5 +1,5 @@
-//! What users type (`commands.list`), by every kubectl of this machine and by rkubectl: every
-//! command ends as it has to, and rkubectl prints what the newest kubectl prints.
+//! Runs the commands in `commands.list` with every installed kubectl and with rkubectl. Each must succeed or fail as
+//! marked, and rkubectl must print what the newest kubectl prints.
 
 use crate::server::{Server, within};
 use regex::Regex;
@@ -12,7 +12,7 @@ use std::time::Duration;
 /// The longest that one command may take.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// How a command ends, and whether rkubectl's words are compared.
+/// Whether a command must succeed, and whether rkubectl's output is compared with kubectl's.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Wanted {
     success: bool,
@@ -54,7 +54,7 @@ fn line(text: &str) -> Line {
     Line::Command(command.to_owned(), Wanted { success, same })
 }
 
-/// Runs all lines in a namespace and a folder of their own.
+/// Runs all lines in a dedicated namespace and directory.
 fn run(server: &Server, kubectl: &Path, name: &str) -> Vec<Ended> {
     let folder = tempfile::tempdir().expect("a directory");
     let namespace = format!("m-{name}");
@@ -98,13 +98,13 @@ fn warnings_in_order(text: &str) -> String {
     lines.concat()
 }
 
-/// Without what differs from run to run, and from kubectl 1.33 to 1.34, which leaves out null times.
+/// Removes what differs between runs, and between kubectl 1.33 and 1.34, which omits null timestamps.
 fn plain(text: &str, namespace: &str) -> String {
     let mut text = text.replace("rkubectl", "kubectl").replace(namespace, "NAMESPACE");
     for (pattern, instead) in [
         (r"(?m)^ *creationTimestamp: null\n", ""),
         (r"(?m)^( *metadata:) \{\}$", "$1"),
-        // What `top` says once a pod is two minutes old, as on a busy machine.
+        // What `top` prints once a pod is two minutes old, as on a busy machine.
         (r"Metrics not available for pod \S+, age: \S+", "metrics not available yet"),
         (r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", "UID"),
         (r"\d{4}-\d\d-\d\dT[\d:.]+Z", "TIME"),
@@ -121,10 +121,10 @@ fn plain(text: &str, namespace: &str) -> String {
     text
 }
 
-/// The whole matrix.
+/// Runs the whole matrix.
 ///
 /// # Errors
-/// The commands that ended otherwise, for a person.
+/// A report of the commands with unexpected results.
 pub fn check() -> Result<(), String> {
     let server = Server::start();
     let all = kubectls();
@@ -158,7 +158,7 @@ pub fn check() -> Result<(), String> {
     if faults.is_empty() { Ok(()) } else { Err(faults) }
 }
 
-/// Each line's command with its end; lines for the shell have an empty command.
+/// Pairs each line's command with its result; shell lines have an empty command.
 fn commands(ended: &[Ended]) -> impl Iterator<Item = (String, Wanted, &Ended)> {
     lines().into_iter().zip(ended).map(|(line, ended)| match line {
         Line::Command(command, wanted) => (command, wanted, ended),

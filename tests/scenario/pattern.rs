@@ -21,8 +21,7 @@ const PLACEHOLDERS: &[(&str, &str)] = &[
     ("<uid>", UID),
 ];
 
-/// What is written as a placeholder when a script is written anew: what stands before it, what it
-/// is, and the placeholder.
+/// The rules that replace volatile values with placeholders when a script is updated: prefix, value and placeholder.
 static VOLATILE: LazyLock<Vec<(Regex, &'static str)>> = LazyLock::new(|| {
     let rules = [
         ("", UID, "<uid>"),
@@ -51,7 +50,7 @@ pub fn line_matches(expected: &str, actual: &str) -> bool {
     expected.contains('<') && pattern_of(expected).is_match(actual)
 }
 
-/// The pattern of an expected line, made once: every client is held against the same lines.
+/// The regex of an expected line, cached because every client is compared with the same lines.
 fn pattern_of(expected: &str) -> Regex {
     static MADE: LazyLock<Mutex<HashMap<String, Regex>>> = LazyLock::new(Mutex::default);
     let mut made = MADE.lock().expect("no pattern is malformed");
@@ -81,14 +80,14 @@ fn line_pattern(expected: &str) -> String {
     pattern + "$"
 }
 
-/// A line of output as a script has it.
+/// Replaces the volatile values in a line of output with placeholders.
 pub fn generalise(line: &str) -> String {
     VOLATILE.iter().fold(line.to_string(), |text, (rule, name)| {
         rule.replace_all(&text, |found: &Captures<'_>| placed(found, name)).into_owned()
     })
 }
 
-/// The placeholder in its place, in line with the columns as far as it fits.
+/// Substitutes the placeholder, keeping the columns aligned where it fits.
 fn placed(found: &Captures<'_>, name: &str) -> String {
     let (what, end) = (&found["what"], &found["end"]);
     if name == "<age>" && !(end.is_empty() || end.starts_with("  ")) {

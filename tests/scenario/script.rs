@@ -1,9 +1,8 @@
-//! A script's form, its run and its comparison.
+//! Parses and runs a script, and compares its output.
 //!
-//! `$ ` begins a command for bash and `> ` continues it; what follows is its output on both
-//! streams, then `exit N` if it fails. `# ` begins a remark, which ends the output before it. A
-//! last line without its newline ends in `<no newline>`. All commands run in one empty folder,
-//! with `eventually COMMAND` to repeat something until it succeeds.
+//! `$ ` begins a bash command and `> ` continues it; what follows is its stdout and stderr, then `exit N` if it fails.
+//! `# ` begins a remark, which ends the preceding output. A last line without a newline ends in `<no newline>`. All
+//! commands run in one initially empty directory, and `eventually COMMAND` repeats a command until it succeeds.
 
 use crate::pattern::{generalise, line_matches};
 use crate::server::{Server, within};
@@ -31,7 +30,7 @@ struct Step {
 /// Runs a script.
 ///
 /// # Errors
-/// The differences, for a person.
+/// A report of the differences.
 pub fn run(path: &Path) -> Result<(), String> {
     let text = std::fs::read_to_string(path).map_err(|e| format!("{}: {e}", path.display()))?;
     let mut steps = parse(&text);
@@ -121,7 +120,7 @@ fn matches(expected: &[String], actual: &[String]) -> bool {
     expected.len() == actual.len() && expected.iter().zip(actual).all(|(e, a)| line_matches(e, a))
 }
 
-/// The longest common part is kept, around it what is missing and what is new.
+/// A diff that shows the common prefix and suffix, and between them the missing and the new lines.
 fn diff(expected: &[String], actual: &[String]) -> String {
     let same = |(e, a): &(&String, &String)| line_matches(e, a);
     let head = expected.iter().zip(actual).take_while(same).count();

@@ -1,5 +1,5 @@
-//! What must never stand where others read: tokens, keys and Secrets in logs at any level, in what
-//! rkubectl tells with `-v`, and Secrets on the disk.
+//! Tokens, keys and Secrets must not leak into logs at any level or into `rkubectl -v`, and Secrets must not be on disk
+//! in plain text.
 
 use crate::curl::{Answer, ask};
 use crate::server::{self, Server, within};
@@ -16,7 +16,7 @@ pub const TESTS: &[(&str, fn())] = &[("stay_secret", stay_secret)];
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const JSON: &str = "content-type: application/json";
 
-/// Values that are shown to the server in this test, so that a leak can be told from chance.
+/// Distinctive values that this test sends to the server, so that a match proves a leak.
 const PLAIN: [&str; 5] = [
     "hunter2-in-a-secret",
     "hunter3-in-a-patch",
@@ -25,7 +25,7 @@ const PLAIN: [&str; 5] = [
     "hunter6-of-a-basic-login",
 ];
 
-/// A request of a stranger with these headers.
+/// Sends a request without a client certificate and returns the status code.
 fn stranger(server: &Server, headers: &[String], path: &str) -> u16 {
     let mut command = Command::new("curl");
     command.args(["-sk", "-o", "/dev/null", "-w", "%{http_code}"]);
@@ -56,7 +56,7 @@ fn write_secrets(server: &Server) {
     std::fs::write(&file, manifest).expect("a manifest");
     let file = file.display().to_string();
     assert!(server.rkubectl(&["apply", "-f", &file]).status.success());
-    // What is refused is told without what it held.
+    // The error for a rejected Secret does not include its values.
     let wrong = json!({"metadata": {"name": "S"}, "stringData": {"a": PLAIN[0]}, "x": PLAIN[1]});
     let path = format!("{SECRETS}?fieldValidation=Strict");
     let refused = ask(server, "POST", &path, &[JSON], wrong.to_string().as_bytes());
@@ -64,7 +64,7 @@ fn write_secrets(server: &Server) {
     assert!(!PLAIN.iter().any(|word| refused.body.contains(word)), "{}", refused.body);
 }
 
-/// Tokens that the server made, after each was used.
+/// Creates tokens, uses each, and returns them.
 fn use_tokens(server: &Server) -> Vec<String> {
     let asked = json!({"spec": {}}).to_string();
     let path = "/api/v1/namespaces/default/serviceaccounts/default/token";
@@ -94,7 +94,7 @@ fn use_tokens(server: &Server) -> Vec<String> {
     vec![token, bootstrap, basic]
 }
 
-/// What rkubectl tells at its most talkative about a request with a token.
+/// rkubectl's most verbose output for a request with a token.
 fn talkative(server: &Server, token: &str) -> String {
     let address = server.address();
     let output = server.rkubectl(&[
@@ -116,13 +116,13 @@ fn talkative(server: &Server, token: &str) -> String {
 fn forms(secret: &str) -> Vec<String> {
     let encoded = (0..3).filter_map(|skip| {
         let text = STANDARD.encode(secret.get(skip..)?);
-        // The ends depend on what stands beside it.
+        // The last characters depend on the following bytes.
         text.get(..text.len().saturating_sub(4)).map(str::to_owned)
     });
     encoded.filter(|text| text.len() >= 12).chain([secret.to_owned()]).collect()
 }
 
-/// All files below a folder whose bytes hold one of these texts.
+/// Collects the files below `dir` that contain one of `texts`.
 fn files_with(folder: &Path, texts: &[String], found: &mut Vec<String>) {
     for entry in std::fs::read_dir(folder).expect("a directory").flatten() {
         let path = entry.path();

@@ -1,4 +1,4 @@
-//! A `rkube server --no-agent` on a free port, with a folder of its own.
+//! A `rkube server --no-agent` on a free port, with a temporary directory.
 
 use crate::ports::free_port;
 use std::io::Read;
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 const RKUBE: &str = env!("CARGO_BIN_EXE_rkube");
 const RKUBECTL: &str = env!("CARGO_BIN_EXE_rkubectl");
 
-/// A running server; it ends when this is dropped.
+/// A running server, killed on drop.
 pub struct Server {
     dir: tempfile::TempDir,
     child: Child,
@@ -29,7 +29,7 @@ pub fn command(data: &Path, port: u16) -> Command {
     command
 }
 
-/// Runs a command to its end; kills it and panics when it takes longer.
+/// Runs a command to completion; kills it and panics after `timeout`.
 pub fn within(patience: Duration, command: &mut Command) -> Output {
     let log = tempfile::NamedTempFile::new().expect("a file");
     let errors = tempfile::NamedTempFile::new().expect("a file");
@@ -60,7 +60,7 @@ impl Server {
         Self::start_with(command)
     }
 
-    /// The same with another way to start it; `make` is given the data directory and the port.
+    /// Starts a server with a custom command; `make` receives the data directory and the port.
     pub fn start_with(make: impl FnOnce(&Path, u16) -> Command) -> Self {
         let dir =
             tempfile::Builder::new().prefix("rkube-scenario-").tempdir().expect("a directory");
@@ -83,7 +83,7 @@ impl Server {
         server
     }
 
-    /// Waits until the API answers with the first objects.
+    /// Waits until the API serves the initial objects.
     pub fn wait_until_ready(&mut self) {
         let first =
             ["get", "serviceaccount/default", "configmap/kube-root-ca.crt", "service/kubernetes"];
@@ -106,7 +106,7 @@ impl Server {
         self.dir.path().join("data")
     }
 
-    /// As the server's process sees it, whatever is mounted there.
+    /// The data directory in the server's mount namespace.
     pub fn data_inside(&self) -> PathBuf {
         let inside = format!("/proc/{}/root{}", self.pid(), self.data().display());
         PathBuf::from(inside)
@@ -121,12 +121,12 @@ impl Server {
         format!("https://127.0.0.1:{}", self.port)
     }
 
-    /// The folder that commands run in.
+    /// The working directory of commands.
     pub fn folder(&self) -> String {
         self.dir.path().join("work").display().to_string()
     }
 
-    /// Lets a command find rkubectl, rkube and the server.
+    /// Sets a command's directory and environment so that it finds rkubectl, rkube and the server.
     pub fn equip(&self, command: &mut Command) {
         let path = std::env::var("PATH").unwrap_or_default();
         command
@@ -139,7 +139,7 @@ impl Server {
             .env("KUBECONFIG", self.kubeconfig());
     }
 
-    /// Runs rkubectl to its end.
+    /// Runs rkubectl to completion.
     pub fn rkubectl(&self, args: &[&str]) -> Output {
         let mut command = Command::new(RKUBECTL);
         command.args(args);

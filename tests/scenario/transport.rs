@@ -1,4 +1,4 @@
-//! Proxies and certificates, as the programs use them.
+//! How the binaries use HTTP proxies and certificates.
 //!
 //! The address 0.0.0.0 stands for a remote host: it is not exempt from proxies, yet it leads to loopback.
 
@@ -23,7 +23,7 @@ pub const TESTS: &[(&str, fn())] = &[
 
 const MANIFEST: &str = "{apiVersion: v1, kind: ConfigMap, metadata: {name: fetched}}";
 
-/// An HTTP proxy that requires `user:p@ss`. It tunnels to loopback and answers all else with a manifest.
+/// An HTTP proxy that requires `user:p@ss`. It tunnels to loopback and responds to all other requests with a manifest.
 struct Proxy {
     port: u16,
     requests: Arc<Mutex<Vec<String>>>,

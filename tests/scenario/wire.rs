@@ -1,4 +1,4 @@
-//! The wire as upstream has it: forms, options, patches, pages and watches, by plain requests.
+//! Upstream compatibility of raw HTTP requests: content negotiation, options, patches, pagination and watches.
 
 use crate::curl::{Answer, ask};
 use crate::server::Server;
@@ -311,14 +311,14 @@ fn forms() {
         let answer = get(&server, path, &accept);
         assert_eq!(answer.code, 406, "{path} {accept}: {}", answer.body);
     }
-    // What is not kept has no table, but can be had as it is.
+    // A resource that is not stored has no Table form, but is served as plain JSON.
     let review = br#"{"spec":{"nonResourceAttributes":{"verb":"get","path":"/"}}}"#;
     let reviews = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
     let table = format!("accept: {}", shape("Table", "v1"));
     assert_eq!(ask(&server, "POST", reviews, &[JSON, &table], review).code, 406);
     let either = format!("{table},application/json");
     assert_eq!(ask(&server, "POST", reviews, &[JSON, &either], review).code, 201);
-    // People get lines.
+    // `pretty=true` and browsers get indented JSON.
     let indented = get(&server, &format!("{one}?pretty=true"), "*/*");
     assert!(indented.body.starts_with("{\n  \""), "{}", indented.body);
     let browser = ask(&server, "GET", &one, &["user-agent: Mozilla/5.0"], b"");
@@ -389,7 +389,7 @@ fn managers() {
     let named = |list: &[(&str, &str)]| -> Vec<(String, String)> {
         list.iter().map(|(m, o)| ((*m).to_owned(), (*o).to_owned())).collect()
     };
-    // The agent up to its slash, blanks and all.
+    // The default manager is the user agent up to its first slash, including spaces.
     let agent = "user-agent: My Tool/1.0 (x)";
     let made = ask(
         &server,
@@ -425,7 +425,7 @@ fn managers() {
         br#"{"metadata":{"managedFields":[{}]}}"#,
     );
     assert_eq!(owners(&reset.json()), []);
-    // An apply of a scale is one of the workload's.
+    // An apply to the scale subresource is recorded in the workload's managed fields.
     let deployment = br#"{"metadata":{"name":"d"},"spec":{"selector":{"matchLabels":{"a":"b"}},"template":{"metadata":{"labels":{"a":"b"}},"spec":{"containers":[{"name":"c","image":"i"}]}}}}"#;
     let deployments = "/apis/apps/v1/namespaces/default/deployments";
     assert_eq!(ask(&server, "POST", deployments, &[JSON], deployment).code, 201);
@@ -435,7 +435,7 @@ fn managers() {
     assert_eq!(ask(&server, "PATCH", &scaled, &[APPLY], scale).json()["spec"]["replicas"], 3);
     let deployment = get(&server, &format!("{deployments}/d"), "*/*").json();
     assert!(owners(&deployment).contains(&("scaler".into(), "Apply".into())), "{deployment}");
-    // What client-side apply goes by stays true when kubectl applies on the server.
+    // Server-side apply by kubectl keeps the last-applied annotation up to date.
     let last = "kubectl.kubernetes.io/last-applied-configuration";
     let annotated = json!({"metadata": {"annotations": {last: "{}"}}}).to_string();
     ask(&server, "PATCH", &format!("{MAPS}/m"), &[MERGE], annotated.as_bytes());
@@ -466,7 +466,7 @@ fn pages() {
     let second = page(&format!("&continue={token}")).json();
     assert_eq!(names(&second), ["c", "d"], "as it was at the first page");
     assert_eq!(second["metadata"]["resourceVersion"], first["metadata"]["resourceVersion"]);
-    // A list that takes too long can go on with what is there now.
+    // An expired continue token yields a new one that continues from the current state.
     let mut old: Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(&token).unwrap()).unwrap();
     old["since"] = json!(1);
     let expired = page(&format!("&continue={}", URL_SAFE_NO_PAD.encode(old.to_string())));

@@ -1,6 +1,6 @@
-//! Who takes part in a run. Where there are few workloads, each is hit by many actions in a short time,
-//! which is when controllers go wrong; and such a run is cheap. So most seeds have one or two, and every
-//! hundredth has all, which then compete for the nodes.
+//! Selects the workloads of a run. With few workloads, each is hit by many actions in a short time, which exposes
+//! controller bugs, and the run is cheap. So most seeds have one or two, and every hundredth has all, which then
+//! compete for the nodes.
 
 use rand::Rng;
 use rand::seq::IndexedRandom;
@@ -9,11 +9,11 @@ use rand::seq::IndexedRandom;
 pub const APPS: [&str; 5] = ["web", "db", "cache", "port", SCALED];
 /// The one that has an autoscaler.
 pub const SCALED: &str = "queue";
-/// The StatefulSets: one that keeps an order, one that does not.
+/// The StatefulSets: one `OrderedReady`, one `Parallel`.
 pub const STATEFUL: [&str; 2] = ["ordered", "parallel"];
 /// The DaemonSet.
 pub const DAEMON: &str = "daemon";
-/// Jobs that users make.
+/// Jobs that users create.
 pub const JOB: &str = "job";
 /// The CronJob.
 pub const CRON: &str = "cron";
@@ -21,7 +21,7 @@ pub const CRON: &str = "cron";
 pub const CLAIMS: &str = "claims";
 /// A Service whose Endpoints the user writes.
 pub const OUTSIDE: &str = "outside";
-/// What has a budget, and a Service.
+/// The workloads that have a disruption budget and a Service.
 pub const GUARDED: [&str; 2] = ["web", "ordered"];
 
 const NAMESPACES: [&str; 2] = ["sim-a", "sim-b"];
@@ -51,12 +51,12 @@ impl Cast {
         self.workloads.contains(&workload)
     }
 
-    /// Those of these that take part.
+    /// Those of `workloads` that are part of this run.
     pub fn among(&self, workloads: &[&'static str]) -> Vec<&'static str> {
         workloads.iter().copied().filter(|workload| self.has(workload)).collect()
     }
 
-    /// Whether there are to be objects of a kind.
+    /// Whether this run should produce objects of a kind.
     pub fn has_kind(&self, kind: &str) -> bool {
         let makers: &[&str] = match kind {
             "Deployment" | "ReplicaSet" => &APPS,

@@ -1,5 +1,5 @@
-//! What must hold of all that happened. Pure: events in order of revision come in, what is wrong
-//! comes out. What holds of one kind of workload is a [`Law`] in a file of its own.
+//! Invariants over the history of a run. A pure function from events in revision order to violations. The invariants of
+//! each workload kind are an [`Invariant`] in a separate file.
 
 mod budgets;
 mod claims;
@@ -22,7 +22,7 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-/// The kinds whose generation tells of changes.
+/// The kinds whose generation tracks spec changes.
 const WITH_GENERATION: [&str; 6] =
     ["Deployment", "ReplicaSet", "StatefulSet", "DaemonSet", "Job", "CronJob"];
 
@@ -31,17 +31,17 @@ pub struct Record {
     /// In order of revision.
     pub events: Vec<Event>,
     pub acknowledged: Vec<Acknowledged>,
-    /// Uids whose finalizer the user has taken away, or meant to.
+    /// UIDs whose finalizer the user removed or tried to remove.
     pub let_go: BTreeSet<String>,
-    /// From and to which revision there was no fault.
+    /// The revision range in which no fault was injected.
     pub calm: Option<(u64, u64)>,
-    /// From which revision on nothing but evictions took pods away.
+    /// The revision after which only evictions removed pods.
     pub drain: Option<u64>,
-    /// What the watches themselves did wrong.
+    /// Violations by the watch streams themselves.
     pub stream_faults: Vec<String>,
 }
 
-/// What is wrong, at most a handful of each.
+/// Returns the first 20 violations.
 pub fn check(record: &Record) -> Vec<String> {
     let mut faults = record.stream_faults.clone();
     faults.extend(lost_writes(record));
@@ -69,10 +69,10 @@ fn lost_writes(record: &Record) -> Vec<String> {
     lost.map(|a| format!("lost: {} gave {} of {}", a.what, a.revision, a.uid)).collect()
 }
 
-/// How things are right after an event.
+/// The cluster state immediately after an event.
 struct Now<'a> {
     objects: &'a HashMap<&'static str, Objects>,
-    /// There is no fault, and one change at a time.
+    /// No faults are injected, and changes happen one at a time.
     is_calm: bool,
     /// Only evictions take pods away.
     is_drain: bool,
@@ -98,13 +98,13 @@ impl Now<'_> {
     }
 }
 
-/// What must hold of one kind of workload.
+/// The invariants of one workload kind.
 trait Law {
-    /// Goes on by an event; `old` is the object as it was before. What is wrong is added to `faults`.
+    /// Processes an event; `old` is the object's previous state. Adds any violations to `violations`.
     fn take(&mut self, now: &Now, event: &Event, old: Option<&Value>, faults: &mut Vec<String>);
 }
 
-/// Goes through the events, knowing how things were at each.
+/// Replays the events, tracking the state at each.
 struct Walk<'a> {
     record: &'a Record,
     objects: HashMap<&'static str, Objects>,
@@ -161,7 +161,7 @@ impl<'a> Walk<'a> {
         match event.kind {
             "Pod" => self.pod(event),
             "Node" if self.is_calm(event) || self.is_drain(event) => {
-                // A node that lost its time slice is a fault, of the machine's.
+                // A node that was starved of CPU time counts as a fault, so the calm phase is over.
                 self.calm_broken |= condition(&event.object, "Ready") != Some("True");
             }
             _ => {}
@@ -208,7 +208,8 @@ impl<'a> Walk<'a> {
         if observed(new) > of(new) {
             self.fault(event, "a generation was observed that never was");
         }
-        // Of Deployments annotations count as spec does, but for the one that comes with the status.
+        // For Deployments, annotations bump the generation like the spec, except the revision annotation, which is
+        // written with the status.
         let notes = |o: &Value| {
             let mut notes = o["metadata"]["annotations"].as_object().cloned().unwrap_or_default();
             notes.retain(|key, _| {
@@ -237,7 +238,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// What is on a node must fit, from the moment that something is put there.
+    /// A node's pods must fit whenever a pod is bound to it.
     fn room(&mut self, event: &Event, node: &str) {
         let pods: Vec<Arc<Value>> = self.objects["Pod"]
             .values()
@@ -261,7 +262,7 @@ fn uid(object: &Value) -> &str {
     object["metadata"]["uid"].as_str().unwrap_or_default()
 }
 
-/// Millicores or mebibytes that a pod asks for.
+/// The millicores or mebibytes that a pod requests.
 fn request(pod: &Value, resource: &str) -> u64 {
     let containers = pod["spec"]["containers"].as_array().into_iter().flatten();
     let amounts = containers.filter_map(|c| c["resources"]["requests"][resource].as_str());

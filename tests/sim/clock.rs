@@ -1,10 +1,10 @@
-//! A time of day that runs fast, so that schedules, back-off and lifetimes fit into a run.
+//! An accelerated wall clock, so that schedules, back-off and TTLs fit into a run.
 
 use jiff::{SignedDuration, Timestamp};
 use rkube_runtime::Clock;
 use std::time::{Duration, Instant};
 
-/// A minute of schedules is two seconds of the run.
+/// A simulated minute takes two seconds.
 const TIMES: u32 = 30;
 
 #[derive(Clone, Copy, Debug)]

@@ -1,5 +1,4 @@
-//! The control plane: API server, controllers, scheduler, each of which can be dropped and started
-//! anew.
+//! The control plane: API server, controllers and scheduler, each of which can be killed and restarted.
 
 use crate::clock::FastClock;
 use crate::wire::Wire;
@@ -15,14 +14,14 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// A node is unwell after this long without a sign.
+/// The node monitor grace period.
 pub const GRACE: Duration = Duration::from_millis(2500);
 
-/// The controllers whose day is short. What the others measure began by the API server's clock.
+/// The controllers that use the fast clock. The others measure from timestamps that the API server wrote.
 const FAST: [&str; 5] =
     ["job", "cronjob", "ttl-after-finished", "daemonset", "horizontal-pod-autoscaler"];
 
-/// A component that runs.
+/// A running component.
 struct Running {
     task: JoinHandle<()>,
     stop: CancellationToken,
@@ -30,14 +29,14 @@ struct Running {
 }
 
 impl Running {
-    /// Ends it, asked or at once. What it had sent is through when this returns, as it would be
-    /// with a process that ended.
+    /// Stops the component, gracefully or by aborting it. Its in-flight requests have completed when this returns, as
+    /// with a process that exited.
     async fn end(self, politely: bool) {
         match politely {
             true => self.stop.cancel(),
             false => self.task.abort(),
         }
-        // An abort is an error of the task's, and no news.
+        // An aborted task returns an error, which is expected.
         let _ = self.task.await;
         self.requests.close();
         self.requests.wait().await;
@@ -51,7 +50,7 @@ pub struct ControlPlane {
     api: Option<Arc<ApiServer>>,
     controllers: Option<Running>,
     scheduler: Option<Running>,
-    /// The term in which the API server that runs leads.
+    /// The Raft term in which the running API server is leader.
     terms: watch::Sender<Option<u64>>,
 }
 
@@ -89,8 +88,8 @@ impl ControlPlane {
         }
     }
 
-    /// A new term, with controllers and caches of its own. What those of the old one have sent is still
-    /// on its way. The scheduler goes on as one outside would.
+    /// Starts a new term with new controllers and caches. Requests of the old controllers may still be in flight. The
+    /// scheduler keeps running, like an external one.
     pub async fn restart_api(&mut self, down: Duration) {
         self.stop_api().await;
         self.controllers.take().into_iter().for_each(|running| running.task.abort());

@@ -1,5 +1,4 @@
-//! What the watches tell, from the first revision on: every event of every kind, and the state
-//! that follows.
+//! Records every watch event of every kind from the first revision on, and the resulting state.
 
 use crate::wire::Acknowledged;
 use futures::StreamExt;
@@ -69,7 +68,7 @@ struct Kind {
     events: Vec<Event>,
 }
 
-/// All that was told. Shared with whoever wants to know how things are.
+/// All watch events so far. Shared with the tasks that need the current state.
 #[derive(Default)]
 pub struct History {
     kinds: BTreeMap<&'static str, Mutex<Kind>>,
@@ -86,7 +85,7 @@ pub fn revision_of(object: &Value) -> u64 {
     text.parse().unwrap_or(0)
 }
 
-/// Folds events into objects; says what does not fit.
+/// Applies an event to `objects`. Returns a description if the event is inconsistent with them.
 pub fn fold(objects: &mut Objects, event: &Event) -> Option<String> {
     let name = name_of(&event.object);
     let uid = |o: &Value| o["metadata"]["uid"].clone();
@@ -102,7 +101,7 @@ pub fn fold(objects: &mut Objects, event: &Event) -> Option<String> {
     (!fits).then(|| format!("{:?} {} {name:?} at {}", event.change, event.kind, event.revision))
 }
 
-/// The object as lists and watches both tell it: lists leave out what all items share.
+/// Removes `kind` and `apiVersion`, which lists omit from their items.
 fn bare(mut object: Value) -> Arc<Value> {
     if let Some(fields) = object.as_object_mut() {
         fields.remove("kind");
@@ -140,7 +139,7 @@ impl History {
         self.kinds[kind].lock().objects.clone()
     }
 
-    /// The highest revision told.
+    /// The highest revision observed.
     pub fn revision(&self) -> u64 {
         self.kinds.values().map(|k| k.lock().revision).max().unwrap_or(0)
     }
@@ -201,7 +200,7 @@ impl History {
         Ok(())
     }
 
-    /// Compares what was watched with lists, and with watches that tell all of it again.
+    /// Compares the watched events with fresh lists and with a replay by a second watch.
     pub async fn compare(&self, client: &Client) -> Vec<String> {
         let kinds = KINDS.iter().map(|(kind, path)| self.compare_kind(client, kind, path));
         futures::future::join_all(kinds).await.concat()
@@ -277,7 +276,7 @@ async fn keep_watching(
     }
 }
 
-/// Tells the events of a kind again, up to a revision; where nothing comes any more it ends.
+/// Watches a kind again from `from`, until `upto` or until no more events arrive.
 async fn replay(
     client: &Client,
     kind: &'static str,
@@ -290,7 +289,7 @@ async fn replay(
     let Ok(mut events) = client.request_events_raw(watch_request(path, from)).await else {
         return Vec::new();
     };
-    // Old events come at once; what has not come for this long is not going to.
+    // Past events arrive immediately, so a silence this long means that there are no more.
     while let Ok(Some(Ok(told))) = tokio::time::timeout(Duration::from_secs(2), events.next()).await
     {
         if again.take(kind, &told).is_err() || again.kinds[kind].lock().revision >= upto {

@@ -1,11 +1,11 @@
-//! The server of external metrics that autoscalers ask. A metric says what its name says, so a user changes
-//! the load by naming another one.
+//! A fake external metrics server for autoscalers. A metric's value is encoded in its name, so a user changes the load
+//! by naming another metric.
 
 use serde_json::{Value, json};
 
 const PREFIX: &str = "load-";
 
-/// The metric that asks for so many pods.
+/// The metric that demands `pods` pods.
 pub fn metric(pods: u32) -> Value {
     json!({"type": "External", "external": {
         "metric": {"name": format!("{PREFIX}{pods}")},
@@ -13,13 +13,13 @@ pub fn metric(pods: u32) -> Value {
     }})
 }
 
-/// For how many pods the metric of an autoscaler asks.
+/// The number of pods that an autoscaler's metric demands.
 pub fn of(autoscaler: &Value) -> Option<u64> {
     let name = autoscaler["spec"]["metrics"][0]["external"]["metric"]["name"].as_str()?;
     name.strip_prefix(PREFIX)?.parse().ok()
 }
 
-/// None if the path is another server's.
+/// The response for `path`, or `None` if it is not an external metrics path.
 pub fn answer(path: &str) -> Option<Value> {
     let (_, load) = path.strip_prefix("/apis/external.metrics.k8s.io/")?.rsplit_once(PREFIX)?;
     Some(json!({"items": [{"value": load}]}))

@@ -1,19 +1,17 @@
-//! A whole control plane in one process under a seeded schedule of user actions and faults.
+//! Runs a whole control plane in one process under a seeded schedule of user actions and faults.
 //!
-//! API server and store are real and on a real directory; controllers and scheduler are wired as
-//! `rkube server` wires them; nodes are simulated. Users create, scale, change, pause, roll back,
-//! evict and delete the workloads of the seed's [`cast`]; components are dropped and started anew, the
-//! API server is shut down and opened again, answers are lost, watches lag, nodes die and come back. Then
-//! all faults end, the cluster has to come to rest, a calm phase follows, of rollouts, schedules and
-//! evictions, and what the watches told is checked as a whole ([`check`]). For jobs, schedules, daemons
-//! and autoscalers a minute is two seconds.
+//! The API server and store are real and use a real directory; controllers and scheduler are wired as in `rkube
+//! server`; nodes are simulated. Users create, scale, change, pause, roll back, evict and delete the workloads of the
+//! seed's [`cast`]; components are killed and restarted, the API server is shut down and reopened, responses are lost,
+//! watches lag, nodes die and return. Then fault injection stops and the cluster must converge. A calm (fault-free)
+//! phase of rollouts, schedules and evictions follows, and the whole watch history is checked ([`check`]). For Jobs,
+//! CronJobs, DaemonSets and autoscalers, a minute takes two seconds.
 //!
-//! A seed fixes what is drawn, not when tokio runs whom, and what is drawn depends on what there
-//! is at that moment. So a seed is a neighbourhood, not a replay: a failure repeats often, not
-//! always. What replays bit for bit is the store's own simulation.
+//! A seed fixes the random choices but not tokio's scheduling, and the choices depend on the state at that moment. So a
+//! failure often recurs with the same seed, but not always. Only the store's own simulation replays deterministically.
 //!
-//! `SIM_SEED=7` runs one seed, `SIM_SEEDS=100` the seeds 1 to 100, `SIM_SEEDS=101-300` those from 101 on,
-//! `SIM_AT_ONCE` so many side by side; `SIM_STEPS` sets how many actions and faults there are.
+//! `SIM_SEED=7` runs one seed, `SIM_SEEDS=100` the seeds 1 to 100, and `SIM_SEEDS=101-300` that range. `SIM_AT_ONCE`
+//! sets how many run concurrently, and `SIM_STEPS` the number of actions and faults.
 
 mod cast;
 mod check;
@@ -42,9 +40,9 @@ use wire::Wire;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// So many are run by default: the whole cast once, and each leading workload twice.
+/// The default number of seeds: all workloads together once, and each leading workload twice.
 const FIXED_SEEDS: u64 = 15;
-/// How long the cluster may take to come to rest. Far more than it needs on a busy machine.
+/// How long the cluster may take to converge; far more than it needs on a busy machine.
 const REST_WITHIN: Duration = Duration::from_secs(120);
 
 fn seeds() -> Vec<u64> {
@@ -60,7 +58,7 @@ fn seeds() -> Vec<u64> {
     }
 }
 
-/// Seeds side by side: they mostly wait.
+/// How many seeds run concurrently; they mostly wait.
 fn at_once() -> usize {
     number("SIM_AT_ONCE").unwrap_or(4)
 }
@@ -92,7 +90,7 @@ fn a_cluster_survives_what_happens_to_it() {
     });
 }
 
-/// What one seed's run was, from its start to its end.
+/// The state of one seed's run.
 struct Sim {
     wire: Arc<Wire>,
     history: Arc<History>,
@@ -100,11 +98,11 @@ struct Sim {
     nodes: nodes::Nodes,
     user: user::User,
     rng: StdRng,
-    /// Since when nothing but evictions takes pods away.
+    /// The revision after which only evictions remove pods.
     drain: Option<u64>,
 }
 
-/// Runs one seed; gives what was wrong.
+/// Runs one seed and returns the violations.
 async fn simulate(seed: u64) -> Vec<String> {
     let dir = tempfile::tempdir().unwrap();
     let mut rng = StdRng::seed_from_u64(seed);
@@ -161,7 +159,7 @@ impl Sim {
         faults
     }
 
-    /// A file with a line of JSON for each thing that the user did, then for each event.
+    /// Writes a file with one JSON line for each user action, then one for each event.
     fn write_down(&self, seed: u64) -> PathBuf {
         let did = self.user.journal.iter().map(|line| json!({"did": line}));
         let events = self.history.merged().into_iter().map(|event| {
@@ -176,7 +174,7 @@ impl Sim {
 
     async fn record(&self, calm: Option<(u64, u64)>) -> check::Record {
         let acknowledged = self.wire.acknowledged();
-        // What does not come is found as lost.
+        // A write that never appears is reported as lost.
         history::wait_until(REST_WITHIN, || self.history.has_reached(&acknowledged)).await;
         check::Record {
             events: self.history.merged(),
@@ -188,7 +186,7 @@ impl Sim {
         }
     }
 
-    /// User actions and faults, each when the seed says.
+    /// Performs `steps` random user actions and faults.
     async fn chaos(&mut self, steps: usize) {
         self.wire.set_faulty(true);
         for _ in 0..steps {
@@ -223,7 +221,7 @@ impl Sim {
         self.user.tidy_up().await;
     }
 
-    /// At rest, and what users had deleted is there again, at rest too.
+    /// Waits for convergence, recreates what users deleted, and waits again.
     async fn rest_refurnished(&mut self) -> Result<(), Vec<String>> {
         tokio::select! {
             rested = rest::wait(&self.history, &self.wire, REST_WITHIN) => rested?,
@@ -234,7 +232,7 @@ impl Sim {
         rest::wait(&self.history, &self.wire, REST_WITHIN).await
     }
 
-    /// Changes that must keep every promise: no fault, and one change of a Deployment at a time.
+    /// Rolls out changes under the strictest invariants: no faults, and one change per Deployment at a time.
     async fn calm(&mut self) -> (usize, Vec<String>) {
         let mut changes = 0;
         for _ in 0..2 {
@@ -249,7 +247,7 @@ impl Sim {
         (changes, Vec::new())
     }
 
-    /// Schedules come round again, then nodes are emptied within the budgets.
+    /// Runs the CronJobs again, then evicts pods within their budgets.
     async fn schedules_and_drain(&mut self) -> Vec<String> {
         let mut faults = self.user.run_schedules(REST_WITHIN).await;
         faults.extend(self.rest().await);
@@ -259,7 +257,7 @@ impl Sim {
         faults
     }
 
-    /// What does not come to rest.
+    /// Waits for convergence and returns what did not converge.
     async fn rest(&self) -> Vec<String> {
         let unrest =
             rest::wait(&self.history, &self.wire, REST_WITHIN).await.err().unwrap_or_default();

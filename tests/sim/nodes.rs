@@ -1,5 +1,5 @@
-//! Simulated nodes with a life of their own: they register, renew leases, run pods and end them,
-//! late at times; they die, come back, and are deleted while dead.
+//! Simulated nodes. They register, renew leases, and run and terminate pods, sometimes late; they die, return, and are
+//! deleted while dead.
 
 use crate::clock::FastClock;
 use crate::history::{History, Name, path_of, revision_of};
@@ -21,7 +21,7 @@ use tokio::task::JoinHandle;
 use tokio_util::task::TaskTracker;
 
 const COUNT: usize = 4;
-/// Small, so that room is scarce.
+/// Small, so that capacity is scarce.
 pub const MILLI_CPU: u64 = 2700;
 pub const MEBIBYTES: u64 = 2048;
 pub const PODS: usize = 22;
@@ -80,11 +80,11 @@ impl Nodes {
         }
     }
 
-    /// All nodes live and are swift.
+    /// Restarts all nodes and stops delaying status updates.
     pub async fn heal(&mut self) {
         self.slow.store(false, Ordering::SeqCst);
         for index in 0..COUNT {
-            // One whose object was deleted has to register again.
+            // A node whose object was deleted must register again.
             if let Some(task) = self.alive[index].take() {
                 task.abort();
             }
@@ -122,7 +122,7 @@ impl Node {
             let (pods, node) = (self.history.objects("Pod"), self.name.clone());
             for (name, pod) in pods.iter().filter(|(_, p)| p["spec"]["nodeName"] == *node) {
                 self.step(name, pod).await;
-                // However much there is to do, nobody takes the node for dead.
+                // Renew the lease between pods, so that a busy node is not marked unreachable.
                 self.keep_alive().await;
             }
             drop(pods);
@@ -196,7 +196,7 @@ impl Node {
         self.send("POST", LEASES, lease).await.map(drop)
     }
 
-    /// What a kubelet does next about a pod, when it is time; what fails is tried again.
+    /// Performs the kubelet's next step for a pod once it is due; a failed step is retried.
     async fn step(&mut self, (namespace, name): &Name, pod: &Value) {
         let going = is_going(pod);
         let step = match (going, is_terminal(pod)) {
@@ -230,7 +230,7 @@ impl Node {
             "run" => self.outcome(pod),
             _ => self.end(going),
         };
-        // Whatever others have said of the pod since counts first.
+        // The write is conditional, so that it does not overwrite a newer change to the pod.
         let seen = json!({"uid": uid, "resourceVersion": revision_of(pod).to_string()});
         let patch = json!({"metadata": seen, "status": status});
         if self.send("PATCH", &format!("{path}/status"), patch).await.is_ok() {
@@ -238,8 +238,8 @@ impl Node {
         }
     }
 
-    /// Whether the pod's claim, if it has one, is there and bound. The scheduler may not have heard of its deletion,
-    /// and while things go wrong its protection may have been decided against before the pod got here.
+    /// Whether the pod's claim, if any, exists and is bound. The scheduler may not have seen its deletion, and during
+    /// faults its protection finalizer may have been released before the pod was bound.
     async fn can_mount(&self, namespace: &str, pod: &Value) -> bool {
         let Some(name) = claim_of(pod) else { return true };
         let path = format!("{}/{name}", path_of("PersistentVolumeClaim", namespace));
@@ -250,7 +250,7 @@ impl Node {
         })
     }
 
-    /// Most pods run; a few fail while things go wrong.
+    /// Most pods run; a few fail during fault injection.
     fn outcome(&mut self, pod: &Value) -> Value {
         if self.slow.load(Ordering::SeqCst) && self.rng.random_bool(0.05) {
             let mut unready = ready(false);
@@ -270,7 +270,7 @@ impl Node {
         })
     }
 
-    /// The container ends, by itself or because it was told to; mostly well.
+    /// The status after the container exits, on its own or because it was stopped.
     fn end(&mut self, told: bool) -> Value {
         let fails = match (told, self.slow.load(Ordering::SeqCst)) {
             (true, _) => 0.6,

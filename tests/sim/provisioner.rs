@@ -1,4 +1,4 @@
-//! Storage for the claims of StatefulSets: each gets a volume of its own, which goes after it.
+//! A provisioner for the claims of StatefulSets: each gets a dedicated volume, which is deleted once released.
 
 use crate::history::{History, name_of};
 use http::Request;
@@ -12,12 +12,12 @@ pub const CLASS: &str = "sim";
 pub const VOLUMES: &str = "/api/v1/persistentvolumes";
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// Whether a claim or volume is the provisioner's business.
+/// Whether a claim or volume has the provisioner's class.
 pub fn is_provided(object: &Value) -> bool {
     object["spec"]["storageClassName"] == CLASS
 }
 
-/// Runs until it is dropped; what fails is tried again.
+/// Runs until it is dropped, retrying failed requests.
 pub async fn run(client: Client, history: Arc<History>) {
     loop {
         for request in due(&history) {

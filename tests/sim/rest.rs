@@ -1,4 +1,4 @@
-//! When a cluster is at rest: everything is as it was asked for.
+//! Decides whether the cluster has converged: every object's state matches its spec.
 
 mod claims;
 mod services;
@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How things are, by kind.
+/// The current objects, by kind.
 pub struct State(BTreeMap<&'static str, Arc<Objects>>);
 
 impl State {
@@ -25,7 +25,7 @@ impl State {
         self.0[kind].iter().map(|(name, object)| (name, &**object))
     }
 
-    /// What is not yet as it should be.
+    /// Describes the objects that have not converged.
     pub fn unrest(&self) -> Vec<String> {
         let mut unrest = self.dangling();
         for (kind, test) in TESTS {
@@ -35,7 +35,7 @@ impl State {
         unrest
     }
 
-    /// Objects whose owner is gone, and that stay.
+    /// Objects whose owner is gone but that are not being deleted.
     fn dangling(&self) -> Vec<String> {
         let all = || self.0.iter().flat_map(|(k, o)| o.values().map(move |o| (*k, o)));
         let uids: BTreeSet<&str> =
@@ -56,7 +56,7 @@ impl State {
     }
 }
 
-/// Whether the object is on its way out.
+/// Whether the object has a deletion timestamp.
 pub fn is_going(object: &Value) -> bool {
     !object["metadata"]["deletionTimestamp"].is_null()
 }
@@ -79,7 +79,7 @@ pub fn is_ready(pod: &Value) -> bool {
     condition(pod, "Ready") == Some("True")
 }
 
-/// Whether a set's pods get a new template only when somebody deletes them.
+/// Whether a set uses the `OnDelete` update strategy.
 pub fn is_on_delete(set: &Value) -> bool {
     set["spec"]["updateStrategy"]["type"] == "OnDelete"
 }
@@ -146,7 +146,7 @@ fn observed(object: &Value) -> bool {
     object["status"]["observedGeneration"] == object["metadata"]["generation"]
 }
 
-/// Waits until the cluster rests; gives what does not.
+/// Waits until the cluster converges. On timeout, returns what has not.
 pub async fn wait(history: &History, wire: &Wire, within: Duration) -> Result<(), Vec<String>> {
     let end = Instant::now() + within;
     let mut quiet_at = None;
@@ -157,7 +157,7 @@ pub async fn wait(history: &History, wire: &Wire, within: Duration) -> Result<()
         let mut unrest = State::of(history).unrest();
         unrest.extend((!is_told).then(|| "a write was never observed".to_owned()));
         let revision = resting_revision(history);
-        // At rest twice in a row with nothing written between.
+        // Converged twice in a row, with no write in between.
         if unrest.is_empty() && quiet_at == Some(revision) {
             return Ok(());
         }
@@ -169,7 +169,7 @@ pub async fn wait(history: &History, wire: &Wire, within: Duration) -> Result<()
     }
 }
 
-/// The last revision of anything but leases, which never rest, and nodes' heartbeats.
+/// The last revision of anything but Leases and Nodes, whose heartbeats never stop.
 fn resting_revision(history: &History) -> u64 {
     let kinds = crate::history::KINDS.iter().map(|(kind, _)| *kind);
     let kinds = kinds.filter(|kind| !matches!(*kind, "Lease" | "Node"));

@@ -1,4 +1,4 @@
-//! Users: what they do is drawn from the seed, whom they do it to from what there is.
+//! Simulated users: the seed chooses their actions, and the targets come from the existing objects.
 
 mod autoscalers;
 mod claims;
@@ -20,9 +20,9 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A finalizer that only the user takes away.
+/// A finalizer that only the user removes.
 pub const HOLD: &str = "sim.example.com/hold";
-/// To what users turn, and how often.
+/// The kinds that users act on, with their weights.
 const TARGETS: [(&str, u32); 14] = [
     ("Deployment", 26),
     ("Pod", 26),
@@ -45,15 +45,15 @@ pub struct User {
     history: Arc<History>,
     rng: StdRng,
     cast: Cast,
-    /// What was done, and with what answer.
+    /// The requests so far, with their results.
     pub journal: Vec<String>,
-    /// Uids whose finalizer the user was about to take away.
+    /// UIDs whose finalizer the user tried to remove.
     pub let_go: BTreeSet<String>,
 }
 
 type Act = (&'static str, &'static str, String, Value);
 
-/// How many pods a user may ask of a Deployment. None would switch an autoscaler off.
+/// The replica counts that a user may request for a Deployment. Zero would disable an autoscaler.
 fn sizes(app: &str) -> RangeInclusive<u32> {
     match app {
         "port" => 0..=2,
@@ -107,7 +107,7 @@ impl User {
         answer
     }
 
-    /// The namespaces, their Services and first workloads.
+    /// Creates the namespaces with their Services and initial workloads.
     pub async fn found(&mut self) {
         for namespace in self.cast.namespaces {
             self.furnish(namespace).await;
@@ -138,7 +138,7 @@ impl User {
         let rng = &mut self.rng;
         let bounds = [json!(0), json!(1), json!(2), json!("25%"), json!("50%")];
         let mut bound = || bounds.choose(rng).cloned().unwrap_or_default();
-        // One more pod of a host port may find no node that is free.
+        // A surge pod with a host port may find no free node.
         let fixed = (app == "port").then(|| (json!(0), json!(1)));
         let (surge, unavailable) = fixed.unwrap_or_else(|| (bound(), bound()));
         let rolling = json!({"type": "RollingUpdate", "rollingUpdate": {
@@ -245,7 +245,7 @@ impl User {
     }
 
     fn image(&mut self) -> Value {
-        // All that a merge patch replaces with the list of containers comes back by the template.
+        // A JSON patch, because a merge patch would replace the whole list of containers.
         let image = format!("image:{}", self.rng.random_range(0..5));
         json!([{"op": "replace", "path": "/spec/template/spec/containers/0/image", "value": image}])
     }
@@ -270,7 +270,7 @@ impl User {
         Some(("DELETE", "", path, options))
     }
 
-    /// The change that takes the user's finalizer away.
+    /// The patch that removes the user's finalizer.
     fn let_go(&mut self, object: &Value) -> Value {
         let finalizers = object["metadata"]["finalizers"].as_array().cloned().unwrap_or_default();
         self.let_go.insert(object["metadata"]["uid"].as_str().unwrap_or_default().to_owned());
@@ -305,7 +305,7 @@ impl User {
                 Some(("POST", "/eviction", path, eviction))
             }
             35..48 => patch(json!({"metadata": {"labels": {"app": "stray"}}})),
-            // A job keeps its pods whatever their labels, and a budget can't count with it.
+            // A Job keeps its pods whatever their labels, and a budget cannot compute a Job's scale.
             48..62 if object["spec"]["restartPolicy"] == "Always" => {
                 let adopting = self.cast.among(&[&APPS[..], &STATEFUL, &[DAEMON]].concat());
                 let app = adopting.choose(&mut self.rng)?;
@@ -319,7 +319,7 @@ impl User {
         }
     }
 
-    /// A pod of its own, of which a node has room for one. Some preempt.
+    /// A standalone pod so large that only one fits on a node. Some preempt.
     fn large_pod(&mut self) -> Value {
         let class = self.rng.random_bool(0.3).then_some("system-cluster-critical");
         json!({
@@ -332,7 +332,7 @@ impl User {
         })
     }
 
-    /// Takes back what keeps a cluster from rest: holds, pauses, cordons.
+    /// Undoes what prevents convergence: finalizers, pauses and cordons.
     pub async fn tidy_up(&mut self) {
         for (_, node) in self.history.objects("Node").keys() {
             let path = format!("/api/v1/nodes/{node}");
@@ -351,8 +351,8 @@ impl User {
         }
     }
 
-    /// Deletes what nobody owns, which would take room and names from others. Controllers that were late
-    /// may still let go of something, so it goes on until it is dropped.
+    /// Deletes orphans, which would take capacity and names from other objects. Lagging controllers may still orphan
+    /// more, so this runs until it is dropped.
     pub async fn sweep(&mut self) -> Infallible {
         loop {
             for kind in ["ReplicaSet", "Pod"] {
@@ -377,7 +377,7 @@ impl User {
         items.into_iter().map(|o| (format!("{all}/{}", name(&o).unwrap_or_default()), o)).collect()
     }
 
-    /// Takes the user's finalizer away, wherever in the list others have moved it.
+    /// Removes the user's finalizer, wherever it has moved in the list.
     async fn release(&mut self, path: &str, object: &Value) {
         let mut object = object.clone();
         while object["metadata"]["finalizers"]
@@ -390,7 +390,7 @@ impl User {
         }
     }
 
-    /// Tries until the server has decided.
+    /// Retries a request until it succeeds or is rejected with a client error.
     async fn insist(&mut self, method: &str, path: &str, body: Value) -> Value {
         for _ in 0..100 {
             match self.send(method, path, body.clone()).await {
@@ -404,7 +404,7 @@ impl User {
         Value::Null
     }
 
-    /// A new image for everything that rolls.
+    /// Sets a new image on every workload that supports rollouts.
     pub async fn roll_all(&mut self) -> usize {
         let mut count = 0;
         for kind in ["Deployment", "StatefulSet", "DaemonSet"] {

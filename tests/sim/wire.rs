@@ -1,5 +1,5 @@
-//! The way from components to the API server of the moment: requests get lost on it, answers too,
-//! watches lag, and each acknowledged write is noted.
+//! The simulated network between components and the current API server. It drops requests and responses, delays
+//! watches, and records each acknowledged write.
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -20,7 +20,7 @@ use std::time::Duration;
 use tokio_util::task::TaskTracker;
 use tower::Service as _;
 
-/// A write that the API server has acknowledged, as the answer told it.
+/// A write that the API server acknowledged, as given in its response.
 #[derive(Clone, Debug)]
 pub struct Acknowledged {
     pub what: String,
@@ -29,7 +29,7 @@ pub struct Acknowledged {
     pub revision: u64,
 }
 
-/// The API server of the moment and what happens on the way to it.
+/// The current API server and the faults injected on the way to it.
 pub struct Wire {
     server: RwLock<Option<Arc<ApiServer>>>,
     faulty: AtomicBool,
@@ -37,7 +37,7 @@ pub struct Wire {
     acknowledged: Mutex<Vec<Acknowledged>>,
 }
 
-/// What becomes of a request.
+/// The fault injected into a request, if any.
 enum Fate {
     Passes,
     IsLate(Duration),
@@ -67,7 +67,7 @@ impl Wire {
         self.acknowledged.lock().clone()
     }
 
-    /// An administrator's client that no fault touches but the API server's absence.
+    /// An admin client that is exempt from injected faults, except API server downtime.
     pub fn client(self: &Arc<Self>, user: &str) -> kube::Client {
         let identity = Identity::new(user, [rkube_apiserver::identity::MASTERS.to_owned()]);
         self.link(identity, false, &TaskTracker::new())
@@ -94,7 +94,7 @@ impl Wire {
         }
     }
 
-    /// The answer of a watch, which stalls now and then while there are faults.
+    /// Wraps a watch's body so that it stalls occasionally during fault injection.
     fn lagging(self: Arc<Self>, body: Body) -> Body {
         Body::stream(body.into_data_stream().then(move |chunk| {
             let stall = self.stall();
@@ -125,7 +125,7 @@ impl Wire {
     }
 }
 
-/// One component's way to the API server.
+/// One component's connection to the API server.
 #[derive(Clone)]
 struct Link {
     wire: Arc<Wire>,

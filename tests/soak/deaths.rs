@@ -1,4 +1,4 @@
-//! Who dies in a round, and how it comes back.
+//! Chooses, kills and restarts the victims of a round.
 
 use crate::cluster::Cluster;
 use crate::inventory::{self, Inventory};
@@ -12,14 +12,14 @@ use rand::seq::IndexedRandom;
 pub enum Victim {
     Agent(String),
     Containerd(String),
-    /// The shim of a passing pod.
+    /// The shim of a transient pod.
     Shim(String),
-    /// A process of a passing pod.
+    /// A process of a transient pod.
     Container(String),
     ControlPlane,
 }
 
-/// The draw.
+/// Chooses victims at random.
 pub struct Deaths;
 
 impl Deaths {
@@ -45,12 +45,12 @@ impl Deaths {
 }
 
 impl Victim {
-    /// Their names in a line.
+    /// Formats the victims on one line.
     pub fn list(victims: &[Victim]) -> String {
         victims.iter().map(|victim| format!("{victim:?}")).collect::<Vec<_>>().join(" and ")
     }
 
-    /// Sends kill -9; to nobody when no passing pod has such a process.
+    /// Sends SIGKILL. Does nothing if no transient pod has such a process.
     pub fn kill(&self, cluster: &Cluster, inventory: &Inventory, random: &mut StdRng) {
         let candidates = match self {
             Victim::Agent(node) => inventory::agents(cluster, node),
@@ -64,7 +64,7 @@ impl Victim {
         }
     }
 
-    /// Starts at once what nobody else starts again.
+    /// Restarts the victims that are not restarted automatically.
     pub fn revive(&self, cluster: &Cluster) {
         match self {
             Victim::Agent(node) => drop(cluster.node("start", node)),

@@ -1,5 +1,5 @@
-//! What there is on the nodes: processes, mounts, devices, namespaces, addresses, rules, cgroups and
-//! folders, each as a line of text that names it.
+//! An inventory of the nodes' processes, mounts, devices, namespaces, addresses, rules, cgroups and directories, each
+//! as one line of text.
 
 use crate::NODES;
 use crate::cluster::Cluster;
@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Folders of a node's agent in which a name stands for something that is there.
+/// The directories of an agent that have one entry per pod, sandbox or container.
 const FOLDERS: [&str; 6] = [
     "pods",
     "logs",
@@ -19,13 +19,13 @@ const FOLDERS: [&str; 6] = [
     "containerd/run/io.containerd.grpc.v1.cri/netns",
 ];
 
-/// What was there at first.
+/// The baseline inventory.
 pub struct Inventory {
     steady: BTreeSet<String>,
 }
 
 impl Inventory {
-    /// Looks until two looks are alike.
+    /// Takes inventories until two in a row are equal.
     pub fn begin(cluster: &Cluster) -> Self {
         let mut steady = everything(cluster);
         loop {
@@ -38,12 +38,12 @@ impl Inventory {
         }
     }
 
-    /// What is there now and was not at first.
+    /// The items that are not in the baseline.
     pub fn news(&self, cluster: &Cluster) -> BTreeSet<String> {
         everything(cluster).difference(&self.steady).cloned().collect()
     }
 
-    /// The shims on a node, or all processes of containers, that were not there at first.
+    /// The shims or the container processes on a node that are not in the baseline.
     pub fn passing(&self, cluster: &Cluster, node: &str, shims: bool) -> Vec<i32> {
         let socket = agent_dir(cluster, node).join("containerd/containerd.sock");
         let all = processes::all();

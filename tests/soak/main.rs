@@ -1,10 +1,9 @@
-//! Nodes under random deaths: agents, containerd, shims, containers and the API server are killed,
-//! alone and in pairs, while pods come and go. Containers that nobody killed notice nothing, a Service
-//! stays full, and nothing of the dead is left on the nodes. A new pod always starts, also after slow pulls
-//! and after many containers have exited together.
+//! Soak test of nodes: agents, containerd, shims, containers and the API server are killed at random, alone and in
+//! pairs, while pods are created and deleted. Other containers must be unaffected, a Service must keep all its
+//! endpoints, and nothing may leak on the nodes. A new pod must always start, also after slow pulls and after many
+//! containers exit together.
 //!
-//! `make soak-nodes` does so for as long as one likes (ROUNDS or MINUTES, and the SEED that an earlier
-//! run has printed).
+//! `make soak-nodes` runs it for ROUNDS or MINUTES; SEED repeats an earlier run.
 
 mod deaths;
 mod inventory;

@@ -1,4 +1,4 @@
-//! The rounds: pods come and go, something dies, and what must hold is looked at.
+//! The rounds: each creates and deletes pods, kills processes, and checks the invariants.
 
 use crate::cluster::Cluster;
 use crate::deaths::{Deaths, Victim};
@@ -10,20 +10,20 @@ use rand::{Rng, SeedableRng};
 use std::time::{Duration, Instant};
 
 pub const NS: &str = "soak";
-/// Containers that nobody kills, behind a Service.
+/// The number of pods, behind a Service, that are never killed.
 const STEADY: usize = 4;
-/// Pods that a round brings; each goes two rounds later.
+/// Transient pods created per round; each is deleted two rounds later.
 const PASSING: usize = 3;
 const SECOND_CONTAINER: &str =
     r#",{"name":"idle","image":"registry.rkube.local/web:1","command":["sleep","9999"]}"#;
 /// Rounds between two checks that every node starts a new pod.
 const START_CHECK_INTERVAL: u32 = 5;
-/// After so many rounds nothing dies or starts for a while, and everything of the passing pods has to
-/// go: an agent that dies again and again, or always has pods to start, cleans up late.
+/// After this many rounds, the test pauses until all resources of the transient pods are gone. An agent that keeps
+/// being killed, or always has pods to start, cleans up late.
 const STRETCH: u32 = 25;
-/// How long that may take.
+/// How long that cleanup may take.
 const LONGEST_CLEANUP: Duration = Duration::from_secs(200);
-/// How long a Service may take to be full again.
+/// How long the Service may take to have all its endpoints again.
 const FULL_SECONDS: u64 = 30;
 
 /// When the rounds are over.
@@ -32,7 +32,7 @@ enum Until {
     Time(Instant),
 }
 
-/// Does as many rounds as the environment says, fifty without it.
+/// Runs the number of rounds or minutes set in the environment; fifty rounds by default.
 pub fn run(cluster: &Cluster) {
     let number = |name| std::env::var(name).ok()?.parse::<u64>().ok();
     let seed = number("RKUBE_SOAK_SEED").unwrap_or(1);
@@ -100,11 +100,11 @@ struct Soak<'a> {
 impl Soak<'_> {
     fn play(&self) {
         self.bring_pods();
-        // Each round draws for itself: how many were drawn before depends on what was found.
+        // Each round has a separate generator, because the number of earlier draws depends on the cluster's state.
         let mut random = StdRng::seed_from_u64(self.seed.wrapping_add(self.round.into()));
         let victims = Deaths::draw(&mut random, crate::NODES);
         println!("round {}: {}", self.round, Victim::list(&victims));
-        // Somewhere in the midst of the pods' start.
+        // Kill at a random point during the pods' startup.
         std::thread::sleep(Duration::from_millis(random.random_range(0..400)));
         for victim in &victims {
             victim.kill(self.cluster, &self.inventory, &mut random);
@@ -150,7 +150,7 @@ impl Soak<'_> {
         assert_eq!(steady_lives(self.cluster), self.lives, "round {}", self.round);
     }
 
-    /// All passing pods go, and with them everything of theirs.
+    /// Deletes all transient pods and waits until their resources are gone from the nodes.
     fn rest(&self) {
         let all = ["-n", NS, "delete", "pods", "-l", "app=passing", "--timeout=60s"];
         self.cluster.rkubectl(&all).ok();

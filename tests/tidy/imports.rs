@@ -1,36 +1,36 @@
-//! Which source files of a crate name which: every path is followed through re-exports to the file
-//! that defines what it names. Tests within a file don't count.
+//! Builds the import graph of a crate's source files. Every path is followed through re-exports to the file that
+//! defines the item. Inline test modules are ignored.
 
 use proc_macro2::{Delimiter, Group, TokenStream, TokenTree};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// The files of a crate, each with those that it names.
+/// The files of a crate, each with the files that it imports from.
 pub type Imports = BTreeMap<PathBuf, BTreeSet<PathBuf>>;
 
-/// Where a module stands, from the crate's root.
+/// A module's path from the crate root.
 type Place = Vec<String>;
 
 #[derive(Default)]
 struct Module {
     file: PathBuf,
     defined: BTreeSet<String>,
-    /// What `use` brings in, by the name that it has here.
+    /// The paths that `use` imports, by local name.
     aliases: BTreeMap<String, Vec<String>>,
-    /// Modules of which everything is brought in.
+    /// The modules imported with a glob.
     globs: Vec<Vec<String>>,
-    /// Every path written here, those of re-exports apart.
+    /// Every path in the module, except re-exports.
     paths: BTreeSet<Vec<String>>,
 }
 
-/// Reads a crate from its first file on.
+/// Reads a crate, starting at its root file.
 pub fn read(root: &Path) -> Imports {
     let mut all = Crate::default();
     all.read_file(root, Vec::new());
     all.imports()
 }
 
-/// Files that name one another in a circle, directly or by way of others; the largest group first.
+/// The groups of files that import each other, directly or indirectly; largest first.
 pub fn circles(imports: &Imports) -> Vec<BTreeSet<PathBuf>> {
     let reached = |from: &PathBuf| {
         let (mut seen, mut open) = (BTreeSet::new(), vec![from]);
@@ -204,7 +204,7 @@ impl Module {
         self.take_paths(&plain);
     }
 
-    /// Notes paths of at least two words.
+    /// Records paths of at least two segments.
     fn take_paths(&mut self, tokens: &[TokenTree]) {
         let mut path: Vec<String> = Vec::new();
         let mut at = 0;
@@ -304,7 +304,7 @@ fn end_of_item(tokens: &[TokenTree], from: usize) -> usize {
     tokens[from..].iter().position(ends).map_or(tokens.len(), |length| from + length + 1)
 }
 
-/// Where a module's file lies: beside its parent's or in a folder of the parent's name.
+/// The path of a module's file: beside its parent's file, or in a directory named after the parent.
 fn file_of(parent: &Path, place: &Place, name: &str, own_path: Option<String>) -> PathBuf {
     let beside = parent.parent().expect("a directory");
     if let Some(path) = own_path {

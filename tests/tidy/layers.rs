@@ -1,9 +1,9 @@
-//! Dependencies between the files of a crate point one way.
+//! Checks that import cycles between the files of a crate stay small.
 
 use crate::imports::{self, Imports};
 use std::path::{Path, PathBuf};
 
-/// A few files may know one another, as the parts of one thing do.
+/// A few closely related files may import each other.
 const MOST_IN_A_CIRCLE: usize = 9;
 
 /// The crates of the workspace that have a library.
@@ -45,7 +45,7 @@ fn the_api_servers_directories_form_no_cycle() {
     assert!(cycles.is_empty(), "these modules import each other: {cycles:#?}");
 }
 
-/// Modules that name one another through a re-export, a parent, a macro and a function's own `use`.
+/// Modules that import each other through a re-export, a parent, a macro and a function-local `use`.
 #[test]
 fn a_circle_is_found() {
     let folder = tempfile::tempdir().expect("a directory");

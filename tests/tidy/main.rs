@@ -1,4 +1,4 @@
-//! The house rules that a machine can check: who may know whom, the size of files, and that the
+//! Repository rules that can be checked automatically: allowed dependencies between crates, file size, and that the
 //! mutants still apply.
 
 mod imports;
@@ -116,7 +116,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// What the pure crate must not bring in.
+/// Crates that the pure (I/O-free) crates must not depend on.
 const NOT_IN_API: &[&str] = &["tokio", "tonic", "sled", "raft", "rand", "hyper", "kube"];
 
 fn root() -> PathBuf {
@@ -163,12 +163,12 @@ fn crates_know_only_whom_they_may() {
     }
 }
 
-/// One that is missing there may change the features of others, and `cargo test -p` builds the house anew.
+/// A library that is missing there may change the features of others, and then `cargo test -p` rebuilds everything.
 #[test]
 fn every_library_is_in_the_workspace_hack() {
     let dependencies = dependencies();
     let known = &dependencies["rkube-workspace-hack"];
-    // Linux builds of the programs do not contain these.
+    // Linux builds of the binaries do not contain these.
     let exempt = ["crossterm_winapi", "kube-runtime"];
     for (name, has) in &dependencies {
         for library in has.iter().filter(|d| !d.starts_with("rkube-")) {
@@ -240,7 +240,7 @@ fn every_file_says_what_it_is_for() {
     }
 }
 
-/// `apt-get install containerd` takes Docker's own package away, and with it all that runs there.
+/// `apt-get install containerd` would remove Docker's `containerd.io` package and stop everything that runs on it.
 #[test]
 fn installing_removes_nothing() {
     use std::os::unix::fs::PermissionsExt;

@@ -1,4 +1,4 @@
-//! The processes of a `rkube up` and what happens to them.
+//! Starts, supervises and stops the processes of `rkube up`.
 
 use crate::args::UpArgs;
 use crate::control::{Call, Control, Request, Verb};
@@ -26,11 +26,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-/// How long a step of the start may take before it counts as failed.
+/// The timeout for each startup step.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const CONTROL_PLANE: &str = "control-plane";
 
-/// All that runs.
+/// The running processes and host resources.
 pub struct Cluster {
     args: UpArgs,
     names: Names,
@@ -92,7 +92,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Where this machine reaches the API.
+    /// The API server's URL on this machine.
     fn url(&self) -> String {
         format!("https://127.0.0.1:{}", self.args.secure_port)
     }
@@ -214,7 +214,7 @@ impl Cluster {
         }
     }
 
-    /// What to do next.
+    /// Prints the suggested next commands.
     pub fn print_welcome(&self) {
         let found = crate::in_path("rkubectl") && crate::in_path("rkube");
         let demo = std::path::absolute("manifests").ok();
@@ -241,7 +241,7 @@ ready: {count} node{}. Type these in another terminal; Ctrl-C here stops the clu
         );
     }
 
-    /// Carries out requests and reports deaths until `stop`.
+    /// Serves `rkube node` requests and reports process exits until `stop` completes.
     pub async fn supervise(&mut self, stop: impl Future<Output = ()>) -> Result<()> {
         let mut control = Control::listen(&self.names.control_socket())?;
         let mut admin =
@@ -322,7 +322,7 @@ ready: {count} node{}. Type these in another terminal; Ctrl-C here stops the clu
         Ok(format!("{CONTROL_PLANE} {done}"))
     }
 
-    /// Tells of what has ended, and starts again what was asked for while it was about to.
+    /// Reports processes that have exited, and restarts those for which a start was requested while they were exiting.
     async fn see_deaths(&mut self) {
         let mut missed = Vec::new();
         for node in &mut self.nodes {
@@ -359,7 +359,7 @@ ready: {count} node{}. Type these in another terminal; Ctrl-C here stops the clu
         }
     }
 
-    /// Ends everything and puts the machine back as it was.
+    /// Stops all processes and reverts the changes to the host.
     pub async fn stop(&mut self) {
         futures::future::join_all(self.nodes.iter_mut().map(Node::stop)).await;
         self.stop_server().await;
@@ -372,7 +372,7 @@ ready: {count} node{}. Type these in another terminal; Ctrl-C here stops the clu
     }
 }
 
-/// Whether rkubectl takes this kubeconfig by itself: the default one, if the user has no other.
+/// Whether rkubectl finds this kubeconfig by default: it is at the default path and the user has no other.
 fn is_found(kubeconfig: &Path) -> bool {
     let home = std::env::var_os("HOME").map(PathBuf::from).unwrap_or_default();
     kubeconfig == Path::new(DATA_DIR).join("admin.kubeconfig")
@@ -394,15 +394,15 @@ fn not_ready_cause(node: &NodeObject) -> Option<String> {
     Some(format!("\n{}: {}", node.name_any(), condition.message.as_ref()?))
 }
 
-/// What the node is short of, each with its numbers.
+/// Returns the messages of the node's pressure conditions.
 fn pressures(node: &NodeObject) -> Vec<String> {
     let on = conditions(node).filter(|c| c.type_.ends_with("Pressure") && c.status == "True");
     on.map(|c| c.message.clone().unwrap_or_else(|| c.type_.clone())).collect()
 }
 
-/// The Ready of an earlier run says nothing: the node's agent has to have posted it since then.
+/// Whether the agent has posted a status since `since`. A Ready condition from an earlier run is stale.
 fn is_fresh(node: &NodeObject, since: Timestamp) -> bool {
     let heartbeats = conditions(node).filter_map(|c| c.last_heartbeat_time.as_ref());
-    // Heartbeats are told to the second.
+    // Heartbeat times have a resolution of one second.
     heartbeats.map(|time| time.0.as_second()).any(|second| second >= since.as_second())
 }

@@ -1,5 +1,5 @@
-//! How `rkube node` reaches a running `rkube up`: a request and an answer, a JSON line each, over
-//! a socket in the data directory.
+//! The control socket through which `rkube node` reaches a running `rkube up`. The socket is in the data directory, and
+//! each request and response is one line of JSON.
 
 use crate::args::UpNodeCommand;
 use crate::names::control_socket;
@@ -13,7 +13,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
-/// What is to be done with a node.
+/// The operation to perform on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verb {
@@ -22,7 +22,6 @@ pub enum Verb {
     Kill,
 }
 
-/// A request.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Request {
     pub verb: Verb,
@@ -65,31 +64,29 @@ pub async fn command(command: UpNodeCommand) -> Result<()> {
     Ok(())
 }
 
-/// Callers that may wait for their turn.
+/// The maximum number of queued requests.
 const WAITING: usize = 8;
-/// Callers that may be saying what they want, or waiting to wait.
+/// The maximum number of connections that are sending a request or waiting for room in the queue.
 const CALLERS: usize = 64;
-/// How long one has to say it.
+/// How long a client may take to send its request.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// The longest request.
 const LINE: u64 = 4096;
-/// Before another try when nobody can be let in.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// The end that listens.
+/// The server side of the control socket.
 pub struct Control {
     calls: mpsc::Receiver<Call>,
     _listening: AbortOnDropHandle<()>,
 }
 
-/// A request with its line back.
+/// A request and the connection for its response.
 pub struct Call {
     pub request: Request,
     stream: BufReader<UnixStream>,
 }
 
 impl Control {
-    /// Listens; only root may connect, since the data directory is root's.
+    /// Listens on `socket`. Only root can connect, because root owns the data directory.
     pub fn listen(socket: &Path) -> Result<Self> {
         let _ = std::fs::remove_file(socket);
         let listener = UnixListener::bind(socket)
@@ -99,8 +96,8 @@ impl Control {
         Ok(Control { calls, _listening: listening })
     }
 
-    /// The next request that makes sense. Whoever stops waiting for it loses none: a node's end may come
-    /// at the same moment as what is to be done about it.
+    /// Returns the next valid request. This is cancel-safe, which matters because a node may exit just as a request for
+    /// it arrives.
     pub async fn next(&mut self) -> Result<Call> {
         self.calls.recv().await.context("the control socket for `rkube node` is closed")
     }
@@ -115,14 +112,14 @@ async fn take_calls(listener: UnixListener, calls: mpsc::Sender<Call>) {
                 callers.push_back(AbortOnDropHandle::new(tokio::spawn(call)));
             }
             Err(error) => {
-                // Out of file descriptors, mostly: others have to end first.
+                // The usual cause is a lack of file descriptors, so wait for other connections to close.
                 tracing::warn!(%error, "failed to accept a connection on the control socket");
                 tokio::time::sleep(PAUSE).await;
             }
         }
         callers.retain(|caller| !caller.is_finished());
         if callers.len() > CALLERS {
-            // The oldest has had time enough to say what it wants.
+            // Drop the oldest connection, which has had the most time to send its request.
             callers.pop_front();
         }
     }
@@ -138,7 +135,7 @@ async fn take_call(stream: UnixStream, calls: mpsc::Sender<Call>) {
     }
     match serde_json::from_str(&line) {
         Ok(request) => {
-            // Nobody takes calls any more when `rkube up` ends.
+            // The receiver is dropped when `rkube up` exits.
             let _ = calls.send(Call { request, stream }).await;
         }
         Err(error) => tracing::warn!(%error, "failed to parse a request on the control socket"),
@@ -146,7 +143,7 @@ async fn take_call(stream: UnixStream, calls: mpsc::Sender<Call>) {
 }
 
 impl Call {
-    /// Answers; a caller that has left is no matter.
+    /// Sends the response. A disconnected client is ignored.
     pub async fn answer(mut self, outcome: Result<String>) {
         let answer = match outcome {
             Ok(message) => Answer { ok: true, message },

@@ -1,4 +1,4 @@
-//! The machine's side of the nodes' network: a bridge, a way out, routes to pods.
+//! The host side of the node network: a bridge, outbound NAT, and routes to pods.
 
 use crate::names::Names;
 use anyhow::{Context, Result, bail};
@@ -13,16 +13,16 @@ use std::convert::Infallible;
 use std::net::IpAddr;
 use tokio_util::task::AbortOnDropHandle;
 
-/// What was changed on the machine and is put back at the end.
+/// The changes made to the host, which are reverted on shutdown.
 pub struct Host {
     names: Names,
     forwarding: forwarding::Changed,
-    /// Keeps the rules and the way through the machine's firewall there, whoever writes others.
+    /// Restores the nftables rules and the firewall exceptions if another program removes them.
     keeper: AbortOnDropHandle<()>,
 }
 
 impl Host {
-    /// Makes the bridge and the rules.
+    /// Creates the bridge and the nftables rules.
     pub async fn set_up(names: &Names, cluster_cidr: Dual<IpNet>) -> Result<Self> {
         refuse_taken_subnet(names).await?;
         let bridge = names.bridge();
@@ -48,17 +48,17 @@ impl Host {
         Ok(Host { names: names.clone(), forwarding, keeper })
     }
 
-    /// Leads a node's pod ranges through the node.
+    /// Routes a node's pod CIDRs through the node.
     pub async fn route(&self, pod_cidrs: Dual<IpNet>, node_ips: Dual<IpAddr>) -> Result<()> {
         let routes =
             pod_cidrs.zip(node_ips).map(|(to, via)| format!("route replace {to} via {via}\n"));
         Ok(ip_batch(&routes.collect::<String>()).await?)
     }
 
-    /// Puts a node's cable between the bridge and the namespace of process `pid`.
+    /// Creates a veth pair between the bridge and the network namespace of process `pid`.
     pub async fn plug(&self, index: u8, pid: i32) -> Result<()> {
         let veth = self.names.veth(index);
-        // That of a node killed a moment ago may still be there.
+        // The veth of a recently killed node may still exist.
         crate::leftovers::remove_link(&veth).await;
         ip_batch(&format!(
             "link add {veth} type veth peer name eth0 netns {pid}\n\
@@ -79,7 +79,7 @@ impl Host {
         Ok(())
     }
 
-    /// Puts the machine back as it was.
+    /// Reverts the changes to the host.
     pub async fn tear_down(self) {
         drop(self.keeper);
         self.forwarding.undo();
@@ -89,8 +89,8 @@ impl Host {
     }
 }
 
-/// The commands of `ip` that put a device on the nodes' network. Its link-local address is given too: one that the
-/// kernel makes is of no use for two seconds, in which nothing is forwarded.
+/// Returns the `ip` commands that configure a device for the node network. The link-local address is set explicitly:
+/// one that the kernel generates is unusable for two seconds, during which nothing is forwarded.
 fn connect(device: &str, ips: Dual<IpAddr>, subnets: Dual<IpNet>) -> String {
     let mut script = String::new();
     for (ip, subnet) in ips.zip(subnets) {
@@ -106,7 +106,7 @@ fn connect(device: &str, ips: Dual<IpAddr>, subnets: Dual<IpNet>) -> String {
     script + &format!("link set {device} up\n")
 }
 
-/// Writes the rules again whenever somebody has removed them.
+/// Rewrites the rules whenever another program removes them.
 async fn keep(rules: &str, mut guard: Guard) -> Infallible {
     loop {
         guard.lost().await;
@@ -116,7 +116,7 @@ async fn keep(rules: &str, mut guard: Guard) -> Infallible {
     }
 }
 
-/// A way out for nodes and pods, and leave for their packets to pass.
+/// Returns the rules that masquerade outbound traffic from nodes and pods and allow it to be forwarded.
 fn rules(names: &Names, subnet: IpNet, cluster_cidr: Dual<IpNet>) -> String {
     let (family, bridge) = (subnet.family(), names.bridge());
     let (table, ip) = (family.table(&names.table()), family.word());

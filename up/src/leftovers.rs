@@ -1,5 +1,5 @@
-//! What a `rkube up` leaves on the machine when it could not clean up after itself: the bridge,
-//! the rules, the pods' cgroups and the devices of their volumes. Processes, mounts and namespaces end with it.
+//! Removes what `rkube up` leaves on the host if it cannot clean up: the bridge, the nftables rules, the pods' cgroups
+//! and the devices of their volumes. Processes, mounts and namespaces end with `rkube up`.
 
 use crate::names::Names;
 use anyhow::Result;
@@ -11,7 +11,7 @@ use rkube_net::firewall::{Pass, take_back};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Removes whatever there is, and says what there was.
+/// Removes all leftovers and returns a description of each.
 pub async fn remove(names: &Names) -> Result<Vec<String>> {
     let mut done: Vec<String> =
         remove_links(names).await?.iter().map(|link| format!("removed device {link}")).collect();
@@ -38,10 +38,9 @@ pub async fn remove(names: &Names) -> Result<Vec<String>> {
     Ok(done)
 }
 
-/// Removes the bridge and the nodes' cables. A cable goes with its node's namespace, but the
-/// kernel takes its time over that.
+/// Removes the bridge and the nodes' veths. The kernel also removes a veth with its namespace, but only after a delay.
 async fn remove_links(names: &Names) -> Result<Vec<String>> {
-    // Not /sys/class/net: it may show another network's devices.
+    // `/sys/class/net` may show the devices of another network namespace.
     let links = ip_json(&["link", "show"]).await?;
     let ours = links.as_array().into_iter().flatten().filter_map(|link| link["ifname"].as_str());
     let ours: Vec<String> =
@@ -52,15 +51,15 @@ async fn remove_links(names: &Names) -> Result<Vec<String>> {
     Ok(ours)
 }
 
-/// Removes a link; one that has gone by itself meanwhile is no fault.
+/// Removes a link. It is not an error if the link has already disappeared.
 pub async fn remove_link(link: &str) {
     if let Err(error) = run("ip", &["link", "delete", link], "").await {
         tracing::debug!(%error, link, "failed to remove link");
     }
 }
 
-/// Removes a cgroup in every hierarchy, with what is below it; says whether there was one. The kernel
-/// lets go of the last process a moment after it died.
+/// Removes a cgroup and its descendants in every hierarchy, and returns whether it existed. Retries, because the kernel
+/// releases a cgroup only shortly after its last process exits.
 pub async fn remove_cgroup(cgroup: &str) -> bool {
     let mut all: Vec<PathBuf> = hierarchies().iter().map(|h| h.join(&cgroup[1..])).collect();
     all.retain(|dir| dir.exists());
@@ -77,7 +76,7 @@ pub async fn remove_cgroup(cgroup: &str) -> bool {
     !all.is_empty()
 }
 
-/// The roots of all cgroup hierarchies: one for v2, one a controller for v1.
+/// The roots of all cgroup hierarchies: one for v2, or one per controller for v1.
 fn hierarchies() -> Vec<PathBuf> {
     let root = Path::new("/sys/fs/cgroup");
     if root.join("cgroup.controllers").exists() {
@@ -87,7 +86,7 @@ fn hierarchies() -> Vec<PathBuf> {
     entries.map(|entry| entry.path()).filter(|path| path.is_dir() && !path.is_symlink()).collect()
 }
 
-/// Removes a cgroup and those below it; says whether it is gone.
+/// Removes a cgroup and its descendants, and returns whether it is gone.
 fn remove_tree(dir: &Path) -> bool {
     for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
         if entry.path().is_dir() {

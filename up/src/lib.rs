@@ -1,12 +1,12 @@
-//! `rkube up`: a cluster on this machine.
+//! `rkube up`: runs a cluster on this machine.
 //!
-//! One control-plane child and, for each node, a first process ([`crate::node_init`]) in mount,
-//! PID, UTS and network namespaces of its own with an agent in them. All of a node dies with its
-//! first process, and that with us, so nothing outlives a `rkube up` that was killed but empty
-//! cgroups, a bridge and a table of rules: the next start removes those ([`leftovers`]).
+//! It starts one control-plane process and, for each node, an init process ([`crate::node_init`]) and an agent in new
+//! mount, PID, UTS and network namespaces. A node's processes die with its init process, which dies with `rkube up`.
+//! Killing `rkube up` therefore leaves only empty cgroups, a bridge and an nftables table, which the next start removes
+//! ([`leftovers`]).
 //!
-//! Everything runs on one thread: the kernel's parent-death signal is tied to the thread that
-//! started a child, and a pool's threads come and go.
+//! Everything runs on one thread, because the kernel's parent-death signal is tied to the thread that spawned the
+//! child, and pool threads may exit.
 
 pub mod args;
 mod cluster;
@@ -36,7 +36,7 @@ use std::fs::File;
 use std::path::Path;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Runs the cluster until it is told to end.
+/// Runs the cluster until a termination signal arrives.
 pub async fn run(mut args: UpArgs) -> Result<()> {
     args.network.check()?;
     let subnet = node_subnet(&args)?;
@@ -81,13 +81,14 @@ pub async fn run(mut args: UpArgs) -> Result<()> {
     outcome
 }
 
-/// Removes what a `rkube up` with this data directory left on the machine; says what there was.
+/// Removes what `rkube up` left on the host for this data directory, and returns a description of each item.
 pub async fn remove_leftovers(data_dir: &Path) -> Result<Vec<String>> {
     let names = Names::new(data_dir, IpNet::default().into());
     leftovers::remove(&names).await
 }
 
-/// The nodes' networks: of the cluster's families, and of IPv4 in any case, by which many a machine alone finds images.
+/// Returns the node subnets: one for each of the cluster's IP families, and always IPv4, because many machines can pull
+/// images only over IPv4.
 fn node_subnet(args: &UpArgs) -> Result<Dual<IpNet>> {
     let given = args.node_subnet;
     let needed = given.select(args.network.families());
@@ -96,7 +97,7 @@ fn node_subnet(args: &UpArgs) -> Result<Dual<IpNet>> {
     Ok(Dual::first_of(needed.iter().chain(given.get(Family::V4))).unwrap_or(needed))
 }
 
-/// Refuses early what could only fail later.
+/// Fails early if root privileges or required programs are missing.
 fn preflight(args: &UpArgs) -> Result<()> {
     ensure!(
         nix::unistd::geteuid().is_root(),
@@ -136,7 +137,7 @@ fn in_path(tool: &str) -> bool {
     std::env::split_paths(&path).any(|dir| dir.join(tool).is_file())
 }
 
-/// One `rkube up` for a data directory.
+/// Ensures that only one `rkube up` uses a data directory.
 fn lock(data_dir: &Path) -> Result<Flock<File>> {
     let path = data_dir.join("up.lock");
     let file =
@@ -149,7 +150,7 @@ fn lock(data_dir: &Path) -> Result<Flock<File>> {
     }
 }
 
-/// Removes what an earlier run left, and nothing else that may be in the folder.
+/// Removes the files of an earlier run, and leaves other files in the directory.
 fn forget(data_dir: &Path) -> Result<()> {
     for name in ["server", "nodes", "registry", "logs", "admin.kubeconfig"] {
         let path = data_dir.join(name);

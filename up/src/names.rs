@@ -1,4 +1,5 @@
-//! The names of what a `rkube up` makes on the machine, told apart by its data directory.
+//! The names of the host resources of `rkube up`. They are derived from the data directory, so that several clusters
+//! can coexist.
 
 use crate::welcome::quoted;
 use ipnet::IpNet;
@@ -8,13 +9,13 @@ use sha2::{Digest, Sha256};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-/// Names and addresses.
+/// The names and addresses of one cluster.
 #[derive(Clone, Debug)]
 pub struct Names {
-    /// Eight hex digits that stand for the data directory.
+    /// Eight hex digits of the data directory's hash.
     id: String,
     data_dir: PathBuf,
-    /// The nodes' network, first in the cluster's primary family.
+    /// The node subnets, starting with the cluster's primary family.
     pub subnet: Dual<IpNet>,
 }
 
@@ -25,27 +26,26 @@ impl Names {
         Names { id, data_dir: data_dir.to_owned(), subnet }
     }
 
-    /// The folder that all of it belongs to.
     pub fn data_dir(&self) -> &Path {
         &self.data_dir
     }
 
-    /// The bridge that the nodes hang on.
+    /// The bridge that connects the nodes.
     pub fn bridge(&self) -> String {
         format!("rk-{}", self.id)
     }
 
-    /// The machine's end of a node's cable.
+    /// The host end of a node's veth pair.
     pub fn veth(&self, index: u8) -> String {
         format!("rk-{}-{index}", self.id)
     }
 
-    /// The table of rules on the machine.
+    /// The nftables table on the host.
     pub fn table(&self) -> String {
         format!("rkube_up_{}", self.id)
     }
 
-    /// The cgroup below which all pods of a node run, or those of all nodes.
+    /// The parent cgroup of a node's pods, or of all nodes if `node` is `None`.
     pub fn cgroup(&self, node: Option<&str>) -> String {
         match node {
             Some(node) => format!("/rkube-{}/{node}", self.id),
@@ -67,7 +67,7 @@ impl Names {
         self.subnet.map(|subnet| nth(subnet, offset))
     }
 
-    /// A command of rkube for this cluster, to be typed as it is.
+    /// Returns an rkube command line for this cluster that can be pasted into a shell.
     pub fn command(&self, words: &str) -> String {
         match self.data_dir == Path::new(DATA_DIR) {
             true => format!("rkube {words}"),
@@ -80,18 +80,18 @@ impl Names {
         self.data_dir.join("nodes").join(node)
     }
 
-    /// Where a child writes what it says.
+    /// The log file of a child process.
     pub fn log(&self, child: &str) -> PathBuf {
         self.data_dir.join("logs").join(format!("{child}.log"))
     }
 
-    /// Where `rkube node` reaches us.
+    /// The socket that `rkube node` connects to.
     pub fn control_socket(&self) -> PathBuf {
         control_socket(&self.data_dir)
     }
 }
 
-/// Where the `rkube up` of a data directory listens.
+/// The control socket of the `rkube up` that uses `data_dir`.
 pub fn control_socket(data_dir: &Path) -> PathBuf {
     data_dir.join("up.sock")
 }

@@ -1,4 +1,4 @@
-//! One node of a `rkube up`: namespaces, their first process, and the agent in them.
+//! A node of `rkube up`: its namespaces, their init process, and the agent.
 
 use crate::host::Host;
 use crate::names::Names;
@@ -10,22 +10,21 @@ use std::net::IpAddr;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
-/// What an agent is told beside its own name and address.
+/// The settings that all agents share.
 pub struct AgentSettings {
     pub server: String,
     pub token: String,
     pub mirrors: Vec<String>,
 }
 
-/// A node.
 pub struct Node {
     pub name: String,
     pub ip: Dual<IpAddr>,
     index: u8,
     names: Names,
-    /// `unshare`, which waits for the node's first process and takes it along when it dies.
+    /// `unshare`, which waits for the node's init process and kills it if `unshare` itself dies.
     init: Option<Process>,
-    /// The first process, as seen from the machine.
+    /// The init process's PID in the host's namespace.
     init_pid: i32,
     agent: Option<Process>,
     asked: Asked,
@@ -45,7 +44,7 @@ impl Node {
         }
     }
 
-    /// Starts what of the node does not run.
+    /// Starts those processes of the node that are not running.
     pub async fn start(&mut self, host: &Host, settings: &AgentSettings) -> Result<&'static str> {
         let running =
             |process: &mut Option<Process>| process.as_mut().is_some_and(|p| p.ended().is_none());
@@ -60,7 +59,7 @@ impl Node {
         Ok("started")
     }
 
-    /// The namespaces and their first process; like a boot, with an empty /run.
+    /// Creates the namespaces and their init process. As after a reboot, the runtime state is empty.
     async fn boot(&mut self, host: &Host) -> Result<()> {
         crate::leftovers::remove_cgroup(&self.names.cgroup(Some(&self.name))).await;
         let runtime_state = self.names.node_dir(&self.name).join("agent/containerd/run");
@@ -112,7 +111,7 @@ impl Node {
         }
         command.extend(settings.mirrors.iter().map(|m| format!("--registry-mirror={m}")));
         let what = format!("the agent of {}", self.name);
-        // It dies with the node's first process.
+        // The agent dies with the node's init process.
         let log = self.names.log(&self.name);
         // The registry listens on the gateway's address.
         let no_proxy = no_proxy_with(&self.names.gateway().to_string());
@@ -122,7 +121,7 @@ impl Node {
         Ok(())
     }
 
-    /// Ends the node in good order: its processes are asked to end.
+    /// Stops the node gracefully with SIGTERM.
     pub async fn stop(&mut self) {
         if self.init_pid > 0 {
             let pid = nix::unistd::Pid::from_raw(self.init_pid);
@@ -136,10 +135,10 @@ impl Node {
         self.kill().await;
     }
 
-    /// Ends the node at once, as if its power failed.
+    /// Kills the node immediately, like a power failure.
     pub async fn kill(&mut self) {
         self.asked = Asked::default();
-        // unshare takes the first process along, and that all others.
+        // Killing `unshare` kills the init process, which kills all other processes of the node.
         if let Some(mut init) = self.init.take() {
             init.kill().await;
         }
@@ -150,12 +149,12 @@ impl Node {
         crate::leftovers::remove_cgroup(&self.names.cgroup(Some(&self.name))).await;
     }
 
-    /// Whether what has ended was asked for a moment before.
+    /// Whether a start was requested shortly before the exit. Clears the request.
     pub fn is_missed(&mut self) -> bool {
         self.asked.take()
     }
 
-    /// A sentence about a process that has ended since the last call.
+    /// Returns a message if a process has exited since the last call.
     pub fn news(&mut self) -> Option<String> {
         let name = &self.name;
         if let Some(status) = self.init.as_mut().and_then(Process::ended) {

@@ -1,7 +1,7 @@
-//! The first process of a node of `rkube up`.
+//! The init process (PID 1) of a node of `rkube up`.
 //!
-//! It sets up the node's mounts, says so on standard output, and then reaps what is left to it.
-//! SIGTERM ends the node in good order; its own end, however it comes, ends all of the node.
+//! It sets up the node's mounts, prints `ready`, and then reaps orphaned processes. SIGTERM stops the node gracefully.
+//! If this process exits for any reason, the kernel kills the node's other processes.
 
 use crate::args::NodeInitArgs;
 use anyhow::{Context, Result};
@@ -15,7 +15,7 @@ use std::io::Write;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// How long the node's processes get to end by themselves.
+/// How long the node's processes may take to exit after SIGTERM.
 const PATIENCE: Duration = Duration::from_secs(3);
 
 /// Runs until SIGTERM.
@@ -48,14 +48,14 @@ pub fn run(args: &NodeInitArgs) -> Result<()> {
     }
 }
 
-/// Gives the node a folder of its own that a boot empties.
+/// Mounts a tmpfs, so that the node has its own directory that is empty after each boot.
 fn mount_empty(dir: &str, options: &str) -> Result<()> {
     std::fs::create_dir_all(dir).with_context(|| format!("failed to create {dir}"))?;
     mount(Some("tmpfs"), dir, Some("tmpfs"), MsFlags::empty(), Some(options))
         .with_context(|| format!("failed to mount {dir}"))
 }
 
-/// Puts the node's directory for storage drivers where they look for it.
+/// Mounts the node's kubelet directory at the path that storage drivers expect.
 fn mount_kubelet_dir(source: Option<&Path>) -> Result<()> {
     let Some(source) = source else { return mount_empty(KUBELET_ROOT, "mode=0711") };
     for dir in [source, Path::new(KUBELET_ROOT)] {
@@ -66,7 +66,7 @@ fn mount_kubelet_dir(source: Option<&Path>) -> Result<()> {
         .with_context(|| format!("failed to mount {} at {KUBELET_ROOT}", source.display()))
 }
 
-/// Reaps all that has died; says whether any child is left.
+/// Reaps all exited children and returns whether any child remains.
 fn reap() -> bool {
     loop {
         match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
@@ -77,8 +77,8 @@ fn reap() -> bool {
     }
 }
 
-/// Asks every process of the node to end, and leaves when they have or time is up: the kernel
-/// then kills the rest.
+/// Sends SIGTERM to every process of the node and waits until they exit or the timeout expires. The kernel kills the
+/// rest when this process exits.
 fn end() -> Result<()> {
     let _ = kill(Pid::from_raw(-1), Signal::SIGTERM);
     let began = Instant::now();

@@ -1,4 +1,4 @@
-//! Children: started with a log file and a tie to this process, ended in good order.
+//! Child processes with a log file, a parent-death signal and graceful shutdown.
 
 use anyhow::{Context, Result};
 use nix::sys::signal::{Signal, kill};
@@ -8,44 +8,43 @@ use std::process::{ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 use tokio::process::{Child, Command};
 
-/// How long a process may take from what ends it to its end.
+/// The longest time that a process may take to exit after it was signalled.
 const LONGEST_END: Duration = Duration::from_secs(15);
 
-/// A child process and what it is for.
+/// A child process with its description and log file.
 pub struct Process {
     pub what: String,
     pub log: PathBuf,
     child: Child,
 }
 
-/// That a process was asked for while it ran. It may have been about to end: whoever sees its end
-/// then starts it again.
+/// Records a start request for a process that was still running. The process may have been exiting, in which case the
+/// supervisor restarts it.
 #[derive(Default)]
 pub struct Asked(Option<Instant>);
 
 impl Asked {
-    /// Notes that it was asked for.
     pub fn note(&mut self) {
         self.0 = Some(Instant::now());
     }
 
-    /// Whether its end has to do with that; says so once.
+    /// Returns whether a start was requested recently, and clears the request.
     pub fn take(&mut self) -> bool {
         self.0.take().is_some_and(|asked| asked.elapsed() < LONGEST_END)
     }
 }
 
-/// The signal that a child gets when we die.
+/// The signal that a child receives when this process dies.
 pub enum OnOurDeath {
-    /// SIGTERM: it ends in good order.
+    /// SIGTERM, for a graceful shutdown.
     Terminate,
     /// SIGKILL.
     Kill,
-    /// None: something else ends it.
+    /// No signal. The child is stopped by other means.
     Nothing,
 }
 
-/// The path of this very program, also after it was replaced on disk.
+/// The path of this executable, even if the file has since been replaced.
 pub fn own_program() -> PathBuf {
     let path = std::env::current_exe().unwrap_or_else(|_| "/proc/self/exe".into());
     match path.to_str().and_then(|p| p.strip_suffix(" (deleted)")) {
@@ -55,9 +54,8 @@ pub fn own_program() -> PathBuf {
 }
 
 impl Process {
-    /// Starts `command`, its output appended to `log`, in a process group of its own so that the
-    /// terminal's Ctrl-C reaches us alone. `variables` are added to its environment, where `ps` does not
-    /// show secrets.
+    /// Starts `command` with its output appended to `log`. It gets its own process group, so that Ctrl-C in the
+    /// terminal reaches only this process. `variables` are added to its environment, which keeps secrets out of `ps`.
     pub fn start(
         what: &str,
         on_our_death: OnOurDeath,
@@ -89,27 +87,27 @@ impl Process {
         Ok(Process { what: what.into(), log: log.into(), child })
     }
 
-    /// Its process id while it runs.
+    /// The PID, while the process runs.
     pub fn id(&self) -> Option<Pid> {
         self.child.id().map(|id| Pid::from_raw(id as i32))
     }
 
-    /// Its standard output, if it was piped and not taken yet.
+    /// Takes the standard output, if it is piped and has not been taken.
     pub fn stdout(&mut self) -> Option<tokio::process::ChildStdout> {
         self.child.stdout.take()
     }
 
-    /// Waits for its end.
+    /// Waits for the process to exit.
     pub async fn wait(&mut self) -> Result<ExitStatus> {
         self.child.wait().await.with_context(|| format!("failed to wait for {}", self.what))
     }
 
-    /// Whether it has ended, and how.
+    /// Returns the exit status if the process has exited.
     pub fn ended(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().ok().flatten()
     }
 
-    /// Sends SIGTERM, and SIGKILL if that does not end it in time.
+    /// Sends SIGTERM, then SIGKILL if the process has not exited after `timeout`.
     pub async fn stop(&mut self, patience: Duration) {
         if let Some(pid) = self.id() {
             let _ = kill(pid, Signal::SIGTERM);
@@ -119,12 +117,12 @@ impl Process {
         }
     }
 
-    /// Sends SIGKILL and waits for the end.
+    /// Sends SIGKILL and waits for the process to exit.
     pub async fn kill(&mut self) {
         let _ = self.child.kill().await;
     }
 
-    /// The end of its log, for a message about its death.
+    /// Returns the last lines of the log, for a message about the process's exit.
     pub fn last_words(&self) -> String {
         let text = std::fs::read(&self.log).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);

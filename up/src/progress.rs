@@ -1,10 +1,9 @@
-//! What the user sees while the cluster starts: a line a step, with its time.
+//! Startup progress: prints one line per step, with the elapsed time.
 
 use indicatif::{ProgressBar, ProgressStyle};
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
-/// The steps so far.
 pub struct Progress {
     began: Instant,
     bar: Option<ProgressBar>,
@@ -15,7 +14,7 @@ impl Progress {
         Progress { began: Instant::now(), bar: None }
     }
 
-    /// Says what is being done now; on a terminal with a spinner until [`Progress::done`].
+    /// Starts a step. On a terminal, shows a spinner until [`Progress::done`].
     pub fn step(&mut self, what: &str) {
         if std::io::stdout().is_terminal() {
             let bar = ProgressBar::new_spinner().with_message(what.to_string());
@@ -27,7 +26,7 @@ impl Progress {
         }
     }
 
-    /// Says that it is done.
+    /// Finishes the step and prints `what`.
     pub fn done(&mut self, what: &str) {
         if let Some(bar) = self.bar.take() {
             bar.finish_and_clear();

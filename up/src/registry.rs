@@ -1,4 +1,4 @@
-//! A registry on the nodes' network, for images that were made on this machine.
+//! A registry on the node network for locally built images.
 
 use crate::names::Names;
 use crate::process::{OnOurDeath, Process};
@@ -8,21 +8,20 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::net::TcpStream;
 
-/// The host name under which nodes know it; it is no name of the network's, each node's
-/// containerd is told where it leads.
+/// The registry's host name on the nodes. It is not in DNS: each node's containerd has a mirror entry for it.
 pub const HOST: &str = "registry.rkube.local";
 
-/// A registry process and where it listens.
+/// A registry process and its address.
 pub struct Registry {
     pub process: Process,
     address: String,
 }
 
 impl Registry {
-    /// Starts it and puts the images of `images` into it: OCI layouts in folders `NAME_TAG`.
+    /// Starts the registry and pushes the images in `images`, which are OCI layouts in directories named `NAME_TAG`.
     pub async fn start(names: &Names, data_dir: &Path, images: &Path) -> Result<Self> {
         let gateway = names.gateway().primary();
-        // skopeo takes no address of IPv6 for a registry's name.
+        // skopeo does not accept an IPv6 address as a registry name.
         let filled_at = if gateway.is_ipv4() { gateway } else { Ipv4Addr::LOCALHOST.into() };
         let mut registry = Registry::serve(names, data_dir, filled_at).await?;
         registry.fill(images).await?;
@@ -48,7 +47,7 @@ impl Registry {
         Ok(registry)
     }
 
-    /// The mirror that a node's containerd needs for it: `HOST=URL`.
+    /// The `HOST=URL` mirror entry for a node's containerd.
     pub fn mirror(&self) -> String {
         format!("{HOST}=http://{}", self.address)
     }

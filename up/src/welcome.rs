@@ -1,23 +1,23 @@
-//! What `rkube up` says to type next. Every line of it works as it is pasted into another terminal.
+//! The commands that `rkube up` suggests after startup. Each line works when pasted into another terminal.
 
 use std::path::{Path, PathBuf};
 
-/// Where things are that a shell elsewhere does not find by itself.
+/// The paths and settings that another shell needs.
 pub struct Welcome {
-    /// The folder of our programs, unless the path has it.
+    /// The directory of rkube's executables, if it is not in `PATH`.
     pub programs: Option<PathBuf>,
-    /// The kubeconfig, where rkubectl would take another one or none.
+    /// The kubeconfig, if rkubectl would not find it by default.
     pub kubeconfig: Option<PathBuf>,
-    /// The folder of the demo's manifests, if there are these and a registry with its images.
+    /// The directory of the demo manifests, if they exist and a registry serves their images.
     pub demo: Option<PathBuf>,
-    /// Where port 80 of the nodes is found on this machine.
+    /// The local port that forwards to port 80 of the nodes.
     pub port: u16,
     /// The command that kills a node.
     pub kill: String,
 }
 
 impl Welcome {
-    /// The lines, each after an empty one if it is an export.
+    /// Formats the commands. Each `export` is preceded by an empty line.
     pub fn text(&self) -> String {
         let mut text = String::new();
         if let Some(folder) = &self.programs {
@@ -51,7 +51,7 @@ impl Welcome {
     }
 }
 
-/// A path as a shell takes it for one word.
+/// Quotes a path as one shell word.
 pub fn quoted(path: &Path) -> String {
     let text = path.display().to_string();
     let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:@%=,".contains(c);

@@ -1,8 +1,8 @@
-//! `rkube cleanup`: ends all that rkube runs on this machine with a data directory, and puts the
-//! machine back as it was before. The data stays unless told otherwise.
+//! `rkube cleanup`: stops everything that rkube runs on this machine for a data directory and reverts its changes to
+//! the machine. The data is kept unless `--delete-data` is set.
 //!
-//! What is rkube's is known by that directory and by names that only rkube gives, so nothing of
-//! Docker or of another containerd is touched but the node's own pods.
+//! rkube's resources are identified by that directory and by names that only rkube uses. In Docker or another
+//! containerd, only the node's own pods are touched.
 
 use crate::args::CleanupArgs;
 use anyhow::{Context, Result, bail, ensure};
@@ -15,11 +15,11 @@ use rkube_node::clear_node;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// How long `rkube` gets to end by itself: `rkube up` stops its nodes meanwhile.
+/// How long `rkube` may take to exit after SIGTERM. `rkube up` stops its nodes in this time.
 const PATIENCE: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(50);
 
-/// Carries it out and says what was done.
+/// Runs the cleanup and prints what it did.
 pub async fn run(args: CleanupArgs) -> Result<()> {
     ensure!(
         nix::unistd::geteuid().is_root(),
@@ -44,8 +44,8 @@ pub async fn run(args: CleanupArgs) -> Result<()> {
     Ok(())
 }
 
-/// Ends every `rkube up`, `server` and `agent` with this data directory, in good order if they do so
-/// in time.
+/// Stops every `rkube up`, `server` and `agent` that uses this data directory, and kills those that do not exit in
+/// time.
 async fn end_rkube(dir: &Path) -> Result<Vec<String>> {
     let running: Vec<Process> =
         processes::all().into_iter().filter(|process| works_with(process, dir)).collect();
@@ -69,8 +69,8 @@ async fn end_rkube(dir: &Path) -> Result<Vec<String>> {
     Ok(running.iter().map(name).collect())
 }
 
-/// Whether a process is an rkube that keeps its data in `dir`. One in a container or in a node of
-/// `rkube up` has process ids of its own, and may have any directory.
+/// Whether a process is an rkube whose data directory is `dir`. Processes in other PID namespaces (containers, nodes of
+/// `rkube up`) are excluded, because their paths may refer to other directories.
 fn works_with(process: &Process, dir: &Path) -> bool {
     let own = std::env::current_exe().ok();
     let own = own.as_deref().and_then(Path::file_name).and_then(|name| name.to_str());
@@ -93,7 +93,7 @@ fn subcommand(arguments: &[String]) -> Option<&str> {
     arguments.iter().skip(1).map(String::as_str).find(|argument| verbs.contains(argument))
 }
 
-/// The data directory of an rkube with this command line, folder and environment.
+/// Determines an rkube's data directory from its command line, working directory and environment.
 fn data_dir(arguments: &[String], folder: &Path, environment: &str) -> PathBuf {
     let variable = |name: &str| {
         environment.split('\0').find_map(|line| line.strip_prefix(name)?.strip_prefix('='))
@@ -113,7 +113,7 @@ fn data_dir(arguments: &[String], folder: &Path, environment: &str) -> PathBuf {
     named.as_deref().or(variable("RKUBE_DATA_DIR")).unwrap_or(DATA_DIR).into()
 }
 
-/// The path without links, as running processes have it; of one that is gone, as it was named.
+/// Resolves symbolic links, to match the paths of running processes. A missing path is only made absolute.
 fn absolute(path: &Path) -> Result<PathBuf> {
     let canonical = path.canonicalize().or_else(|_| std::path::absolute(path));
     canonical.with_context(|| format!("failed to resolve the data directory {}", path.display()))

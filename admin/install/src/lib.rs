@@ -1,6 +1,6 @@
-//! rkube as a service of its machine: `rkube install`, `upgrade`, `stop` and `uninstall`.
+//! Manages rkube as a system service: `rkube install`, `upgrade`, `stop` and `uninstall`.
 //!
-//! The unit says which role is installed, so it is written on machines without systemd too.
+//! The unit file records the installed role, so it is also written on machines without systemd.
 
 pub mod args;
 pub mod cleanup;
@@ -24,7 +24,7 @@ use tokio::net::TcpStream;
 
 const FOLDER: &str = "/etc/rkube";
 const CONFIG_FILE: &str = "/etc/rkube/config.yaml";
-/// What a new machine begins with. As a default of the flag it would break pods that run on others.
+/// The configuration of a new installation. Making this the flag's default would break pods on existing nodes.
 const FIRST_CONFIG: &str = "seccomp-default: true";
 const PATIENCE: Duration = Duration::from_secs(180);
 const ANSWER: Duration = Duration::from_secs(5);
@@ -57,7 +57,7 @@ pub struct Server {
 /// Parses the text of a configuration file, followed by flags, as `rkube server` or `rkube agent` would.
 pub type ParseService = fn(Role, &str, &[String]) -> Result<Service>;
 
-/// `rkube install`; once more, it changes what is given and keeps the rest.
+/// `rkube install`. Running it again changes the given settings and keeps the others.
 pub async fn install(args: &InstallArgs, parse: ParseService) -> Result<()> {
     let installed = systemd::role();
     if let Some(other) = installed.filter(|role| *role != args.role) {
@@ -84,14 +84,14 @@ pub async fn install(args: &InstallArgs, parse: ParseService) -> Result<()> {
     }
 }
 
-/// `rkube upgrade`. A configuration that this version does not understand changes nothing.
+/// `rkube upgrade`. Changes nothing if this version cannot parse the configuration.
 pub async fn upgrade(parse: ParseService) -> Result<()> {
     Service::installed(parse)?.start(false).await
 }
 
 /// `rkube stop`
 pub async fn stop(all: bool, parse: ParseService) -> Result<()> {
-    // Before the configuration is read: a bad one may be the reason.
+    // Stop the service before parsing the configuration, which may be invalid.
     installed_role()?;
     systemctl(&["stop", "rkube"])?;
     if all {
@@ -122,7 +122,7 @@ pub async fn uninstall(delete_data: bool, parse: ParseService) -> Result<()> {
     }
     systemctl(&["daemon-reload"])?;
     if delete_data {
-        // Only what we wrote: the passphrase of the backups may lie there too.
+        // Remove only the files that rkube wrote: the directory may also hold the backup passphrase.
         for file in [CONFIG_FILE.into(), format!("{CONFIG_FILE}.old")] {
             if std::fs::remove_file(&file).is_ok() {
                 println!("removed {file}");
@@ -133,11 +133,11 @@ pub async fn uninstall(delete_data: bool, parse: ParseService) -> Result<()> {
     Ok(())
 }
 
-/// Those that a node shares with plugins and other runtimes; one that anybody has files in stays.
+/// Removes the directories that a node shares with plugins and other runtimes, if they are empty.
 fn remove_empty_folders(kubelet_root: &Path) {
     let socket = kubelet_root.join("device-plugins/kubelet.sock");
     if std::os::unix::net::UnixStream::connect(&socket).is_ok() {
-        // Another kubelet's.
+        // Another kubelet is using the directory.
         return;
     }
     let _ = std::fs::remove_file(socket);
@@ -188,7 +188,7 @@ impl Service {
         self.data.data_dir.join("admin.kubeconfig")
     }
 
-    /// Starts this program as the service, in place of one that runs, and waits until it works.
+    /// Installs this executable as the service, restarts the service, and waits until it is ready.
     async fn start(&self, at_boot: bool) -> Result<()> {
         let role = self.role.name();
         let command =
@@ -204,7 +204,7 @@ impl Service {
             return Ok(());
         }
         systemctl(if at_boot { &["enable", "rkube"] } else { &["daemon-reload"] })?;
-        // Not `restart`, which would keep the count of earlier failures.
+        // `restart` would keep the count of earlier failures.
         systemctl(&["stop", "rkube"])?;
         systemctl(&["start", "rkube"])?;
         let began = Instant::now();
@@ -231,7 +231,7 @@ impl Service {
             tokio::time::timeout(ANSWER, client::ready(&self.kubeconfig())).await??;
         }
         if self.has_node() {
-            // It listens once it has joined and has a container runtime.
+            // The kubelet listens once the node has joined and has a container runtime.
             let kubelet = &self.node.kubelet;
             TcpStream::connect((kubelet.kubelet_address, kubelet.kubelet_port))
                 .await
@@ -250,7 +250,7 @@ impl Service {
     }
 }
 
-/// Prints what to type on the next machines.
+/// Prints the commands that join further machines.
 async fn invite(kubeconfig: &Path, port: u16) -> Result<()> {
     let client = client::from_kubeconfig(kubeconfig).await?;
     let (_, peer) =

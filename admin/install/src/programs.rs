@@ -1,4 +1,4 @@
-//! The programs that a service needs: our own in a place that stays, and those of other packages.
+//! Installs rkube's executables at a stable path and checks for the programs that a node requires.
 
 use anyhow::{Context, Result, ensure};
 use rkube_net::cni;
@@ -6,18 +6,18 @@ use rkube_node::NodeArgs;
 use rkube_process::file::Replacement;
 use std::path::{Path, PathBuf};
 
-/// Where they are put unless a package has brought them.
+/// The installation directory, unless rkube was installed from a package.
 const FOLDER: &str = "/usr/local/bin";
 const OF_PACKAGE: &str = "/usr/bin/rkube";
-/// Where systemd lets a service look.
+/// The default `PATH` of a systemd service.
 const PATH: [&str; 6] = ["/usr/local/sbin", FOLDER, "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
 
-/// The copies that [`put_in_place`] makes.
+/// The files that [`install`] creates.
 pub fn copies() -> [PathBuf; 2] {
     ["rkube", "rkubectl"].map(|name| Path::new(FOLDER).join(name))
 }
 
-/// The path of this program for the unit; rkubectl goes with it if it lies beside.
+/// Installs this executable, and rkubectl if it is in the same directory. Returns the path for the unit.
 pub fn put_in_place() -> Result<PathBuf> {
     let own = std::env::current_exe()?;
     let [rkube, rkubectl] = copies();
@@ -32,7 +32,7 @@ pub fn put_in_place() -> Result<PathBuf> {
     Ok(rkube)
 }
 
-/// By a rename: a program that runs can't be written.
+/// Replaces a file by renaming, because a running executable cannot be overwritten.
 fn replace(from: &Path, to: &Path) -> Result<()> {
     std::fs::create_dir_all(FOLDER)?;
     let replacement = Replacement::new(to, 0o755)?;
@@ -40,7 +40,7 @@ fn replace(from: &Path, to: &Path) -> Result<()> {
     Ok(replacement.commit()?)
 }
 
-/// Names all packages that a node lacks at once.
+/// Fails with a list of all packages that the node is missing.
 pub fn check_others(node: &NodeArgs) -> Result<()> {
     let has = |program: &str| PATH.iter().any(|dir| Path::new(dir).join(program).exists());
     let has_runtime = node.container_runtime_endpoint.is_some();

@@ -1,4 +1,4 @@
-//! The unit, and what systemd is asked about it.
+//! The systemd unit and queries about its state.
 
 use crate::args::Role;
 use anyhow::{Context, Result, ensure};
@@ -8,12 +8,12 @@ use std::process::Command;
 
 pub const UNIT_FILE: &str = "/etc/systemd/system/rkube.service";
 
-/// Whether systemd runs this machine.
+/// Whether systemd is this machine's init system.
 pub fn is_there() -> bool {
     Path::new("/run/systemd/system").exists()
 }
 
-/// The unit that runs a command line.
+/// Returns the text of a unit that runs `command`.
 pub fn unit(command: &str) -> String {
     format!(
         "# Written by rkube install, and rewritten by rkube upgrade. For changes: systemctl edit rkube
@@ -46,19 +46,19 @@ WantedBy=multi-user.target
     )
 }
 
-/// What the installed unit runs; None if there is none.
+/// Returns the role that the installed unit runs, or `None` if no unit is installed.
 pub fn role() -> Option<Role> {
     let unit = std::fs::read_to_string(UNIT_FILE).ok()?;
     let verb = unit.lines().find_map(|line| line.strip_prefix("ExecStart="))?.split(' ').nth(1)?;
     [Role::Server, Role::Agent].into_iter().find(|role| role.name() == verb)
 }
 
-/// What `systemctl` prints; nothing on a machine without systemd.
+/// Runs `systemctl` and returns its output. Does nothing on a machine without systemd.
 pub fn systemctl(args: &[&str]) -> Result<String> {
     if is_there() { output("systemctl", args) } else { Ok(String::new()) }
 }
 
-/// Fails with the service's last words if it has ended since it was started.
+/// Fails with the tail of the service's log if the service has exited since it was started.
 pub fn check_alive() -> Result<()> {
     let state = systemctl(&["show", "--property=SubState,NRestarts", "rkube"])?;
     ensure!(
@@ -69,7 +69,7 @@ pub fn check_alive() -> Result<()> {
     Ok(())
 }
 
-/// The end of the service's log.
+/// Returns the last lines of the service's log.
 pub fn last_words() -> Result<String> {
     output("journalctl", &["--sync"])?;
     output("journalctl", &["--identifier=rkube", "--lines=5", "--output=cat"])

@@ -1,11 +1,11 @@
-//! The file of a backup.
+//! The backup file format.
 //!
 //! ```text
 //! "rkube-backup 1\n"  salt (16 bytes)  nonce (12)  sealed content  tag (16)
 //! ```
 //!
-//! The content is the cluster's keys as a line of JSON, then the gzip of a snapshot. ChaCha20-Poly1305 seals it in
-//! one piece, with all before it as associated data, under a key from 600,000 rounds of PBKDF2-HMAC-SHA256.
+//! The content is the cluster's keys as one line of JSON, followed by a gzipped snapshot. It is sealed as a whole with
+//! ChaCha20-Poly1305, with the header as associated data. The key is derived with 600,000 rounds of PBKDF2-HMAC-SHA256.
 
 use anyhow::{Context, Result, anyhow, ensure};
 use flate2::Compression;
@@ -27,16 +27,16 @@ const HEAD: usize = MAGIC.len() + FORMAT.len() + size_of::<Salt>() + NONCE_LEN;
 
 type Salt = [u8; 16];
 
-/// What backups are encrypted with.
+/// The passphrase that encrypts backups.
 pub struct Passphrase {
     text: String,
-    /// For all that is sealed with this value, so that the slow key is derived once.
+    /// Shared by all backups sealed with this instance, so that the slow key derivation runs once.
     salt: Salt,
     derived: Mutex<Option<(Salt, [u8; 32])>>,
 }
 
 impl Passphrase {
-    /// The first line of a file, however it was saved.
+    /// Reads the first line of a file in any supported text encoding.
     pub fn read(file: &Path) -> Result<Self> {
         let read = || Self::new(&rkube_api::text::decode(std::fs::read(file)?)?);
         read().with_context(|| format!("failed to load the passphrase from {}", file.display()))
@@ -71,7 +71,7 @@ impl Passphrase {
     }
 }
 
-/// The file for these keys and this snapshot.
+/// Builds an encrypted backup from the keys and a snapshot.
 pub fn seal(keys: &SharedKeys, snapshot: impl Read, passphrase: &Passphrase) -> Result<Vec<u8>> {
     let nonce: [u8; NONCE_LEN] = rand::random();
     let mut file =
@@ -124,7 +124,7 @@ impl Opened {
         Ok(Opened { keys, gzipped_snapshot: file })
     }
 
-    /// Checks the snapshot while its state goes to `out`.
+    /// Verifies the snapshot while writing its state to `out`.
     pub fn extract(&self, out: &mut dyn Write) -> Result<Summary> {
         let snapshot = BufReader::new(GzDecoder::new(self.gzipped_snapshot.as_slice()));
         Ok(snapshot_file::read(Path::new("the backup's snapshot"), snapshot, out)?)
@@ -149,7 +149,7 @@ mod tests {
         let file = seal(&keys, &b"state"[..], &passphrase).unwrap();
         assert!(!String::from_utf8_lossy(&file).contains("private"));
         assert!(Opened::new(file.clone(), &passphrase).unwrap().keys == keys);
-        // Each other salt would cost a derivation.
+        // Skip the salt, because each different salt costs a key derivation.
         let salt = MAGIC.len() + FORMAT.len()..HEAD - NONCE_LEN;
         for at in 0..file.len() {
             assert!(Opened::new(file[..at].to_vec(), &passphrase).is_err(), "cut at {at}");

@@ -1,4 +1,4 @@
-//! One backup, from the cluster to its place, and what it is called there.
+//! Creates, names and verifies a single backup.
 
 use super::archive::{self, Opened, Passphrase};
 use super::place::Place;
@@ -16,18 +16,18 @@ use tokio_util::io::{StreamReader, SyncIoBridge};
 
 const TIME: &str = "%Y%m%dT%H%M%SZ";
 
-/// Names sort by time.
+/// Returns a backup's file name. Names sort by creation time.
 pub fn name(made: Timestamp, maker: &str) -> String {
     format!("rkube-{}-{maker}.backup", made.strftime(TIME))
 }
 
-/// When it was made and by whom; None for other files.
+/// Returns a backup's creation time and creator, or `None` if the name is not a backup's.
 pub fn parse_name(name: &str) -> Option<(Timestamp, &str)> {
     let (time, maker) = name.strip_prefix("rkube-")?.strip_suffix(".backup")?.split_once('-')?;
     Some((Offset::UTC.to_timestamp(DateTime::strptime(TIME, time).ok()?).ok()?, maker))
 }
 
-/// Writes a backup, reads it back and checks it to its last byte. One that fails this is removed.
+/// Writes a backup, then reads it back and verifies all of it. A backup that fails verification is deleted.
 pub async fn backup(
     client: &kube::Client,
     keys: SharedKeys,

@@ -1,4 +1,4 @@
-//! Backups: a snapshot and the cluster's keys in one encrypted file, made by `rkube backup` or on a schedule.
+//! Backups: a snapshot and the cluster's keys in one encrypted file, created by `rkube backup` or on a schedule.
 
 mod archive;
 mod make;
@@ -18,7 +18,7 @@ use rkube_apiserver::ApiServerConfig;
 use rkube_apiserver::pki::shared_keys::SharedKeys;
 use std::sync::Arc;
 
-/// Carries out a subcommand.
+/// Runs a subcommand of `rkube backup`.
 pub async fn run(command: BackupCommand) -> Result<()> {
     match command {
         BackupCommand::Create { admin, passphrase_file, place } => {

@@ -1,4 +1,4 @@
-//! Where backups are kept.
+//! Backup locations: a local directory or an S3 bucket.
 
 use super::s3::Bucket;
 use anyhow::{Context, Result, ensure};
@@ -8,7 +8,7 @@ use std::fmt;
 use std::path::PathBuf;
 use tokio::task::spawn_blocking;
 
-/// A folder, of this machine or in a bucket.
+/// A local directory, or a prefix in a bucket.
 pub enum Place {
     Folder(PathBuf),
     Bucket(Box<Bucket>),
@@ -24,7 +24,7 @@ impl Place {
         Ok(Place::Bucket(Box::new(bucket.with_context(|| text.to_owned())?)))
     }
 
-    /// The file appears whole or not at all.
+    /// Writes a file atomically.
     pub async fn put(&self, name: &str, content: Vec<u8>) -> Result<()> {
         let done = match self {
             Place::Folder(dir) => {
@@ -58,7 +58,7 @@ impl Place {
         done.with_context(|| format!("failed to remove {self}/{name}"))
     }
 
-    /// The names of its files, sorted.
+    /// Returns the sorted file names.
     pub async fn list(&self) -> Result<Vec<String>> {
         let names = match self {
             Place::Folder(dir) => {

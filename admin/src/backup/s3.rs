@@ -1,5 +1,4 @@
-//! The four calls of S3 that backups need, with signatures of version 4. A client from crates.io would bring
-//! thirty crates for them.
+//! The four S3 calls that backups need, with Signature Version 4. An S3 client from crates.io would add thirty crates.
 
 use anyhow::{Context, Result, ensure};
 use base64::Engine;
@@ -13,17 +12,17 @@ use rkube_client::{Protocol, Route};
 use sha2::{Digest, Sha256};
 use std::time::Duration;
 
-/// For one call, with all that it sends and receives.
+/// The timeout for one call, including both bodies.
 const DEADLINE: Duration = Duration::from_secs(1800);
 
-/// A folder in a bucket, addressed by path.
+/// A key prefix in a bucket, with path-style addressing.
 pub struct Bucket {
-    /// As it was named.
+    /// The URL as configured.
     pub url: String,
     origin: Uri,
     host: String,
     name: String,
-    /// Empty, or with a slash at its end.
+    /// Empty, or ends with a slash.
     folder: String,
     region: String,
     key_id: String,
@@ -32,7 +31,7 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    /// That of `https://HOST/BUCKET/FOLDER`, with the credentials of an environment.
+    /// Parses `https://HOST/BUCKET/PREFIX` and reads the credentials from the environment.
     pub fn new(url: &str, variable: impl Fn(&str) -> Option<String>) -> Result<Self> {
         let form = "invalid bucket URL: expected https://HOST/BUCKET/PREFIX, using only letters, digits and -._";
         let url = url.trim_end_matches('/');
@@ -57,12 +56,12 @@ impl Bucket {
         })
     }
 
-    /// Puts, gets or deletes a file of the folder.
+    /// Puts, gets or deletes an object under the prefix.
     pub async fn object(&self, method: Method, name: &str, body: Vec<u8>) -> Result<Vec<u8>> {
         self.call(method, &format!("/{}/{}{}", self.name, self.folder, escape(name)), body).await
     }
 
-    /// The names of the folder's files.
+    /// Lists the object names under the prefix.
     pub async fn list(&self) -> Result<Vec<String>> {
         let (mut names, mut go_on) = (Vec::new(), String::new());
         loop {
@@ -100,7 +99,7 @@ impl Bucket {
         Ok(body.into())
     }
 
-    /// `target` is canonical already: escaped, and its query sorted.
+    /// Signs a request. `target` must be canonical: escaped, and with a sorted query.
     fn signed(
         &self,
         method: Method,
@@ -146,7 +145,7 @@ impl Bucket {
     }
 }
 
-/// The texts of the elements of a name that have no attributes and no children.
+/// Returns the text of each element called `name` that has no attributes and no children.
 fn elements<'a>(xml: &'a str, name: &'a str) -> impl Iterator<Item = &'a str> {
     xml.split('<').filter_map(move |piece| piece.strip_prefix(name)?.strip_prefix('>'))
 }

@@ -1,4 +1,5 @@
-//! A member's own backups. What is due follows from what lies in their place, so a restart forgets nothing.
+//! A member's scheduled backups. The next due time is derived from the existing backups, so the schedule survives
+//! restarts.
 
 use super::archive::Passphrase;
 use super::make;
@@ -14,21 +15,21 @@ use rkube_apiserver::{ApiServer, HexId};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The pause after a failure, and the longest without a look at the clock, which may be set.
+/// The retry delay after a failure, and the longest sleep between checks of the wall clock, which may jump.
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// When backups are made and where they go.
+/// The backup schedule and location.
 pub struct Scheduled {
     place: Place,
     passphrase: Arc<Passphrase>,
     schedule: Schedule,
     keep: usize,
-    /// When the newest one was made.
+    /// The creation time of the newest backup.
     newest: Gauge,
 }
 
 impl Scheduled {
-    /// None if there are to be no backups.
+    /// Returns `None` if scheduled backups are not configured.
     pub fn of(args: &BackupSchedule) -> Result<Option<Self>> {
         let (Some(place), Some(file)) = (&args.backup_to, &args.backup_passphrase_file) else {
             return Ok(None);
@@ -45,7 +46,7 @@ impl Scheduled {
         }))
     }
 
-    /// Makes them for as long as this is polled.
+    /// Creates backups on schedule until the future is dropped.
     pub async fn keep(self, server: Arc<ApiServer>, client: kube::Client) {
         let mut registry = Registry::default();
         let help = "Time of this member's latest backup, in seconds since the Unix epoch";
@@ -65,8 +66,8 @@ impl Scheduled {
         server.diagnostics().tasks().supervise("backups", work).await;
     }
 
-    /// Waits until one is due, makes it, and then removes the oldest. Only this member's own count: a cluster that
-    /// was made anew must not push out those that would restore the lost one.
+    /// Waits until a backup is due, creates it, and deletes the oldest ones. Only this member's backups count, so that
+    /// a recreated cluster does not delete the backups that could restore the lost one.
     async fn next(&self, server: &ApiServer, client: &kube::Client) -> Result<()> {
         let maker = HexId(server.store().identity().member_id).to_string();
         if let Some(&last) = made_by(&self.place.list().await?, &maker, Timestamp::now()).last() {
@@ -95,7 +96,8 @@ impl Scheduled {
     }
 }
 
-/// When a maker's backups were made. Those of a clock that was ahead hold up no others.
+/// Returns the creation times of one creator's backups. Times in the future are ignored, so that a clock that was ahead
+/// does not delay further backups.
 fn made_by(names: &[String], maker: &str, now: Timestamp) -> Vec<Timestamp> {
     let all = names.iter().filter_map(|name| make::parse_name(name));
     all.filter(|(made, by)| *by == maker && *made <= now).map(|(made, _)| made).collect()

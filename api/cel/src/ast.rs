@@ -1,59 +1,53 @@
-//! The syntax tree of an expression, macros expanded.
+//! The syntax tree of an expression, with macros expanded.
 
 use crate::source::Position;
 use crate::value::Value;
 
-/// The accumulator's name, which nobody can write.
+/// The name of the accumulator variable. It is not a valid identifier, so it cannot collide with one.
 pub const ACCU: &str = "@result";
-/// What `optMap` calls its target.
+/// The variable to which `optMap` binds its target.
 pub const TARGET: &str = "@target";
-/// What `sortBy` becomes: a list and the keys that its items are sorted by.
+/// The function that `sortBy` expands to. It takes a list and the sort keys of its items.
 pub const SORT_BY: &str = "@sortByAssociatedKeys";
 
-/// A node's number, unique in its expression.
+/// The ID of a node, unique within its expression.
 pub type ExprId = u32;
 
 /// One node of the tree.
 #[derive(Clone, Debug)]
 pub struct Expr {
-    /// Its number.
     pub id: ExprId,
-    /// Where an error about it points.
+    /// The position that errors about this node point to.
     pub position: Position,
-    /// How many levels it has.
+    /// The height of the subtree.
     pub depth: u16,
-    /// What it is.
     pub kind: ExprKind,
 }
 
-/// What a node is.
+/// The kind of a node, with its children.
 #[derive(Clone, Debug)]
 pub enum ExprKind {
     /// A constant.
     Literal(Value),
-    /// A name.
+    /// An identifier.
     Ident(String),
     /// `operand.field`, or `has(operand.field)`.
     Select {
-        /// What has the field.
         operand: Box<Expr>,
-        /// Its name.
         field: String,
-        /// Whether only its presence is asked for.
+        /// True for `has()`, which only tests for presence.
         test_only: bool,
     },
-    /// A function's or operator's call.
+    /// A call of a function or operator.
     Call {
         /// `_+_`, `size`, …
         function: String,
-        /// What the function is called on.
+        /// The receiver of a member function.
         target: Option<Box<Expr>>,
-        /// The arguments.
         args: Vec<Expr>,
     },
     /// `[a, ?b]`
     List {
-        /// What it holds.
         items: Vec<Expr>,
         /// Which items are optional.
         optional: Vec<bool>,
@@ -61,63 +55,52 @@ pub enum ExprKind {
     /// `{k: v}`
     Map(Vec<Entry>),
     /// `Type{field: value}`
-    Struct {
-        /// The type's name.
-        name: String,
-        /// Field name, value and whether the value is optional.
-        fields: Vec<FieldInit>,
-    },
-    /// What the macros become.
+    Struct { name: String, fields: Vec<FieldInit> },
+    /// The expansion of a macro.
     Comprehension(Box<Comprehension>),
 }
 
 /// An entry of a map.
 #[derive(Clone, Debug)]
 pub struct Entry {
-    /// Its key.
     pub key: Expr,
-    /// Its value.
     pub value: Expr,
-    /// Whether it stands only if the value is there.
+    /// `?key: value`: the entry is omitted if the optional value is empty.
     pub optional: bool,
 }
 
 /// A field of a constructed object.
 #[derive(Clone, Debug)]
 pub struct FieldInit {
-    /// Its name.
     pub name: String,
-    /// Its value.
     pub value: Expr,
-    /// Whether it stands only if the value is there.
+    /// `?name: value`: the field is omitted if the optional value is empty.
     pub optional: bool,
-    /// Where it stands.
     pub position: Position,
 }
 
 /// A fold over a list or map.
 #[derive(Clone, Debug)]
 pub struct Comprehension {
-    /// The item's name, or the index or key where there are two.
+    /// The item variable, or the index or key variable in the two-variable form.
     pub iter_var: String,
-    /// The value's name where there are two.
+    /// The value variable in the two-variable form.
     pub iter_var2: Option<String>,
-    /// What is gone through.
+    /// The list or map to iterate over.
     pub range: Expr,
     /// The accumulator's name.
     pub accu_var: String,
-    /// What it begins with.
+    /// The accumulator's initial value.
     pub accu_init: Expr,
-    /// While this holds, it goes on.
+    /// The loop continues while this is true.
     pub condition: Expr,
     /// The accumulator's next value.
     pub step: Expr,
-    /// The result.
     pub result: Expr,
 }
 
 impl ExprKind {
-    /// One more than the levels of the deepest part.
+    /// The height of this node: one more than that of its deepest child.
     pub fn depth(&self) -> u16 {
         let deepest = |parts: &mut dyn Iterator<Item = &Expr>| parts.map(|e| e.depth).max();
         let below = match self {
@@ -138,7 +121,7 @@ impl ExprKind {
 }
 
 impl Expr {
-    /// Calls `visit` for this node and all below it.
+    /// Calls `visit` for this node and all its descendants.
     pub fn walk(&self, visit: &mut dyn FnMut(&Expr)) {
         visit(self);
         match &self.kind {
@@ -160,7 +143,7 @@ impl Expr {
         }
     }
 
-    /// Whether a name stands anywhere in the expression.
+    /// Whether the identifier occurs anywhere in the expression.
     pub fn mentions(&self, name: &str) -> bool {
         let mut found = false;
         self.walk(&mut |e| found |= matches!(&e.kind, ExprKind::Ident(n) if n == name));

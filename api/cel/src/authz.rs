@@ -1,4 +1,4 @@
-//! `authorizer`: questions that an expression puts to whoever decides who may do what.
+//! The `authorizer` library, with which expressions run authorization checks.
 
 pub use crate::permission::{Answer, Decide, Question};
 
@@ -17,12 +17,12 @@ pub fn authorizer(decide: Arc<dyn Decide>) -> Value {
     }))
 }
 
-/// `authorizer.requestResource`: a check that knows the resource of the request already.
+/// `authorizer.requestResource`: a check that is preset to the resource of the request.
 pub fn request_resource(decide: Arc<dyn Decide>, question: Question) -> Value {
     Value::Authz(Arc::new(AuthzValue { step: Step::Resource, question, decide }))
 }
 
-/// The code of a function of the authorizer.
+/// Looks up the implementation of an authorizer function.
 pub fn builtin(name: &str) -> Option<Builtin> {
     Some(match name {
         "path" => |args| step("path", args),

@@ -1,7 +1,7 @@
-//! The type check: every node's type, which overloads a call can mean, and what is wrong.
+//! The type checker: infers the type of every node and the candidate overloads of every call.
 //!
-//! Parameters of overloads are inferred by unification. What went wrong counts as `dyn`, so that one
-//! fault is told once.
+//! Type parameters of overloads are inferred by unification. A node with an error gets the type `dyn`, so that each
+//! error is reported once.
 
 use crate::ast::{Comprehension, Entry, Expr, ExprId, ExprKind, FieldInit};
 use crate::escape::escape_keyword;
@@ -14,12 +14,12 @@ use crate::value::Value;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// What the check found.
+/// The result of type checking.
 #[derive(Debug, Default)]
 pub struct Checked {
     /// The type of each node.
     pub types: HashMap<ExprId, Type>,
-    /// What each call can mean.
+    /// The candidate overloads of each call.
     pub overloads: HashMap<ExprId, Vec<&'static str>>,
 }
 
@@ -28,17 +28,16 @@ struct Checker<'a> {
     scope: Vec<(String, Type)>,
     bound: HashMap<u32, Type>,
     last_param: u32,
-    /// Within the arguments of `format`, where lists may be mixed.
+    /// The nesting depth in arguments of `format`, where lists may have mixed item types.
     formats: u32,
     checked: Checked,
     issues: Vec<Issue>,
 }
 
-/// The types of an expression. Qualified functions (`sets.contains`) and types' names are resolved
-/// in the tree.
+/// Type-checks an expression. Qualified functions (`sets.contains`) and type names are resolved in the tree.
 ///
 /// # Errors
-/// All faults.
+/// Returns all type errors.
 pub fn check(env: &Env, expr: &mut Expr) -> Result<(Checked, Type), Vec<Issue>> {
     let mut checker = Checker {
         env,
@@ -70,7 +69,7 @@ impl Checker<'_> {
         Type::Param(self.last_param)
     }
 
-    /// The type with its outermost parameter replaced, as far as is known.
+    /// Substitutes the outermost type parameter, if it is bound.
     fn head(&self, ty: &Type) -> Type {
         let mut ty = ty;
         while let Type::Param(number) = ty {
@@ -82,7 +81,7 @@ impl Checker<'_> {
         ty.clone()
     }
 
-    /// The type with all parameters replaced; those nobody bound are `dyn`.
+    /// Substitutes all type parameters. Unbound ones become `dyn`.
     fn known(&self, ty: &Type) -> Type {
         match self.head(ty) {
             Type::Param(_) => Type::Dyn,
@@ -106,7 +105,7 @@ impl Checker<'_> {
         }
     }
 
-    /// Whether a value of type `from` can stand where `to` is wanted; binds parameters.
+    /// Whether a value of type `from` is assignable to `to`. Binds type parameters.
     fn assign(&mut self, to: &Type, from: &Type) -> bool {
         let (wanted, given) = (self.head(to), self.head(from));
         match (&wanted, &given) {
@@ -119,7 +118,7 @@ impl Checker<'_> {
                 true
             }
             (_, Type::Dyn) => {
-                // What was inferred to be one type is any type, once something of any type joins.
+                // A parameter that was inferred as one type widens to `dyn` when it meets a `dyn`.
                 if let Type::Param(number) = to {
                     self.bound.insert(*number, Type::Dyn);
                 }
@@ -177,7 +176,7 @@ impl Checker<'_> {
         self.variable(name).unwrap_or_else(|| self.fault(position, undeclared(name)))
     }
 
-    /// Puts types' names and functions with qualified names in the place of what looks like fields.
+    /// Resolves what was parsed as field selection into type names and qualified function names.
     fn resolve_names(&self, expr: &mut Expr) {
         let qualified = match &expr.kind {
             ExprKind::Ident(_) | ExprKind::Select { .. } => type_name(expr),
@@ -205,8 +204,8 @@ impl Checker<'_> {
         }
     }
 
-    /// How a structure declares a field that is written like a word of the language, such as
-    /// `namespace`: escaped, though an expression need not escape it.
+    /// The declared, escaped name of a field that is a CEL keyword, such as `namespace`. Expressions may use the
+    /// unescaped name.
     fn keyword_field(&mut self, operand: &Type, field: &str) -> Option<String> {
         let operand = self.head(operand);
         let operand = operand.optional_inner().map_or(operand.clone(), |inner| self.head(inner));
@@ -323,7 +322,7 @@ impl Checker<'_> {
         result
     }
 
-    /// The type with the parameters replaced that are bound; the others may be bound yet.
+    /// Substitutes the bound type parameters and keeps the others, which may be bound later.
     fn partly(&self, ty: &Type) -> Type {
         match self.head(ty) {
             Type::List(item) => Type::list(self.partly(&item)),
@@ -336,7 +335,7 @@ impl Checker<'_> {
         }
     }
 
-    /// The type of what stands with others of its kind in a list or map.
+    /// Joins the type of an item, key or value with that of the preceding ones in a literal.
     fn join(&mut self, so_far: Type, item: &mut Expr, optional: bool) -> Type {
         let position = item.position;
         let mut ty = self.expr(item);
@@ -457,7 +456,7 @@ fn undeclared(name: &str) -> String {
     format!("undeclared reference to '{name}' (in container '')")
 }
 
-/// A declaration's type with these parameters.
+/// Instantiates a declared type with the given type parameters.
 fn instance(ty: &Type, params: &[Type]) -> Type {
     match ty {
         Type::Param(number) => params.get(*number as usize).cloned().unwrap_or(Type::Dyn),

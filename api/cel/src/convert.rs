@@ -1,4 +1,4 @@
-//! Conversions between types, in Go's forms.
+//! Type conversion functions, with Go's string formats.
 
 use crate::evaluated::Evaluated;
 use crate::evaluated::{Builtin, no_overload};
@@ -6,7 +6,7 @@ use crate::library::time::{parse_duration, parse_timestamp};
 use crate::value::Value;
 use crate::value::to_text;
 
-/// The code of a conversion.
+/// Looks up the implementation of a conversion function.
 pub fn builtin(name: &str) -> Option<Builtin> {
     Some(match name {
         "int" => int,
@@ -44,7 +44,7 @@ fn int(args: &[Value]) -> Evaluated {
     match args {
         [Value::Int(i)] => Ok(Value::Int(*i)),
         [Value::Uint(u)] => i64::try_from(*u).map(Value::Int).map_err(|_| INT.into()),
-        // Both ends are doubles that no int equals.
+        // Both bounds are exclusive.
         [Value::Double(d)] if *d > i64::MIN as f64 && *d < i64::MAX as f64 => {
             Ok(Value::Int(*d as i64))
         }

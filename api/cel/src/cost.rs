@@ -1,27 +1,27 @@
-//! What calls cost while they are evaluated, in cel-go's units with upstream's factors.
-//! [`estimate`](crate::estimate) tells it beforehand.
+//! The runtime cost of calls, in cel-go's units with upstream's factors. [`estimate`](crate::estimate) computes the
+//! static estimate.
 
 use crate::ast::SORT_BY;
 use crate::value::Value;
 
-/// Going through text, a character.
+/// The cost per character of traversing a string.
 pub(super) const TRAVERSAL: f64 = 0.1;
-/// A pattern's parts, a character.
+/// The cost per character of a regular expression.
 pub(super) const REGEX: f64 = 0.25;
-/// One question to the authorizer.
+/// The cost of one authorization check.
 pub(super) const CHECK: u64 = 350_000;
-/// Calling what makes a list.
+/// The base cost of a call that creates a list.
 pub(super) const NEW_LIST: u64 = 11;
-/// Comparing two items of a list with each other.
+/// The cost of comparing two list items.
 pub(super) const COMPARISON: f64 = 2.0;
 
-/// So much for each unit of a size, rounded up.
+/// Multiplies a size by a cost factor, rounding up.
 pub(super) fn scaled(size: u64, factor: f64) -> u64 {
     // Casts of floats saturate.
     (size as f64 * factor).ceil() as u64
 }
 
-/// What a call costs, its arguments not counted.
+/// The cost of a call, excluding the evaluation of its arguments.
 pub(super) fn call_cost(function: &str, args: &[Value]) -> u64 {
     let size = |i: usize| args.get(i).map_or(1, Value::size);
     let text = |i: usize, factor: f64| scaled(size(i), factor);
@@ -99,7 +99,7 @@ pub(super) fn call_cost(function: &str, args: &[Value]) -> u64 {
     }
 }
 
-/// Comparing each item with each other.
+/// The cost of comparing every item with every other.
 fn ordering(items: &[Value]) -> u64 {
     let text = matches!(items.first(), Some(Value::String(_) | Value::Bytes(_)));
     let each = if text { COMPARISON + TRAVERSAL } else { COMPARISON };
@@ -107,7 +107,7 @@ fn ordering(items: &[Value]) -> u64 {
     ((pairs as f64 * each) as u64).saturating_add(NEW_LIST)
 }
 
-/// What it costs to look at every part of a value.
+/// The cost of traversing a whole value.
 fn traversal(value: &Value) -> u64 {
     match value {
         Value::String(s) => (s.len() as f64 * TRAVERSAL) as u64,

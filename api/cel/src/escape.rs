@@ -1,6 +1,6 @@
-//! Names of properties that the language can't write, escaped as upstream escapes them.
+//! Escapes property names that are not valid CEL identifiers, as upstream does.
 
-/// The words that can't be variables.
+/// Reserved words, which cannot be variable names.
 pub(super) const RESERVED: [&str; 17] = [
     "as",
     "break",
@@ -21,19 +21,19 @@ pub(super) const RESERVED: [&str; 17] = [
     "while",
 ];
 
-/// Words that can't be field names, beside those that can't be variables.
+/// Keywords that are escaped in field names, in addition to the reserved words.
 const KEYWORDS: [&str; 4] = ["true", "false", "null", "in"];
 
 fn is_keyword(name: &str) -> bool {
     KEYWORDS.contains(&name) || RESERVED.contains(&name)
 }
 
-/// `in` becomes `__in__`; `None` for a name that is no word of the language.
+/// `in` becomes `__in__`. Returns `None` if the name is not a keyword.
 pub fn escape_keyword(name: &str) -> Option<String> {
     is_keyword(name).then(|| format!("__{name}__"))
 }
 
-/// `a-b` becomes `a__dash__b`, `in` becomes `__in__`; `None` if the name can't be written at all.
+/// `a-b` becomes `a__dash__b` and `in` becomes `__in__`. Returns `None` if the name cannot be escaped.
 pub fn escape(name: &str) -> Option<String> {
     if let Some(escaped) = escape_keyword(name) {
         return Some(escaped);
@@ -61,7 +61,7 @@ pub fn escape(name: &str) -> Option<String> {
     Some(out)
 }
 
-/// The name that was escaped; `None` for what [`escape`] never gives.
+/// Reverses [`escape`]. Returns `None` for an unknown escape sequence.
 pub fn unescape(escaped: &str) -> Option<String> {
     let keyword = escaped.strip_prefix("__").and_then(|e| e.strip_suffix("__"));
     if let Some(keyword) = keyword.filter(|k| is_keyword(k)) {

@@ -10,12 +10,12 @@ use crate::value::{Key, Map, Object, Value};
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Values that are made when they are first asked for: the fields of `variables`.
+/// Fields that are evaluated on first access, as those of `variables` are.
 pub trait LazyFields {
-    /// The field's value.
+    /// Evaluates a field.
     ///
     /// # Errors
-    /// What its expression ran into, or the budget's end.
+    /// Fails if the field's expression fails or the budget is exhausted.
     fn field(&self, name: &str, budget: &mut Budget) -> Evaluated;
 }
 
@@ -28,26 +28,26 @@ pub struct Activation<'a> {
 }
 
 impl<'a> Activation<'a> {
-    /// And this variable.
+    /// Adds a variable.
     pub fn with(mut self, name: &'a str, value: Value) -> Self {
         self.values.insert(name, value);
         self
     }
 
-    /// And this variable whose fields are made on demand.
+    /// Adds a variable whose fields are evaluated lazily.
     pub fn with_lazy(mut self, name: &'a str, fields: &'a dyn LazyFields) -> Self {
         self.lazy = Some((name, fields));
         self
     }
 
-    /// And these very maps give an empty map for each key that they lack.
+    /// Makes these maps, compared by identity, return an empty map for any missing key.
     pub fn with_total_maps(mut self, maps: &'a [Arc<Map>]) -> Self {
         self.total_maps = maps;
         self
     }
 }
 
-/// One evaluation.
+/// The state of one evaluation.
 pub(super) struct Evaluator<'p, 'a, 'b> {
     program: &'p Program,
     activation: &'a Activation<'a>,
@@ -152,7 +152,7 @@ impl<'p, 'a, 'b> Evaluator<'p, 'a, 'b> {
                 (None, Some(builtin)) => builtin(values),
                 (None, None) => Err("no such overload".into()),
             }?;
-        // What makes something long costs by its length, lest it be doubled for one unit each time.
+        // Large results are charged by length. Otherwise a value could be doubled repeatedly for one unit each time.
         self.budget.charge(result_cost(function, &result))?;
         Ok(result)
     }
@@ -262,7 +262,7 @@ impl<'p, 'a, 'b> Evaluator<'p, 'a, 'b> {
         result
     }
 
-    /// The accumulator's next value. What only grows grows in place.
+    /// Computes the accumulator's next value. Appends are done in place.
     fn step(&mut self, step: &'p Expr, accu: usize) -> Evaluated {
         let ExprKind::Call { function, target: None, args } = &step.kind else {
             return self.expr(step);
@@ -310,7 +310,7 @@ fn is_accu(expr: &Expr) -> bool {
     matches!(&expr.kind, ExprKind::Ident(name) if name == ACCU)
 }
 
-/// What stands behind `?`: nothing where there is no value.
+/// Unwraps the value of an optional (`?`) item, entry or field.
 fn unwrap_optional(value: Value) -> Result<Option<Value>, EvalError> {
     match value {
         Value::Optional(inner) => Ok(inner.map(|v| (*v).clone())),
@@ -318,7 +318,7 @@ fn unwrap_optional(value: Value) -> Result<Option<Value>, EvalError> {
     }
 }
 
-/// What is gone through: items, or indexes and items; keys, or keys and values.
+/// The iterator of a comprehension: items, indexes and items, keys, or keys and values.
 enum Items<'r> {
     List(std::iter::Enumerate<std::slice::Iter<'r, Value>>, bool),
     Map(std::collections::btree_map::Iter<'r, Key, Value>),
@@ -355,7 +355,7 @@ fn present(value: &Value, field: &str) -> Result<bool, EvalError> {
     }
 }
 
-/// What the length of a result adds to a call's cost.
+/// The additional cost of a call for the length of its result.
 fn result_cost(function: &str, result: &Value) -> u64 {
     match (function, result) {
         ("_+_", Value::List(list)) => list.items.len() as u64,

@@ -1,14 +1,14 @@
-//! What a function or an expression gives, and why it gives nothing.
+//! The result and error types of evaluation.
 
 use crate::value::Value;
 
-/// Why an expression has no value.
+/// An evaluation error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EvalError {
-    /// A fault that `||` and `&&` may absorb, in cel-go's words.
+    /// A runtime error with cel-go's message. `||` and `&&` may absorb it.
     #[error("{0}")]
     Fault(String),
-    /// The budget is used up.
+    /// The cost budget is exhausted.
     #[error("operation cancelled: actual cost limit exceeded")]
     CostLimit,
 }
@@ -25,13 +25,13 @@ impl From<&str> for EvalError {
     }
 }
 
-/// What an evaluation gives.
+/// The result of an evaluation.
 pub type Evaluated = Result<Value, EvalError>;
 
-/// A function's code; a member's target is the first argument.
+/// The implementation of a function. A member function's receiver is the first argument.
 pub type Builtin = fn(&[Value]) -> Evaluated;
 
-/// What a function gives when no overload takes these values.
+/// The error for arguments that match no overload.
 pub(super) fn no_overload() -> Evaluated {
     Err("no such overload".into())
 }

@@ -1,11 +1,11 @@
-//! Named formats, and what keeps a text from having one.
+//! Named string formats and their validation.
 
-/// A format that texts can have.
+/// A named string format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NamedFormat {
-    /// A label, possibly the beginning of one.
+    /// An RFC 1123 label, or a prefix of one.
     Dns1123Label { prefix: bool },
-    /// Labels with dots between them.
+    /// Dot-separated RFC 1123 labels.
     Dns1123Subdomain { prefix: bool },
     /// A label that begins with a letter.
     Dns1035Label { prefix: bool },
@@ -27,7 +27,7 @@ pub enum NamedFormat {
 
 use NamedFormat::*;
 
-/// The format of a name.
+/// Looks up a format by name.
 pub fn named(name: &str) -> Option<NamedFormat> {
     Some(match name {
         "dns1123Label" => Dns1123Label { prefix: false },
@@ -95,7 +95,7 @@ fn faults(fits: bool, max: usize, text: &str, fault: &str) -> Vec<String> {
 }
 
 impl NamedFormat {
-    /// What keeps a text from having this format.
+    /// Validates a string against this format and returns the error messages.
     pub fn validate(self, text: &str) -> Vec<String> {
         let cut = |prefix: bool| if prefix { text.strip_suffix('-').unwrap_or(text) } else { text };
         let one = |fits: bool, fault: &str| if fits { vec![] } else { vec![fault.to_string()] };

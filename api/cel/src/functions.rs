@@ -1,30 +1,29 @@
-//! Which functions there are, with which arguments: read from a table that is compiled in.
+//! Function declarations, parsed from the embedded table `functions.tbl`.
 
 use crate::types::{OPTIONAL, Type};
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
 
-/// One way to call a function.
+/// One signature of a function.
 #[derive(Debug)]
 pub struct Overload {
     /// `add_int64`
     pub id: String,
-    /// It is called on its first argument.
+    /// Whether it is a member function, called on its first argument.
     pub member: bool,
-    /// The arguments; a member's target comes first.
+    /// The argument types, starting with a member function's receiver.
     pub args: Vec<Type>,
-    /// The result.
     pub result: Type,
-    /// How many type parameters it has.
+    /// The number of type parameters.
     pub params: u32,
 }
 
-/// The ways to call a function, if there is one with this name.
+/// The overloads of a function, or `None` if it is not declared.
 pub fn overloads(name: &str) -> Option<&'static [Overload]> {
     static ALL: LazyLock<HashMap<String, Vec<Overload>>> = LazyLock::new(|| {
         let mut all: HashMap<String, Vec<Overload>> = HashMap::new();
         for line in include_str!("functions.tbl").lines().filter(|l| !l.starts_with('#')) {
-            // The table is compiled in and a test reads it.
+            // The table is embedded, and a test parses it.
             let (name, overload) = parse(line).expect("the table of functions is well formed");
             all.entry(name).or_default().push(overload);
         }
@@ -70,7 +69,7 @@ fn param_count(ty: &Type) -> u32 {
     }
 }
 
-/// Parts between commas that stand in no brackets.
+/// Splits at commas that are outside parentheses.
 fn split_top(text: &str) -> Vec<&str> {
     let (mut depth, mut start, mut parts) = (0, 0, Vec::new());
     for (i, c) in text.char_indices() {
@@ -127,7 +126,7 @@ pub fn named(name: &str) -> Option<Type> {
     })
 }
 
-/// What a type's name is as a variable: `type(x) == string`.
+/// The type that an identifier denotes, as in `type(x) == string`.
 pub fn type_constant(name: &str) -> Option<Type> {
     Some(match name {
         "dyn" | "timestamp" | "duration" => return None,

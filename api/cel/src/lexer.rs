@@ -1,11 +1,10 @@
-//! Words of the language. Strings come decoded, numbers parsed.
+//! The lexer. It decodes string literals and parses numbers.
 
 use crate::source::{Issue, Position};
 
-/// A word.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Token {
-    /// A name; `true` if it stood in backticks.
+    /// An identifier, and whether it was quoted in backticks.
     Ident(String, bool),
     /// `12`, `0x1F`: the magnitude, since a sign may come before it.
     Int(u64),
@@ -19,22 +18,21 @@ pub enum Token {
     Bytes(Vec<u8>),
     /// An operator, a bracket or one of `true`, `false`, `null`, `in`.
     Sign(&'static str),
-    /// The end.
+    /// The end of the input.
     End,
 }
 
-/// A word and its place.
+/// A token and its position.
 #[derive(Clone, Debug)]
 pub struct Lexeme {
-    /// The word.
     pub token: Token,
-    /// Its first character.
+    /// The position of the first character.
     pub position: Position,
-    /// One behind its last character.
+    /// The position after the last character.
     pub end: Position,
 }
 
-/// Longer ones first.
+/// Operators and punctuation, longest first.
 const SIGNS: [&str; 26] = [
     "==", "!=", "<=", ">=", "&&", "||", "<", ">", "[", "]", "{", "}", "(", ")", ".", ",", "-", "!",
     "?", ":", "+", "*", "/", "%", "=", "&",
@@ -46,10 +44,10 @@ struct Lexer<'a> {
     at: usize,
 }
 
-/// The words of a text; the last is [`Token::End`].
+/// Splits an expression into tokens, the last of which is [`Token::End`].
 ///
 /// # Errors
-/// The first thing that is no word.
+/// Fails at the first invalid token.
 pub fn lex(chars: &[char]) -> Result<Vec<Lexeme>, Issue> {
     let mut lexer = Lexer { chars, at: 0 };
     let mut all = Vec::new();
@@ -73,7 +71,7 @@ pub fn lex(chars: &[char]) -> Result<Vec<Lexeme>, Issue> {
     }
 }
 
-/// `None` where the text is no word at all.
+/// The error is `None` for a generic token recognition error.
 type Lexed<T> = Result<T, Option<String>>;
 
 impl Lexer<'_> {
@@ -191,7 +189,7 @@ impl Lexer<'_> {
         number.map(Token::Int).ok_or_else(|| Some("invalid int literal".into()))
     }
 
-    /// A string or bytes, if one begins here.
+    /// Lexes a string or bytes literal, if one starts here.
     fn string(&mut self) -> Lexed<Option<Token>> {
         let (mut raw, mut bytes, mut skip) = (false, false, 0);
         loop {
@@ -229,7 +227,7 @@ impl Lexer<'_> {
         if bytes {
             return Ok(Some(Token::Bytes(out)));
         }
-        // Escapes of strings give whole characters only.
+        // Escapes in strings always produce complete characters.
         let text = String::from_utf8(out).map_err(|_| None)?;
         Ok(Some(Token::String(text)))
     }

@@ -1,14 +1,12 @@
-//! CEL, the expression language of rules and policies, as Kubernetes enables it.
+//! CEL, the expression language of validation rules and admission policies, as Kubernetes configures it.
 //!
-//! It is our own and not a crate's: the crates that there are (`cel`, `kube-cel`) check no types,
-//! estimate no costs, don't stop a long evaluation and lack optional fields, while a rule is taken
-//! or refused by just these, in cel-go's words and units. What is left of them, a parser, would
-//! be the smallest part.
+//! The existing crates (`cel`, `kube-cel`) lack type checking, cost estimation, cost limits and optional fields. These
+//! decide whether a rule is accepted, and must use cel-go's messages and units. Only a parser could be reused, and that
+//! is the smallest part.
 //!
-//! An expression goes from text ([`lexer`], [`parser`], [`macros`]) to a tree, is checked against an
-//! [`Env`] ([`checker`], with the functions of `functions.tbl`), may be estimated ([`estimate`]) and is
-//! evaluated ([`eval`]) with a [`Budget`] that ends it. All of it is pure; the one thing looked up
-//! outside is a named time zone.
+//! An expression is parsed into a tree ([`lexer`], [`parser`], [`macros`]), type-checked against an [`Env`]
+//! ([`checker`], with the functions of `functions.tbl`), optionally estimated ([`estimate`]), and evaluated ([`eval`])
+//! within a [`Budget`]. Everything is pure, except for the lookup of named time zones.
 
 pub mod ast;
 pub mod authz;
@@ -45,9 +43,9 @@ pub use source::CompileError;
 pub use types::{Declared, ObjectTable, ObjectTypes, Type};
 pub use value::Value;
 
-/// The most that one evaluation of one expression may cost.
+/// The cost limit for one evaluation of one expression.
 pub const PER_CALL_LIMIT: u64 = 1_000_000;
-/// The most that all expressions may cost that look at one object for one reason.
+/// The total cost limit for all expressions of one validation or admission pass over an object.
 pub const RUNTIME_BUDGET: u64 = 10_000_000;
-/// The most that the match conditions of one webhook or policy may cost.
+/// The total cost limit for the match conditions of one webhook or policy.
 pub const MATCH_CONDITIONS_BUDGET: u64 = RUNTIME_BUDGET / 4;

@@ -1,5 +1,5 @@
-//! Macros: what looks like a call and becomes a fold, a presence test or a binding. The expansions
-//! are those of cel-go, since costs are counted over them.
+//! Expands macros into comprehensions, presence tests and bindings. The expansions match cel-go's, because costs are
+//! computed from them.
 
 use crate::ast::{ACCU, SORT_BY, TARGET};
 use crate::ast::{Comprehension, Expr, ExprKind};
@@ -7,10 +7,10 @@ use crate::parser::{Parsed, Parser};
 use crate::source::{Issue, Position};
 use crate::value::Value;
 
-/// What `sortBy` calls its target.
+/// The variable to which `sortBy` binds its target.
 const SORTED: &str = "@sorted";
 
-/// What a fold is built from, besides its range.
+/// The parts of a comprehension other than its range.
 struct Fold {
     init: ExprKind,
     condition: Condition,
@@ -24,7 +24,7 @@ enum Condition {
     WhileFalse,
 }
 
-/// A call of a global function or macro.
+/// Builds a call of a global function, or expands a global macro.
 pub(super) fn global(p: &mut Parser, name: String, args: Vec<Expr>, at: Position) -> Parsed<Expr> {
     if name == "has" && args.len() == 1 {
         let arg = args.into_iter().next();
@@ -38,7 +38,7 @@ pub(super) fn global(p: &mut Parser, name: String, args: Vec<Expr>, at: Position
     p.node(at, ExprKind::Call { function: name, target: None, args })
 }
 
-/// A call on a target.
+/// Builds a call of a member function, or expands a member macro.
 pub(super) fn member(
     p: &mut Parser,
     target: Expr,
@@ -73,7 +73,7 @@ fn too_deep() -> String {
     format!("expression recursion limit exceeded: {}", crate::parser::MAX_DEPTH)
 }
 
-/// The name that an argument declares.
+/// The name of the variable that an argument declares.
 fn variable(arg: &Expr) -> Parsed<String> {
     match &arg.kind {
         ExprKind::Ident(name) if name != ACCU => Ok(name.clone()),
@@ -98,7 +98,7 @@ fn list(p: &mut Parser, at: Position, items: Vec<Expr>) -> Expr {
     p.made(at, ExprKind::List { items, optional })
 }
 
-/// `accu && predicate`, `accu || predicate`, or the count of those for which it holds.
+/// `accu && predicate`, `accu || predicate`, or the count of matching items.
 fn predicate(p: &mut Parser, at: Position, name: &str, predicate: Expr) -> Fold {
     let accu = ident(p, at, ACCU);
     match name {
@@ -127,7 +127,7 @@ fn predicate(p: &mut Parser, at: Position, name: &str, predicate: Expr) -> Fold 
     }
 }
 
-/// `accu + [item]`, where the filter holds.
+/// `accu + [item]` for the items that pass the filter.
 fn collect(p: &mut Parser, at: Position, item: Expr, filter: Option<Expr>) -> Fold {
     let accu = ident(p, at, ACCU);
     let one = list(p, at, vec![item]);
@@ -247,7 +247,7 @@ fn two_variables(
     fold(p, at, target, (key, Some(value)), made)
 }
 
-/// A name for a value, within an expression: a fold over nothing.
+/// Binds a variable within `body`, as a comprehension over an empty list.
 fn bound(p: &mut Parser, at: Position, name: String, value: Expr, body: Expr) -> Expr {
     let range = list(p, at, Vec::new());
     let condition = literal(p, at, Value::Bool(false));
@@ -283,7 +283,7 @@ fn bind_macro(p: &mut Parser, args: Vec<Expr>, at: Position) -> Parsed<Expr> {
     }
 }
 
-/// The target, sorted by what the second argument makes of its items.
+/// Expands `sortBy`: the second argument computes each item's sort key.
 fn sort_by(p: &mut Parser, target: Expr, args: Vec<Expr>, at: Position) -> Parsed<Expr> {
     let named = ident(p, at, SORTED);
     let keys = one_variable(p, named, "map", args, at)?;
@@ -322,7 +322,7 @@ fn optional_map(
         then = call(p, at, "optional.of", vec![then]);
     }
     let none = call(p, at, "optional.none", Vec::new());
-    // The target is named, not repeated: a chain of these would double with each link.
+    // The target is bound to a variable. Repeating it would double the tree with each call in a chain.
     let chosen = call(p, at, "_?_:_", vec![has_value, then, none]);
     let made = bound(p, at, TARGET.into(), target, chosen);
     check_depth(made, at)

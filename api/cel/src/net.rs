@@ -1,4 +1,4 @@
-//! Addresses and networks, as strict as upstream: no IPv4 within IPv6, no zones, no leading zeros.
+//! Parses IP addresses and CIDRs as strictly as upstream: no IPv4-mapped IPv6 addresses, zones or leading zeros.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -6,9 +6,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 /// A network, or an address with a prefix length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cidr {
-    /// As it was written, host bits included.
+    /// The address as written, including host bits.
     pub address: IpAddr,
-    /// How many bits are the network's.
+    /// The prefix length in bits.
     pub prefix: u8,
 }
 
@@ -19,7 +19,7 @@ impl fmt::Display for Cidr {
 }
 
 impl Cidr {
-    /// Reads `10.0.0.0/8`.
+    /// Parses `10.0.0.0/8`.
     pub fn parse(text: &str) -> Option<Cidr> {
         let (address, prefix) = text.split_once('/')?;
         let address = parse_ip(address)?;
@@ -57,7 +57,7 @@ fn mask(ip: IpAddr, prefix: u8) -> IpAddr {
     }
 }
 
-/// An address as upstream takes it.
+/// Parses an IP address, rejecting IPv4-mapped IPv6 addresses as upstream does.
 pub fn parse_ip(text: &str) -> Option<IpAddr> {
     let ip: IpAddr = text.parse().ok()?;
     match ip {

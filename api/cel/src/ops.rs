@@ -37,7 +37,7 @@ fn shift(time: jiff::Timestamp, nanos: i64) -> Option<jiff::Timestamp> {
     time.checked_add(jiff::SignedDuration::from_nanos(nanos)).ok()
 }
 
-/// Lists are joined; sets and maps are merged, as upstream merges lists of these types.
+/// Concatenates atomic lists. Lists of type `set` or `map` are merged, as upstream does.
 fn add_lists(a: &List, b: &List) -> List {
     let mut items = a.items.clone();
     match &a.kind {
@@ -214,7 +214,7 @@ fn equal_lists(a: &List, b: &List) -> bool {
     }
 }
 
-/// The order of two values; `None` if they have none.
+/// Compares two values. Returns `None` if they are not comparable.
 pub fn compare(a: &Value, b: &Value) -> Option<Ordering> {
     use Value::*;
     match (a, b) {
@@ -236,7 +236,7 @@ pub fn compare(a: &Value, b: &Value) -> Option<Ordering> {
     }
 }
 
-/// A double beside a whole number, exactly.
+/// Compares a double with an integer exactly.
 fn compare_double(d: f64, whole: i128) -> Option<Ordering> {
     if d.is_nan() {
         return None;
@@ -319,7 +319,7 @@ pub fn optional_field(args: &[Value]) -> Evaluated {
     Ok(Value::Optional(found.cloned().map(Arc::new)))
 }
 
-/// A value as it stands in errors.
+/// Formats a value for an error message.
 pub(super) fn shown(value: &Value) -> String {
     match value {
         Value::String(s) => s.to_string(),

@@ -1,4 +1,4 @@
-//! From text to syntax tree, by precedence climbing. Errors have the words of cel-go's grammar.
+//! A precedence-climbing parser. Its error messages match those of cel-go's grammar.
 
 use crate::ast::{Entry, Expr, ExprKind, FieldInit};
 use crate::escape::RESERVED;
@@ -7,14 +7,14 @@ use crate::macros;
 use crate::source::{CompileError, Issue, Position};
 use crate::value::Value;
 
-/// Longer expressions are refused, as cel-go refuses them.
+/// The maximum length of an expression, as in cel-go.
 const MAX_CODE_POINTS: usize = 100_000;
-/// Deeper expressions are refused. cel-go stops at 250; threads here have stacks that don't grow.
+/// The maximum nesting depth. cel-go allows 250, but our threads have fixed-size stacks.
 pub const MAX_DEPTH: u16 = 100;
 const EXPECTED: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, \
                         NUM_INT, NUM_UINT, STRING, BYTES, IDENTIFIER}";
 
-/// A parser's place in the words of an expression.
+/// The parser state: the tokens and the current position in them.
 pub struct Parser<'a> {
     chars: &'a [char],
     words: Vec<Lexeme>,
@@ -25,10 +25,10 @@ pub struct Parser<'a> {
 
 pub(super) type Parsed<T> = Result<T, Issue>;
 
-/// The tree of an expression.
+/// Parses an expression.
 ///
 /// # Errors
-/// The first fault.
+/// Returns the first syntax error.
 pub fn parse(source: &str) -> Result<Expr, CompileError> {
     parse_issue(source).map_err(|issue| CompileError::new(source, vec![issue]))
 }
@@ -53,7 +53,7 @@ fn parse_issue(source: &str) -> Parsed<Expr> {
     }
 }
 
-/// An operator's binding strength and function.
+/// The precedence and function name of a binary operator.
 fn operator(sign: &str) -> Option<(u8, &'static str)> {
     Some(match sign {
         "||" => (1, "_||_"),
@@ -110,7 +110,7 @@ impl Parser<'_> {
         Err(self.unexpected(&format!("'{sign}'")))
     }
 
-    /// The fault of a word that can't stand here.
+    /// The error for an unexpected token.
     fn unexpected(&self, expected: &str) -> Issue {
         let word = &self.words[self.at];
         let text: String = match word.token {
@@ -123,7 +123,7 @@ impl Parser<'_> {
         Issue { position: word.position, message }
     }
 
-    /// A new node.
+    /// Creates a node, checking the depth limit.
     pub(super) fn node(&mut self, position: Position, kind: ExprKind) -> Parsed<Expr> {
         let depth = kind.depth();
         if depth > MAX_DEPTH {
@@ -132,7 +132,7 @@ impl Parser<'_> {
         Ok(self.made(position, kind))
     }
 
-    /// A node that a macro makes, which may go a few levels deeper than written ones.
+    /// Creates a node without checking the depth limit, which macro expansions may slightly exceed.
     pub(super) fn made(&mut self, position: Position, kind: ExprKind) -> Expr {
         self.last_id += 1;
         Expr { id: self.last_id, position, depth: kind.depth(), kind }
@@ -161,7 +161,7 @@ impl Parser<'_> {
         self.call(at, "_?_:_", vec![condition, then, otherwise])
     }
 
-    /// `a || b || c` or `a && b && c`, as a balanced tree: chains may be long.
+    /// Parses `a || b || c` or `a && b && c` into a balanced tree, because chains may be long.
     fn logical(&mut self, first: Expr, sign: &str, binds: u8, function: &str) -> Parsed<Expr> {
         let mut terms = vec![Some(first)];
         let mut places = Vec::new();

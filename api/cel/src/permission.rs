@@ -1,24 +1,22 @@
-//! Questions whether somebody may do something, put together step by step.
+//! Authorization checks, which expressions build step by step.
 
 use std::fmt;
 use std::sync::Arc;
 
-/// One question: may this user do that?
+/// The attributes of one authorization check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Question {
-    /// Namespace and name of the service account that is asked about, if it is not the requester.
+    /// The namespace and name of the service account to check instead of the requester.
     pub service_account: Option<(String, String)>,
     /// `get`, `create`, …
     pub verb: String,
-    /// A path that is no resource; the rest is empty then.
+    /// A non-resource path. If set, the resource attributes are empty.
     pub path: Option<String>,
     /// The resource's group.
     pub group: String,
-    /// The resource.
     pub resource: String,
     /// `status`, …
     pub subresource: String,
-    /// The namespace.
     pub namespace: String,
     /// The object's name.
     pub name: String,
@@ -28,24 +26,22 @@ pub struct Question {
     pub label_selector: Option<String>,
 }
 
-/// The answer.
+/// The result of an authorization check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Answer {
-    /// It may.
     pub allowed: bool,
-    /// Why.
     pub reason: String,
-    /// What went wrong while it was decided.
+    /// The error that occurred during the check, if any.
     pub error: Option<String>,
 }
 
-/// Who decides.
+/// The authorizer behind the `authorizer` variable.
 pub trait Decide: Send + Sync {
-    /// The answer to a question.
+    /// Runs an authorization check.
     fn decide(&self, question: &Question) -> Answer;
 }
 
-/// A step of a question, or its answer.
+/// The CEL value of a partly built check or of its decision.
 #[derive(Clone)]
 pub struct AuthzValue {
     pub step: Step,
@@ -53,7 +49,7 @@ pub struct AuthzValue {
     pub decide: Arc<dyn Decide>,
 }
 
-/// How far a question is put together.
+/// How far a check has been built.
 #[derive(Clone, Debug)]
 pub enum Step {
     Authorizer,
@@ -70,7 +66,7 @@ impl fmt::Debug for AuthzValue {
 }
 
 impl AuthzValue {
-    /// Its type, as CEL names it.
+    /// The CEL type name.
     pub fn type_name(&self) -> &'static str {
         match self.step {
             Step::Authorizer => "kubernetes.authorization.Authorizer",
@@ -81,7 +77,7 @@ impl AuthzValue {
         }
     }
 
-    /// The question with one more step.
+    /// Returns a copy that is advanced to `step`, with `change` applied to the request.
     pub fn next(&self, step: Step, change: impl FnOnce(&mut Question)) -> Self {
         let mut next = AuthzValue { step, ..self.clone() };
         change(&mut next.question);

@@ -1,4 +1,4 @@
-//! What an expression is compiled against, and the compiled expression.
+//! The compilation environment, the cost budget and compiled programs.
 
 use crate::ast::{Expr, ExprId, ExprKind};
 use crate::checker::{Checked, check};
@@ -13,7 +13,7 @@ use crate::value::Value;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Variables and structures that expressions may use.
+/// The variables and object types that expressions may use.
 #[derive(Clone)]
 pub struct Env {
     variables: HashMap<String, (Type, Option<Arc<Declared>>)>,
@@ -31,29 +31,29 @@ impl Default for Env {
     }
 }
 
-/// A structure's field in a policy that mutates: `Object.spec.x`.
+/// The root of the object types in mutating policies, as in `Object.spec.x`.
 const MUTATION_ROOT: &str = "Object";
 const JSON_PATCH: &str = "JSONPatch";
 
 impl Env {
-    /// With these structures.
+    /// Creates an environment with the given object types.
     pub fn new(objects: Arc<dyn ObjectTypes>) -> Self {
         Env { objects, ..Env::default() }
     }
 
-    /// And this variable.
+    /// Declares a variable.
     pub fn with(mut self, name: &str, ty: Type) -> Self {
         self.variables.insert(name.into(), (ty, None));
         self
     }
 
-    /// And this variable, with what is known of its sizes.
+    /// Declares a variable with size bounds for cost estimation.
     pub fn with_declared(mut self, name: &str, ty: Type, declared: Arc<Declared>) -> Self {
         self.variables.insert(name.into(), (ty, Some(declared)));
         self
     }
 
-    /// And `Object{}` and `JSONPatch{}`.
+    /// Enables the `Object{}` and `JSONPatch{}` constructors.
     pub fn with_constructors(mut self) -> Self {
         self.constructors = true;
         self
@@ -67,7 +67,7 @@ impl Env {
         self.variables.get(name)?.1.as_ref()
     }
 
-    /// Whether an expression may make such an object.
+    /// Whether expressions may construct objects of this type.
     pub(super) fn constructs(&self, name: &str) -> bool {
         self.constructors
             && (name == JSON_PATCH
@@ -89,27 +89,25 @@ impl Env {
     }
 }
 
-/// How much work evaluations may do, in the units of cel-go.
+/// The remaining cost that evaluations may incur, in cel-go's units.
 #[derive(Clone, Copy, Debug)]
 pub struct Budget {
     remaining: u64,
 }
 
 impl Budget {
-    /// So many units.
     pub fn new(units: u64) -> Self {
         Budget { remaining: units }
     }
 
-    /// What is left.
     pub fn remaining(&self) -> u64 {
         self.remaining
     }
 
-    /// Takes units.
+    /// Deducts `units` from the budget.
     ///
     /// # Errors
-    /// There are not so many left; then none are.
+    /// Fails, and empties the budget, if fewer units remain.
     pub fn charge(&mut self, units: u64) -> Result<(), EvalError> {
         match self.remaining.checked_sub(units) {
             Some(left) => {
@@ -127,7 +125,6 @@ impl Budget {
 /// A compiled expression.
 #[derive(Debug)]
 pub struct Program {
-    /// As it was written.
     pub source: String,
     pub(super) expr: Expr,
     pub(super) checked: Checked,
@@ -140,7 +137,7 @@ impl Program {
     /// Compiles an expression.
     ///
     /// # Errors
-    /// All faults, with their places.
+    /// Returns all compile errors with their positions.
     pub fn compile(env: &Env, source: &str) -> Result<Program, CompileError> {
         let mut expr = parse(source)?;
         let (checked, ty) =
@@ -168,25 +165,24 @@ impl Program {
         Ok(Program { source: source.into(), expr, checked, functions, regexes, ty })
     }
 
-    /// The type of its value.
     pub fn result_type(&self) -> &Type {
         &self.ty
     }
 
-    /// Whether a name stands in it.
+    /// Whether the identifier occurs in the expression.
     pub fn mentions(&self, name: &str) -> bool {
         self.expr.mentions(name)
     }
 
-    /// The least and most that an evaluation can cost.
+    /// The minimum and maximum cost of an evaluation.
     pub fn estimate(&self, env: &Env) -> estimate::Range {
         estimate::estimate(env, self)
     }
 
-    /// The value under these variables.
+    /// Evaluates the program with the given variables.
     ///
     /// # Errors
-    /// What the expression ran into, or the budget's end.
+    /// Fails on a runtime error or when the budget is exhausted.
     pub fn evaluate(
         &self,
         activation: &Activation<'_>,
@@ -196,7 +192,7 @@ impl Program {
     }
 }
 
-/// A pattern that is written down and can be compiled once.
+/// The pattern of a call if it is a literal, which can be precompiled.
 fn constant_regex(function: &str, member: bool, args: &[Expr]) -> Option<String> {
     let pattern = match (function, member) {
         ("matches" | "find" | "findAll", true) => args.first()?,

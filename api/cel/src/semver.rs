@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-/// A version. What stands behind `+` says nothing about the order.
+/// A semantic version. Build metadata (after `+`) does not affect the order.
 #[derive(Clone, Debug)]
 pub struct Semver {
     pub numbers: [u64; 3],
@@ -24,7 +24,7 @@ fn identifiers(text: &str, numbers: bool) -> Option<Vec<String>> {
 }
 
 impl Semver {
-    /// Reads `1.2.3-rc.1+build`.
+    /// Parses `1.2.3-rc.1+build`.
     pub fn parse(text: &str) -> Option<Semver> {
         let (text, build) = text.split_once('+').map_or((text, None), |(t, b)| (t, Some(b)));
         if let Some(build) = build {
@@ -40,7 +40,7 @@ impl Semver {
         Some(Semver { numbers, pre })
     }
 
-    /// Reads `v1.2` and `01.2.3` too.
+    /// Like [`Semver::parse`], but also accepts `v1.2` and `01.2.3`.
     pub fn parse_tolerant(text: &str) -> Option<Semver> {
         let text = text.trim();
         let text = text.strip_prefix('v').unwrap_or(text);
@@ -62,7 +62,7 @@ impl Semver {
         Semver::parse(&format!("{}{rest}", parts.join(".")))
     }
 
-    /// The order of two versions.
+    /// Compares by semver precedence.
     pub fn compare(&self, other: &Semver) -> Ordering {
         let by_numbers = self.numbers.cmp(&other.numbers);
         by_numbers.then_with(|| match (self.pre.is_empty(), other.pre.is_empty()) {

@@ -1,30 +1,27 @@
-//! The text of an expression and errors that point into it, as cel-go prints them.
+//! Source positions and compile errors, formatted as cel-go prints them.
 
-/// A place in an expression, counted in characters from 0.
+/// A zero-based character offset in an expression.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position(pub u32);
 
-/// One fault of an expression.
+/// One compile error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Issue {
-    /// Where.
     pub position: Position,
-    /// What.
     pub message: String,
 }
 
-/// Why an expression does not compile.
+/// The errors of an expression that does not compile.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct CompileError {
-    /// All faults, each with its line and a caret below it.
+    /// All errors, each followed by its source line and a caret.
     pub text: String,
-    /// The faults.
     pub issues: Vec<Issue>,
 }
 
 impl CompileError {
-    /// The faults of a text, in its order.
+    /// Formats the issues in source order.
     pub fn new(source: &str, mut issues: Vec<Issue>) -> Self {
         issues.sort_by_key(|issue| issue.position);
         let shown: Vec<String> = issues.iter().map(|issue| show(source, issue)).collect();
@@ -32,7 +29,7 @@ impl CompileError {
     }
 }
 
-/// `ERROR: <input>:1:5: what`, the line, and a caret below the place.
+/// Formats `ERROR: <input>:1:5: message`, the source line, and a caret below the position.
 fn show(source: &str, issue: &Issue) -> String {
     let (mut number, mut column) = (1, issue.position.0 as usize);
     let mut snippet = "";

@@ -1,4 +1,4 @@
-//! Tables of expressions with what upstream makes of them.
+//! Table-driven tests of expressions against upstream's results.
 
 use crate::*;
 use proptest::prelude::*;
@@ -129,7 +129,7 @@ fn the_budget_ends_evaluation() {
     let mut budget = Budget::new(PER_CALL_LIMIT);
     assert_eq!(program.evaluate(&activation, &mut budget), Err(EvalError::CostLimit));
     assert_eq!(budget.remaining(), 0);
-    // Doubling what is joined costs what it makes, so it ends before memory does.
+    // Concatenation is charged by the size of its result, so repeated doubling exhausts the budget before memory.
     let mut doubled = String::from("[1,2,3,4,5,6,7,8]");
     for _ in 0..30 {
         doubled = format!("cel.bind(a, {doubled}, a + a)");
@@ -146,7 +146,7 @@ fn deep_and_long_texts_are_refused_or_taken() {
     for (open, middle, close) in
         [("[", "1", "]"), ("size([", "1", "])"), ("l.map(x, ", "x", ")"), ("{1: ", "1", "}")]
     {
-        // As deep as is taken, and deeper: neither may exhaust a stack.
+        // Depths below and above the limit: neither may overflow the stack.
         for levels in (10..260).step_by(10) {
             let nested = format!("{}{middle}{}", open.repeat(levels), close.repeat(levels));
             if let Ok(program) = Program::compile(&env(), &nested) {

@@ -1,4 +1,4 @@
-//! Values as texts, as cel-go writes them.
+//! Formats values as strings, as cel-go does, and parses timestamps.
 
 use jiff::Timestamp;
 
@@ -44,7 +44,7 @@ pub fn double_text(d: f64) -> String {
     }
 }
 
-/// A time written as in RFC 3339.
+/// Parses an RFC 3339 timestamp.
 pub fn timestamp(text: &str) -> Option<Timestamp> {
     let separator = text.as_bytes().get(10);
     let is_whole = text.len() >= 20 && separator.is_some_and(|c| *c == b'T' || *c == b't');

@@ -1,4 +1,4 @@
-//! Types of expressions, and what is declared of an object's fields.
+//! CEL types and the declarations of object fields.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -11,33 +11,25 @@ pub enum Type {
     Dyn,
     /// `null`
     Null,
-    /// true or false
     Bool,
     /// 64 bits, signed.
     Int,
     /// 64 bits, unsigned.
     Uint,
-    /// A double.
     Double,
-    /// Text.
     String,
-    /// Bytes.
     Bytes,
-    /// A point in time.
     Timestamp,
-    /// A length of time.
     Duration,
-    /// A list.
     List(Arc<Type>),
-    /// A map.
     Map(Arc<Type>, Arc<Type>),
-    /// A structure; [`ObjectTypes`] knows its fields.
+    /// An object type, whose fields [`ObjectTypes`] provides.
     Object(Arc<str>),
-    /// A library's type, as `optional_type(int)`.
+    /// A library type, such as `optional_type(int)`.
     Opaque(Arc<str>, Arc<[Type]>),
     /// The type of a type.
     Type(Arc<Type>),
-    /// A parameter of a function's declaration, or a variable of inference.
+    /// A type parameter of a function declaration, or an inference variable.
     Param(u32),
 }
 
@@ -45,27 +37,23 @@ pub enum Type {
 pub const OPTIONAL: &str = "optional_type";
 
 impl Type {
-    /// A list of these.
     pub fn list(item: Type) -> Type {
         Type::List(Arc::new(item))
     }
 
-    /// A map with these keys and values.
     pub fn map(key: Type, value: Type) -> Type {
         Type::Map(Arc::new(key), Arc::new(value))
     }
 
-    /// An optional one of these.
     pub fn optional(inner: Type) -> Type {
         Type::Opaque(OPTIONAL.into(), [inner].into())
     }
 
-    /// A structure with this name.
     pub fn object(name: &str) -> Type {
         Type::Object(name.into())
     }
 
-    /// What an optional holds.
+    /// The inner type of an optional.
     pub fn optional_inner(&self) -> Option<&Type> {
         match self {
             Type::Opaque(name, params) if &**name == OPTIONAL => params.first(),
@@ -73,7 +61,7 @@ impl Type {
         }
     }
 
-    /// The value has one size: it can't be long.
+    /// Whether values of this type have a fixed size.
     pub fn is_scalar(&self) -> bool {
         let number = matches!(self, Type::Int | Type::Uint | Type::Double);
         let fixed = matches!(self, Type::Bool | Type::Timestamp | Type::Duration);
@@ -108,15 +96,15 @@ impl fmt::Display for Type {
     }
 }
 
-/// What is known of structures.
+/// Provides the fields of object types.
 pub trait ObjectTypes: Send + Sync {
-    /// Whether there is such a structure.
+    /// Whether the object type exists.
     fn known(&self, object: &str) -> bool;
-    /// The type of a structure's field.
+    /// The type of an object's field.
     fn field(&self, object: &str, field: &str) -> Option<Type>;
 }
 
-/// Structures with their fields.
+/// A table of object types and their fields.
 #[derive(Clone, Debug, Default)]
 pub struct ObjectTable(pub HashMap<Arc<str>, BTreeMap<String, Type>>);
 
@@ -130,23 +118,22 @@ impl ObjectTypes for ObjectTable {
     }
 }
 
-/// What values are declared to be: a type, and how large they can get. Costs are estimated by it.
+/// A declared type with size bounds, used for cost estimation.
 #[derive(Clone, Debug)]
 pub struct Declared {
-    /// Their type.
     pub ty: Type,
-    /// The most bytes, items or entries one can have.
+    /// The maximum number of bytes, items or entries of a value.
     pub max_elements: u64,
-    /// The fewest bytes one takes as JSON.
+    /// The minimum size of a value in JSON, in bytes.
     pub min_size: u64,
-    /// What a list or map holds.
+    /// The declaration of a list's items or a map's values.
     pub element: Option<Arc<Declared>>,
-    /// What a structure holds, by escaped name.
+    /// The fields of an object, by escaped name.
     pub fields: BTreeMap<String, Arc<Declared>>,
 }
 
 impl Declared {
-    /// A value without parts.
+    /// A declaration without elements or fields.
     pub fn simple(ty: Type, max_elements: u64, min_size: u64) -> Self {
         Declared { ty, max_elements, min_size, element: None, fields: BTreeMap::new() }
     }

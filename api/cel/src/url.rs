@@ -1,11 +1,11 @@
-//! URLs: absolute ones and absolute paths, as Go's `url.ParseRequestURI` takes them.
+//! Parses absolute URLs and absolute paths, as Go's `url.ParseRequestURI` does.
 
 use percent_encoding::percent_decode_str;
 
-/// A URL in its parts.
+/// A parsed URL.
 #[derive(Clone, Debug)]
 pub struct Url {
-    /// As it was written.
+    /// The original string.
     pub text: String,
     pub scheme: String,
     pub host: String,
@@ -14,10 +14,10 @@ pub struct Url {
 }
 
 impl Url {
-    /// Reads an absolute URL or an absolute path.
+    /// Parses an absolute URL or an absolute path.
     ///
     /// # Errors
-    /// What Go says of it.
+    /// Returns Go's error message.
     pub fn parse(text: &str) -> Result<Url, String> {
         let fault = |why: &str| {
             format!("URL parse error during conversion from string: parse {text:?}: {why}")
@@ -70,7 +70,7 @@ impl Url {
         host.split(':').next().unwrap_or_default()
     }
 
-    /// The pairs of the query, each key once with all that it is given.
+    /// The query parameters: each key once, with all its values.
     pub fn pairs(&self) -> Vec<(String, Vec<String>)> {
         let mut all: Vec<(String, Vec<String>)> = Vec::new();
         for pair in self.query.split('&').filter(|p| !p.is_empty() && !p.contains(';')) {
@@ -96,7 +96,7 @@ fn escapes_are_whole(text: &str) -> bool {
         .all(|after| after.len() >= 2 && after.bytes().take(2).all(|b| b.is_ascii_hexdigit()))
 }
 
-/// What stands behind the host's colon; `None` if brackets are wrong.
+/// The port of a host, empty if there is none. Returns `None` if the brackets are malformed.
 pub fn port_of(host: &str) -> Option<&str> {
     match host.strip_prefix('[') {
         Some(inner) => {

@@ -1,4 +1,4 @@
-//! Values of expressions.
+//! Runtime values of expressions.
 
 use crate::format::NamedFormat;
 use crate::net::Cidr;
@@ -12,71 +12,59 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// A value. Copies share what is large.
+/// A CEL value. Large payloads are shared, so clones are cheap.
 #[derive(Clone, Debug)]
 pub enum Value {
     /// `null`
     Null,
-    /// true or false
     Bool(bool),
     /// 64 bits, signed.
     Int(i64),
     /// 64 bits, unsigned.
     Uint(u64),
-    /// A double.
     Double(f64),
-    /// Text.
     String(Arc<str>),
-    /// Bytes.
     Bytes(Arc<[u8]>),
-    /// A point in time.
     Timestamp(jiff::Timestamp),
-    /// A length of time, in nanoseconds.
+    /// In nanoseconds.
     Duration(i64),
-    /// A list.
     List(Arc<List>),
-    /// A map, or an object that came as JSON.
+    /// A map, or an object decoded from JSON.
     Map(Arc<Map>),
-    /// An object that the expression made.
+    /// An object that the expression constructed.
     Object(Arc<Object>),
-    /// A type.
     Type(Arc<Type>),
-    /// A value that may not be there.
     Optional(Option<Arc<Value>>),
     /// `resource.Quantity`
     Quantity(Quantity),
-    /// A URL.
     Url(Arc<Url>),
-    /// An address.
     Ip(IpAddr),
-    /// A network.
     Cidr(Cidr),
     /// A semantic version.
     Semver(Arc<Semver>),
-    /// A named format, as `dns1123Label`.
+    /// A named format, such as `dns1123Label`.
     Format(NamedFormat),
-    /// The authorizer and what it is asked.
+    /// The authorizer, a partly built check, or a decision.
     Authz(Arc<AuthzValue>),
 }
 
-/// A list's items and how two lists are equal and added.
+/// A list, with the list type that determines equality and concatenation.
 #[derive(Clone, Debug, Default)]
 pub struct List {
-    /// What it holds.
     pub items: Vec<Value>,
     /// Its `x-kubernetes-list-type`.
     pub kind: ListKind,
 }
 
-/// How items are told apart.
+/// How the items of a list are identified.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum ListKind {
-    /// By place.
+    /// By position.
     #[default]
     Atomic,
-    /// By value; the order says nothing.
+    /// By value. Order is insignificant.
     Set,
-    /// By these fields; the order says nothing.
+    /// By these key fields. Order is insignificant.
     Map(Arc<[String]>),
 }
 
@@ -95,18 +83,16 @@ pub struct Object {
 /// A map's key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Key {
-    /// true or false
     Bool(bool),
     /// A number: 1, 1u and 1.0 are one key.
     Int(i64),
-    /// A number above the signed ones.
+    /// A number above `i64::MAX`.
     Uint(u64),
-    /// Text.
     String(Arc<str>),
 }
 
 impl Key {
-    /// The key that a value is, if it can be one.
+    /// Converts a value to a key, if its type allows that.
     pub fn of(value: &Value) -> Option<Key> {
         match value {
             Value::Bool(b) => Some(Key::Bool(*b)),
@@ -160,7 +146,7 @@ impl From<Vec<Value>> for Value {
 }
 
 impl From<&serde_json::Value> for Value {
-    /// A value without a schema: strings stay strings, integers become ints.
+    /// Converts JSON without a schema: strings stay strings and integers become ints.
     fn from(json: &serde_json::Value) -> Self {
         match json {
             serde_json::Value::Null => Value::Null,
@@ -177,7 +163,7 @@ impl From<&serde_json::Value> for Value {
     }
 }
 
-/// A JSON number: an int where it is whole.
+/// Converts a JSON number, to an int if it is an integer.
 pub fn number(n: &serde_json::Number) -> Value {
     match (n.as_i64(), n.as_u64(), n.as_f64()) {
         (Some(i), _, _) => Value::Int(i),
@@ -188,7 +174,7 @@ pub fn number(n: &serde_json::Number) -> Value {
 }
 
 impl Value {
-    /// The type as `type()` gives it.
+    /// The type that `type()` returns.
     pub fn type_of(&self) -> Type {
         let opaque = |name: &str| Type::Opaque(name.into(), Arc::new([]));
         match self {
@@ -216,7 +202,7 @@ impl Value {
         }
     }
 
-    /// Its size as costs count it: characters, bytes, items, entries; 1 for others.
+    /// The size for cost accounting: the number of characters, bytes, items or entries, otherwise 1.
     pub fn size(&self) -> u64 {
         match self {
             Value::String(s) => s.chars().count() as u64,
@@ -241,7 +227,7 @@ impl Value {
         }
     }
 
-    /// As JSON, if it has such a form.
+    /// Converts to JSON, if the value has a JSON representation.
     pub fn to_json(&self) -> Option<serde_json::Value> {
         use serde_json::Value as Json;
         Some(match self {
@@ -278,7 +264,7 @@ impl Value {
     }
 }
 
-/// The text that `string()` gives.
+/// The result of `string()`.
 pub fn to_text(value: &Value) -> Option<String> {
     Some(match value {
         Value::String(s) => s.to_string(),

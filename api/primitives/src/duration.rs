@@ -1,5 +1,4 @@
-//! Go's durations, the one form of a span of time that the API, its expressions and flags share.
-//! A span is held in nanoseconds.
+//! Parses and formats Go durations, which the API, CEL and flags all use. Values are in nanoseconds.
 
 use std::time::Duration;
 
@@ -12,7 +11,7 @@ pub fn parse_flag(text: &str) -> Result<Duration, String> {
     nanos.map(Duration::from_nanos).ok_or_else(|| format!("time: invalid duration {text:?}"))
 }
 
-/// The nanoseconds of `1h2m3.5s`; None if it is no duration.
+/// Parses a duration such as `1h2m3.5s` into nanoseconds. Returns `None` if it is invalid.
 pub fn parse(text: &str) -> Option<i64> {
     let (negative, mut rest) = match text.strip_prefix('-') {
         Some(rest) => (true, rest),
@@ -39,9 +38,9 @@ pub fn parse(text: &str) -> Option<i64> {
     i64::try_from(if negative { -total } else { total }).ok()
 }
 
-/// So many nanoseconds are a decimal number of a unit; what is below one is cut off.
+/// Converts a decimal number of a unit to nanoseconds, truncating any fraction.
 fn parts_of_unit(number: &str, unit: i128) -> Option<i128> {
-    /// More digits than these say nothing of an hour's nanoseconds.
+    /// Further fractional digits are below a nanosecond even for hours.
     const DIGITS: usize = 15;
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let digits = |text: &str| text.bytes().all(|b| b.is_ascii_digit());
@@ -67,7 +66,7 @@ fn unit_nanos(unit: &str) -> Option<i128> {
     })
 }
 
-/// So many of the smallest unit as a decimal number of one that is `size` of them.
+/// Formats `total / size` as a decimal number. `size` is a power of ten.
 fn decimal(total: u64, size: u64) -> String {
     let digits = size.ilog10() as usize;
     let fraction = format!("{:0digits$}", total % size);
@@ -77,7 +76,7 @@ fn decimal(total: u64, size: u64) -> String {
     }
 }
 
-/// A duration as Go prints it.
+/// Formats a duration as Go does.
 pub fn text(nanos: i64) -> String {
     let sign = if nanos < 0 { "-" } else { "" };
     let total = nanos.unsigned_abs();

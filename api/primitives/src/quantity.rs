@@ -12,7 +12,7 @@ const MILLI: i128 = NANO / 1000;
 /// 2^63-1 units, in nano units.
 const MAX: i128 = (i64::MAX as i128) * NANO;
 
-/// How an amount was written, and is written again.
+/// The notation that a quantity was parsed from and is formatted in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Format {
     /// `12e6`
@@ -30,42 +30,41 @@ pub struct Quantity {
     format: Format,
 }
 
-/// Why a text is no quantity, in upstream's words.
+/// A parse error, with upstream's message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum QuantityError {
-    /// Not of the form number and suffix.
+    /// The string is not a number followed by a suffix.
     #[error(
         "quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'"
     )]
     Format,
-    /// The number is none.
+    /// The number is invalid.
     #[error("unable to parse numeric part of quantity")]
     Number,
-    /// The suffix is none.
+    /// The suffix is invalid.
     #[error("unable to parse quantity's suffix")]
     Suffix,
 }
 
 impl Quantity {
-    /// Nothing.
     pub const ZERO: Quantity = Quantity { nano: 0, format: Format::DecimalSi };
 
-    /// So many units, in decimal form.
+    /// A quantity of whole units, in decimal SI format.
     pub fn from_i64(units: i64) -> Self {
         Quantity { nano: i128::from(units) * NANO, format: Format::DecimalSi }
     }
 
-    /// So many thousandths, in decimal form.
+    /// A quantity of thousandths, in decimal SI format.
     pub fn from_milli(milli: i64) -> Self {
         Quantity { nano: i128::from(milli) * MILLI, format: Format::DecimalSi }
     }
 
-    /// The same amount, written in another way.
+    /// The same amount in another format.
     pub fn with_format(self, format: Format) -> Self {
         Quantity { format, ..self }
     }
 
-    /// Reads `100m`, `1.5Gi`, `2e3`, `-1`.
+    /// Parses strings such as `100m`, `1.5Gi`, `2e3` and `-1`.
     pub fn parse(text: &str) -> Result<Self, QuantityError> {
         let parts = split(text)?;
         let (scale, format) = scale_of(parts.suffix)?;
@@ -77,7 +76,7 @@ impl Quantity {
         Ok(Quantity { nano, format })
     }
 
-    /// From JSON: a text, or a number as YAML without quotes gives it.
+    /// Parses a JSON string, or a number, which unquoted YAML produces.
     pub fn from_value(value: &Value) -> Result<Self, QuantityError> {
         match value {
             Value::String(text) => Self::parse(text),
@@ -87,7 +86,6 @@ impl Quantity {
         }
     }
 
-    /// How it was written.
     pub fn format(&self) -> Format {
         self.format
     }
@@ -107,27 +105,25 @@ impl Quantity {
         self.nano as f64 / NANO as f64
     }
 
-    /// Below zero.
     pub fn is_negative(&self) -> bool {
         self.nano < 0
     }
 
-    /// Zero.
     pub fn is_zero(&self) -> bool {
         self.nano == 0
     }
 
-    /// A whole number of thousandths.
+    /// Whether the amount is a whole number of thousandths.
     pub fn is_milli(&self) -> bool {
         self.nano % MILLI == 0
     }
 
-    /// In whole thousandths, rounded away from zero; the format stays.
+    /// Rounds away from zero to whole thousandths, keeping the format.
     pub fn rounded_to_milli(self) -> Self {
         Quantity { nano: divide_away(self.nano, MILLI) * MILLI, ..self }
     }
 
-    /// A whole number of units.
+    /// Whether the amount is a whole number of units.
     pub fn is_integer(&self) -> bool {
         self.nano % NANO == 0
     }
@@ -185,7 +181,7 @@ impl fmt::Display for Quantity {
         }
         let small = self.nano.abs() < 1024 * NANO;
         match self.format {
-            // A fraction is told in decimal, as upstream does: rounding would change the amount.
+            // Fractions are formatted in decimal, as upstream does, because rounding would change the amount.
             Format::BinarySi if !small && self.nano % NANO == 0 => {
                 let (number, exponent) = strip(self.nano / NANO, 1024, 6);
                 write!(f, "{number}{}", ["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"][exponent])
@@ -206,7 +202,7 @@ impl fmt::Display for Quantity {
     }
 }
 
-/// The text rewritten in canonical form.
+/// Rewrites a quantity in canonical form.
 pub fn canonical(text: &str) -> Result<String, QuantityError> {
     Quantity::parse(text).map(|q| q.to_string())
 }
@@ -276,8 +272,8 @@ fn scale_of(suffix: &str) -> Result<(Scale, Format), QuantityError> {
     }
 }
 
-/// Nano units, rounded up and capped. Leading and trailing zeros cost no precision; 40 digits
-/// are looked at, the rest counts as "more than nothing".
+/// The absolute amount in nano units, rounded up and capped. Leading and trailing zeros cost no precision. Digits
+/// beyond the 28 most significant only cause rounding up.
 fn magnitude(parts: &Parts<'_>, scale: Scale) -> i128 {
     let (ten, two) = match scale {
         Scale::Ten(power) => (power, 0),
@@ -307,8 +303,8 @@ fn scaled(number: i128, power: i64, two: u32, remainder: bool) -> i128 {
     let mut number = number;
     let mut left = power;
     let mut remainder = remainder;
-    // Dividing first would lose the exactness of 0.5Ki, multiplying first may overflow: so the
-    // binary factor goes in where it fits and is capped where it does not.
+    // Dividing first would make 0.5Ki inexact, and multiplying first may overflow. So the binary factor is applied
+    // first if it fits, and handled separately if not.
     number = match number.checked_mul(1 << two) {
         Some(n) => n,
         None if left >= -27 => return wide(number, two, left, remainder),
@@ -329,7 +325,8 @@ fn scaled(number: i128, power: i64, two: u32, remainder: bool) -> i128 {
     number + i128::from(remainder)
 }
 
-/// The same where `number * 2^two` does not fit: the decimal part goes first, in two halves.
+/// Like `scaled`, for when `number * 2^two` overflows: divides first, then multiplies quotient and remainder
+/// separately.
 fn wide(number: i128, two: u32, power: i64, remainder: bool) -> i128 {
     if power >= 0 {
         return MAX;
@@ -340,13 +337,13 @@ fn wide(number: i128, two: u32, power: i64, remainder: bool) -> i128 {
     let Some(high) = quotient.checked_mul(factor) else { return MAX };
     let low = match rest.checked_mul(factor) {
         Some(product) => divide_away(product, divisor),
-        // Too fine to matter exactly: rounded up to the next step of the quotient's last digits.
+        // The remainder is too small to need exactness, so it is rounded up at a coarser step.
         None => divide_away(rest, divisor / (1 << 30)).saturating_mul(factor >> 30),
     };
     high.saturating_add(low).saturating_add(i128::from(remainder))
 }
 
-/// Divides out `base` while the number stays whole, at most `most` times.
+/// Divides by `base` while the number stays whole, at most `most` times.
 fn strip(mut number: i128, base: i128, most: usize) -> (i128, usize) {
     let mut exponent = 0;
     while exponent < most && number % base == 0 {
@@ -462,7 +459,7 @@ mod tests {
         #[test]
         fn canonical_is_stable(whole in 0_u64..1 << 40, milli in 0_u32..1000, suffix in "(|m|k|M|Ki|Mi|e2)") {
             let first = q(&format!("{whole}.{milli:03}{suffix}"));
-            // Its format may change: 2000 from 1.953125Ki is read back as a decimal number.
+            // The format may change: 1.953125Ki is formatted as 2000, which parses as decimal.
             let second = q(&first.to_string());
             prop_assert!(second == first, "{} became {}", first, second);
             if !suffix.ends_with('i') {

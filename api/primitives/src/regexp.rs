@@ -1,7 +1,7 @@
-//! Regular expressions as Go reads them: schemas and rules are written in its syntax.
+//! Regular expressions in Go's syntax, which schemas and CEL rules use.
 //!
-//! It is nearly that of `regex`. What differs is written anew: `\d`, `\w`, `\s` and `\b` know ASCII
-//! alone, `{` may stand for itself, and so may `[`, `&&` or `--` between brackets.
+//! The syntax is close to that of `regex`, and the differences are translated: `\d`, `\w`, `\s` and `\b` match only
+//! ASCII, `{` may be a literal, and so may `[`, `&&` or `--` in a character class.
 
 use regex::{Error, Regex, RegexBuilder};
 use std::iter::Peekable;
@@ -10,29 +10,27 @@ use std::str::Chars;
 /// The most memory that a compiled pattern may take, in bytes.
 const MAX_SIZE: usize = 10 << 20;
 
-/// A pattern with the text that it was written as.
+/// A compiled pattern with its source.
 #[derive(Clone, Debug)]
 pub struct Pattern {
-    /// As it was written.
     pub text: String,
-    /// What it means.
     pub regex: Regex,
 }
 
 impl Pattern {
-    /// Reads a pattern.
+    /// Compiles a pattern.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Fails if the pattern is invalid or too large.
     pub fn new(text: &str) -> Result<Pattern, Error> {
         Ok(Pattern { text: text.into(), regex: compile(text, MAX_SIZE)? })
     }
 }
 
-/// Reads a pattern that may take so many bytes.
+/// Compiles a pattern with a size limit in bytes.
 ///
 /// # Errors
-/// What is wrong with it.
+/// Fails if the pattern is invalid or too large.
 pub fn compile(text: &str, max_size: usize) -> Result<Regex, Error> {
     RegexBuilder::new(&translate(text)).size_limit(max_size).build()
 }
@@ -63,7 +61,7 @@ fn repeats(rest: Rest<'_>) -> bool {
     }
 }
 
-/// What stands behind a backslash outside of brackets.
+/// Translates an escape sequence outside a character class.
 fn escaped(rest: &mut Rest<'_>) -> String {
     if rest.next_if_eq(&'b').is_some() {
         r"(?-u:\b)".into()
@@ -74,7 +72,7 @@ fn escaped(rest: &mut Rest<'_>) -> String {
     }
 }
 
-/// `\Q…\E`: text that stands for itself.
+/// Translates `\Q…\E`, which is literal text.
 fn quoted(rest: &mut Rest<'_>) -> String {
     let mut text = String::new();
     while !text.ends_with(r"\E") {
@@ -86,7 +84,7 @@ fn quoted(rest: &mut Rest<'_>) -> String {
     regex::escape(text.trim_end_matches(r"\E"))
 }
 
-/// `\d`, `\W`, `\pN`: many characters under one letter.
+/// Translates a class escape such as `\d`, `\W` or `\pN`.
 fn named_class(rest: &mut Rest<'_>) -> Option<String> {
     let letter = rest.next_if(|c| "dDsSwWpP".contains(*c))?;
     let not = if letter.is_ascii_uppercase() { "^" } else { "" };
@@ -98,7 +96,7 @@ fn named_class(rest: &mut Rest<'_>) -> Option<String> {
     })
 }
 
-/// `{…}`, or so many characters.
+/// Consumes `{…}`, or else `plain` characters.
 fn braced(rest: &mut Rest<'_>, plain: usize) -> String {
     if rest.peek() != Some(&'{') {
         return rest.by_ref().take(plain).collect();
@@ -111,7 +109,7 @@ fn braced(rest: &mut Rest<'_>, plain: usize) -> String {
     text
 }
 
-/// One character behind a backslash: punctuation is itself, digits are an octal number.
+/// Translates a single-character escape: punctuation is literal and digits are octal.
 fn character(rest: &mut Rest<'_>) -> String {
     match rest.next() {
         None => r"\".into(),
@@ -129,12 +127,12 @@ fn character(rest: &mut Rest<'_>) -> String {
     }
 }
 
-/// A character that means nothing else, between brackets as outside.
+/// Escapes a character so that it is literal both inside and outside a character class.
 fn itself(c: char) -> String {
     if c.is_ascii_punctuation() { format!(r"\x{:02x}", u32::from(c)) } else { c.into() }
 }
 
-/// What stands between brackets.
+/// Translates a character class.
 fn class(rest: &mut Rest<'_>, out: &mut String) {
     out.push('[');
     out.extend(rest.next_if_eq(&'^'));
@@ -159,7 +157,7 @@ fn class(rest: &mut Rest<'_>, out: &mut String) {
     }
 }
 
-/// One character between brackets, of which `c` is the first sign.
+/// Translates one character of a class. `c` is its first source character.
 fn member(c: char, rest: &mut Rest<'_>) -> String {
     if c == '\\' { character(rest) } else { itself(c) }
 }

@@ -1,4 +1,4 @@
-//! What expressions of policies and match conditions may name, and the types of that.
+//! The CEL variables and types available to admission policies and match conditions.
 
 use super::rules::shape::shape;
 use crate::schema::{self, FieldType, Scalar};
@@ -11,16 +11,16 @@ const REQUEST: &str = "kubernetes.AdmissionRequest";
 const NAMESPACE: &str = "kubernetes.Namespace";
 const VARIABLES: &str = "kubernetes.variables";
 
-/// What the expressions at one place may name.
+/// The variables that an expression may reference.
 #[derive(Clone, Debug, Default)]
 pub struct Names {
     /// `params`, and its type if that is known.
     pub params: Option<Type>,
     /// The type of `object` and `oldObject`; any if `None`.
     pub object: Option<Type>,
-    /// The structures of custom kinds, see [`custom_type`].
+    /// The object types of custom kinds, see [`custom_type`].
     pub custom: ObjectTable,
-    /// The fields of `variables` that come before.
+    /// The fields of `variables` that are declared so far.
     pub variables: Option<BTreeMap<String, Type>>,
     /// No `namespaceObject`: webhooks' conditions lack it.
     pub without_namespace: bool,
@@ -28,7 +28,7 @@ pub struct Names {
     pub constructors: bool,
 }
 
-/// Structures of the built-in kinds, and those above.
+/// The object types of the built-in kinds, plus those in `own`.
 struct PolicyTypes {
     own: ObjectTable,
 }
@@ -120,8 +120,8 @@ fn request_types() -> ObjectTable {
     table
 }
 
-/// The type of a custom kind's objects, by the schema that is declared for them; its structures go
-/// into the table under `name`. None if there is nothing to tell of it.
+/// Derives the type of a custom kind from its schema and adds its object types to `table` under `name`. None if the
+/// schema has no CEL type.
 pub fn custom_type(
     declared: &serde_json::Value,
     name: &str,
@@ -134,7 +134,7 @@ pub fn custom_type(
 }
 
 impl Names {
-    /// The environment of these names.
+    /// Builds the CEL environment that declares these variables.
     pub fn env(&self) -> Env {
         let mut own = request_types();
         own.0.extend(self.custom.0.clone());
@@ -162,10 +162,10 @@ impl Names {
         if self.constructors { env.with_constructors() } else { env }
     }
 
-    /// Compiles an expression that has to give one of these types.
+    /// Compiles an expression that must evaluate to one of the `wanted` types.
     ///
     /// # Errors
-    /// Why not, as it stands behind `Invalid value`.
+    /// The detail for an `Invalid value` field error.
     pub fn compile(&self, expression: &str, wanted: &[Type]) -> Result<Program, String> {
         let program = Program::compile(&self.env(), expression)
             .map_err(|e| format!("compilation failed: {e}"))?;
@@ -182,7 +182,7 @@ impl Names {
         }
     }
 
-    /// Compiles variables in their order, each with those before it, and declares them.
+    /// Compiles and declares variables in order. Each can reference the earlier ones.
     pub fn declare(&mut self, variables: &[(String, String)]) -> Vec<Declared> {
         self.variables = Some(BTreeMap::new());
         let mut all = Vec::with_capacity(variables.len());
@@ -196,7 +196,7 @@ impl Names {
     }
 }
 
-/// A name and its expression, or why that does not compile.
+/// A name with its compiled expression or compile error.
 pub type Declared = (String, Result<Program, String>);
 
 /// The type of a built-in kind.

@@ -1,4 +1,4 @@
-//! Selectors of device classes and resource claims, and the `device` that they look at.
+//! CEL selectors of DeviceClasses and ResourceClaims, and their `device` variable.
 
 use crate::quantity::Quantity;
 use k8s_openapi::api::resource::v1::{Device, DeviceAttribute};
@@ -33,7 +33,7 @@ pub struct Selector(Program);
 #[derive(Debug)]
 pub struct Input {
     device: Value,
-    /// Its attributes and its capacity, in which an unknown domain is an empty one.
+    /// The attributes and the capacity. In both, an unknown domain evaluates to an empty map.
     by_domain: [Arc<Map>; 2],
 }
 
@@ -41,7 +41,7 @@ impl Selector {
     /// Compiles an expression.
     ///
     /// # Errors
-    /// Why not, as it stands behind `Invalid value`.
+    /// The detail for an `Invalid value` field error.
     pub fn compile(expression: &str) -> Result<Self, String> {
         let program =
             Program::compile(&ENV, expression).map_err(|e| format!("compilation failed: {e}"))?;
@@ -51,10 +51,10 @@ impl Selector {
         }
     }
 
-    /// Whether it selects the device.
+    /// Whether the selector matches the device.
     ///
     /// # Errors
-    /// What the expression ran into, or the budget's end.
+    /// If evaluation fails or exceeds the budget.
     pub fn matches(&self, input: &Input, budget: &mut Budget) -> Result<bool, EvalError> {
         let activation = Activation::default().with("device", input.device.clone());
         match self.0.evaluate(&activation.with_total_maps(&input.by_domain), budget)? {
@@ -65,7 +65,7 @@ impl Selector {
 }
 
 impl Input {
-    /// Of a device of this driver.
+    /// Builds the input for a device of `driver`.
     pub fn of(driver: &str, device: &Device) -> Self {
         let attributes = by_domain(driver, &device.attributes, attribute);
         let capacity = by_domain(driver, &device.capacity, |capacity| {
@@ -83,7 +83,7 @@ impl Input {
     }
 }
 
-/// A name without a domain is in the driver's.
+/// Groups values by domain. An unqualified name belongs to the driver's domain.
 fn by_domain<T>(
     driver: &str,
     named: &Option<BTreeMap<String, T>>,
@@ -105,7 +105,7 @@ fn attribute(attribute: &DeviceAttribute) -> Option<Value> {
         .or_else(|| version(attribute.version.as_deref()?))
 }
 
-/// The value of a version attribute; None if it is no semantic version.
+/// The value of a version attribute; None if it is not a semantic version.
 pub(crate) fn version(text: &str) -> Option<Value> {
     Semver::parse(text).map(|version| Value::Semver(version.into()))
 }

@@ -1,5 +1,5 @@
-//! Policies and match conditions: read once, evaluated for each request. What matches, where
-//! parameters come from and how changes are carried out is for who calls.
+//! Admission policies and match conditions, compiled once and evaluated per request. The caller matches resources,
+//! looks up parameters and applies patches.
 
 use super::admission::{Declared, Names};
 use rkube_cel::authz::{Decide, Question, authorizer, request_resource};
@@ -12,17 +12,17 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// The longest message that an expression may give, in bytes.
+/// The maximum size of a `messageExpression` result, in bytes.
 const MAX_MESSAGE: usize = 5 * 1024;
 const OUT_OF_BUDGET: &str =
     "validation failed due to running out of cost budget, no further validation rules will be run";
 
-/// What a request's expressions see.
+/// The variables of one admission request.
 #[derive(Clone)]
 pub struct Input {
-    /// The object as it shall be; null on a deletion.
+    /// The new object; null on delete.
     pub object: Value,
-    /// The object as it stands; null on a creation.
+    /// The stored object; null on create.
     pub old: Value,
     /// The admission request, without the objects.
     pub request: Value,
@@ -30,13 +30,13 @@ pub struct Input {
     pub params: Value,
     /// The namespace's object, or null.
     pub namespace: Value,
-    /// Who answers `authorizer`.
+    /// Implements `authorizer`.
     pub decide: Arc<dyn Decide>,
-    /// What `authorizer.requestResource` asks about.
+    /// The attributes of `authorizer.requestResource`.
     pub resource: Question,
 }
 
-/// The variables of a policy under one input; each is evaluated once, when it is first asked for.
+/// A policy's variables for one input. Each is evaluated once, on first use.
 struct Variables<'a> {
     input: &'a Input,
     programs: &'a [Declared],
@@ -62,7 +62,7 @@ impl<'a> Variables<'a> {
             .with_lazy("variables", self)
     }
 
-    /// One evaluation within its own limit and the request's budget.
+    /// Evaluates a program within both the per-call limit and the request's budget.
     fn run(&self, program: &Program, budget: &mut Budget) -> Result<Value, Failure> {
         let mut call = Budget::new(PER_CALL_LIMIT.min(budget.remaining()));
         let given = call.remaining();
@@ -105,10 +105,10 @@ impl LazyFields for Variables<'_> {
     }
 }
 
-/// Why an expression gave nothing.
+/// A failed evaluation.
 struct Failure {
     message: String,
-    /// There is nothing left for others.
+    /// A cost limit was exceeded, so no further expression is evaluated.
     over: bool,
 }
 
@@ -127,7 +127,7 @@ fn pairs(list: &Json) -> Vec<(String, String)> {
     list.map(|item| (text(item, "name").into(), text(item, "expression").into())).collect()
 }
 
-/// Conditions under which a webhook or policy is asked at all.
+/// The `matchConditions` of a webhook or policy.
 pub struct Conditions(Vec<Declared>);
 
 impl Conditions {
@@ -143,10 +143,10 @@ impl Conditions {
         Conditions(conditions.iter().map(compile).collect())
     }
 
-    /// Whether all hold. One that does not decides, even if others can't be told.
+    /// Whether all conditions are true. A false condition takes precedence over errors in others.
     ///
     /// # Errors
-    /// Why it can't be told.
+    /// If a condition fails to evaluate and none is false.
     pub fn hold(&self, input: &Input) -> Result<bool, String> {
         let variables = Variables::new(input, &[]);
         let mut budget = Budget::new(MATCH_CONDITIONS_BUDGET);
@@ -172,12 +172,12 @@ impl Conditions {
     }
 }
 
-/// What webhooks' conditions may name.
+/// The variables available to a webhook's match conditions.
 pub fn webhook_names() -> Names {
     Names { without_namespace: true, ..Names::default() }
 }
 
-/// What a policy's expressions may name, its variables still to be declared.
+/// The variables available to a policy's expressions, before `spec.variables` are declared.
 pub fn policy_names(spec: &Json) -> Names {
     Names { params: spec["paramKind"].is_object().then_some(Type::Dyn), ..Names::default() }
 }
@@ -202,16 +202,16 @@ struct Validation {
 /// Why a policy denies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Denial {
-    /// What to say.
+    /// The message for the client.
     pub message: String,
-    /// The status's reason; empty for the usual one.
+    /// The status reason; empty for the default.
     pub reason: String,
-    /// Denied whatever the binding's actions are.
+    /// Denies regardless of the binding's `validationActions`.
     pub always: bool,
 }
 
 impl Validating {
-    /// From a spec that was validated.
+    /// Compiles a validated spec.
     pub fn parse(spec: &Json) -> Self {
         let mut names = policy_names(spec);
         let conditions = Conditions::new(&pairs(&spec["matchConditions"]), &names);
@@ -232,7 +232,7 @@ impl Validating {
         }
     }
 
-    /// All that speaks against a request.
+    /// Evaluates the policy and returns all denials.
     pub fn evaluate(&self, input: &Input) -> Vec<Denial> {
         let failed = |message: String| match self.fails_open {
             true => Vec::new(),
@@ -266,7 +266,7 @@ impl Validating {
         denials
     }
 
-    /// Annotations are for the audit log; here they can only fail.
+    /// Evaluates the audit annotations, only to detect failures: the values are discarded.
     fn annotate(&self, variables: &Variables<'_>, budget: &mut Budget, denials: &mut Vec<Denial>) {
         for (_, program) in &self.annotations {
             let failure = match program {
@@ -313,9 +313,9 @@ pub struct Mutating {
     conditions: Conditions,
     variables: Vec<Declared>,
     mutations: Vec<Mutation>,
-    /// What fails is passed over.
+    /// `failurePolicy` is `Ignore`.
     pub fails_open: bool,
-    /// It may be called again if something has changed behind it.
+    /// `reinvocationPolicy` is `IfNeeded`.
     pub reinvocable: bool,
 }
 
@@ -323,17 +323,17 @@ struct Mutation {
     program: Result<Program, String>,
 }
 
-/// A change of an object.
+/// The result of a mutation.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Patch {
-    /// What to merge as an applied configuration.
+    /// An apply configuration.
     Apply(Json),
-    /// A list of operations.
+    /// A JSON Patch.
     Operations(Json),
 }
 
 impl Mutating {
-    /// From a spec that was validated.
+    /// Compiles a validated spec.
     pub fn parse(spec: &Json) -> Self {
         let mut names = policy_names(spec);
         let conditions = Conditions::new(&pairs(&spec["matchConditions"]), &names);
@@ -351,10 +351,10 @@ impl Mutating {
         }
     }
 
-    /// Whether the policy has anything to do with a request.
+    /// Whether the match conditions select the request.
     ///
     /// # Errors
-    /// Why it can't be told.
+    /// If a condition fails to evaluate.
     pub fn wants(&self, input: &Input) -> Result<bool, String> {
         self.conditions.hold(input)
     }
@@ -369,10 +369,10 @@ impl Mutating {
         self.mutations.is_empty()
     }
 
-    /// The change that the mutation at a place makes.
+    /// Evaluates the mutation at `index`.
     ///
     /// # Errors
-    /// Why there is none.
+    /// If it fails to compile or evaluate, or its result is not a patch.
     pub fn patch(&self, place: usize, input: &Input) -> Result<Patch, String> {
         let variables = Variables::new(input, &self.variables);
         let program = self.mutations[place].program.as_ref().map_err(Clone::clone)?;
@@ -392,7 +392,7 @@ impl Mutating {
 /// Compiles the expression of a mutation.
 ///
 /// # Errors
-/// Why not, as it stands behind `Invalid value`.
+/// The detail for an `Invalid value` field error.
 pub fn compile_mutation(names: &Names, mutation: &Json) -> Result<Program, String> {
     match text(mutation, "patchType") {
         "ApplyConfiguration" => {
@@ -407,7 +407,7 @@ pub fn compile_mutation(names: &Names, mutation: &Json) -> Result<Program, Strin
     }
 }
 
-/// Objects below the root are named by their place: `Object.spec` stands in `spec`.
+/// Checks that each nested object's type name matches its field path: `spec` must be an `Object.spec`.
 fn check_names(expected: &str, value: &Value) -> Result<(), String> {
     let Value::Object(object) = value else { return Ok(()) };
     if &*object.name != expected {

@@ -1,5 +1,5 @@
-//! What a ValidatingAdmissionPolicy's expressions get wrong of the kinds that it matches: upstream's
-//! `status.typeChecking`. A warning, since other kinds may match.
+//! Type-checks a ValidatingAdmissionPolicy's expressions against the kinds that it matches, for `status.typeChecking`.
+//! Type errors are only warnings, because the expression may be valid for other matching kinds.
 
 use super::admission::{Names, custom_type, kind_type};
 use crate::registry::builtin;
@@ -7,7 +7,7 @@ use rkube_cel::{ObjectTable, Program, Type};
 use serde_json::{Value as Json, json};
 use std::collections::BTreeSet;
 
-/// So many kinds are looked at, for each rule.
+/// The maximum number of kinds checked per resource rule.
 const MOST_KINDS: usize = 10;
 
 /// Group, version and kind.
@@ -22,7 +22,7 @@ pub struct Custom {
 }
 
 impl Custom {
-    /// The versions that definitions serve.
+    /// The served versions of these CustomResourceDefinitions.
     pub fn all(definitions: &[Json]) -> Vec<Custom> {
         definitions.iter().flat_map(Custom::of).collect()
     }
@@ -40,7 +40,7 @@ impl Custom {
     }
 }
 
-/// Whether a policy's spec names groups that only definitions can have.
+/// Whether a policy's spec refers to an API group that is not built in.
 pub fn names_custom_kinds(spec: &Json) -> bool {
     let known = |group: &str| builtin().kinds.iter().any(|kind| kind.group == group);
     let rules = spec["matchConstraints"]["resourceRules"].as_array().into_iter().flatten();
@@ -50,7 +50,7 @@ pub fn names_custom_kinds(spec: &Json) -> bool {
         || params.is_some_and(|(group, _)| !known(group))
 }
 
-/// The `expressionWarnings` of a policy's spec. `customs`: the custom kinds there are.
+/// The `expressionWarnings` of a policy's spec, given all custom kinds.
 pub fn warnings(spec: &Json, customs: &[Custom]) -> Vec<Json> {
     let kinds = matched_kinds(spec, customs);
     let mut all = Vec::new();
@@ -70,7 +70,7 @@ pub fn warnings(spec: &Json, customs: &[Custom]) -> Vec<Json> {
     all
 }
 
-/// What is wrong with an expression if the object is of this kind.
+/// The type errors of an expression for objects of this kind.
 fn warning(spec: &Json, gvk: &Gvk, customs: &[Custom], text: &str) -> Option<String> {
     let (group, version, kind) = gvk;
     let mut custom = ObjectTable::default();
@@ -89,7 +89,7 @@ fn warning(spec: &Json, gvk: &Gvk, customs: &[Custom], text: &str) -> Option<Str
     Some(format!("{group}/{version}, Kind={kind}: {error}\n"))
 }
 
-/// The type of a kind's objects; a custom kind's structures go into the table.
+/// The type of a kind's objects. The object types of a custom kind are added to `table`.
 fn type_of(gvk: &Gvk, customs: &[Custom], table: &mut ObjectTable) -> Option<Type> {
     let (group, version, kind) = gvk;
     kind_type(group, version, kind).or_else(|| {
@@ -98,7 +98,7 @@ fn type_of(gvk: &Gvk, customs: &[Custom], table: &mut ObjectTable) -> Option<Typ
     })
 }
 
-/// The type of the parameters; any for a kind that is not known.
+/// The type of `params`; `dyn` for an unknown kind.
 fn params(kind: &Json, customs: &[Custom], table: &mut ObjectTable) -> Option<Type> {
     let version = kind["apiVersion"].as_str()?;
     let (group, version) = version.split_once('/').unwrap_or(("", version));
@@ -106,7 +106,7 @@ fn params(kind: &Json, customs: &[Custom], table: &mut ObjectTable) -> Option<Ty
     Some(type_of(&gvk, customs, table).unwrap_or(Type::Dyn))
 }
 
-/// The kinds that the rules name without a star.
+/// The kinds that the rules match without a wildcard.
 fn matched_kinds(spec: &Json, customs: &[Custom]) -> BTreeSet<Gvk> {
     let mut kinds = BTreeSet::new();
     let rules = spec["matchConstraints"]["resourceRules"].as_array();

@@ -1,4 +1,4 @@
-//! The filter that tells browsers which other sites' pages may ask (CORS).
+//! The CORS filter of HTTPRoutes.
 
 use super::hostname::covers;
 use super::read::{Fault, list, only, parse, text};
@@ -10,7 +10,7 @@ use http::header::{
 use http::{HeaderMap, HeaderValue, Method, request};
 use serde_json::Value;
 
-/// What pages of other origins may do.
+/// A CORS policy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cors {
     origins: Vec<String>,
@@ -47,11 +47,11 @@ impl Cors {
         })
     }
 
-    /// The headers that the answer to a request gets; none for an origin that is not allowed.
+    /// The CORS response headers for a request; empty if its origin is not allowed.
     pub fn grant(&self, head: &request::Parts) -> HeaderMap {
         let origin = head.headers.get(ORIGIN).filter(|o| o.to_str().is_ok_and(|o| self.allows(o)));
         let Some(origin) = origin else { return HeaderMap::new() };
-        // Beside credentials browsers take no `*`, so what they ask for is repeated.
+        // Browsers reject `*` together with credentials, so the requested value is echoed.
         let or_asked = |line: &Option<HeaderValue>, asked| match line {
             Some(line) if line == "*" => head.headers.get(asked).cloned(),
             line => line.clone(),
@@ -82,14 +82,14 @@ impl Cors {
     }
 }
 
-/// Whether a browser only asks what it may do. No backend hears of that.
+/// Whether the request is a CORS preflight. Preflights are not forwarded to a backend.
 pub fn is_preflight(head: &request::Parts) -> bool {
     head.method == Method::OPTIONS
         && head.headers.contains_key(ORIGIN)
         && head.headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD)
 }
 
-/// Puts what the route grants in the place of what the backend does.
+/// Replaces the backend's CORS headers with the route's.
 pub fn apply(grant: HeaderMap, answer: &mut HeaderMap) {
     answer.remove(ACCESS_CONTROL_ALLOW_ORIGIN);
     answer.remove(ACCESS_CONTROL_ALLOW_CREDENTIALS);

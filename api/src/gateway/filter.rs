@@ -1,4 +1,4 @@
-//! What a rule changes of requests and answers: headers, redirects and rewrites.
+//! Route filters: header modifiers, redirects and URL rewrites.
 
 use super::cors::Cors;
 use super::read::{Fault, list, only, optional, parse, port, text};
@@ -10,7 +10,7 @@ use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, request};
 use serde_json::Value;
 
-/// They say where a message ends. Connections are shared, so whoever sets them could speak in others' requests.
+/// The headers that control message framing. Connections are shared, so modifying these would allow request smuggling.
 const FRAMING: [HeaderName; 4] = [CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING, UPGRADE];
 
 /// The filters of a rule or of a backend.
@@ -19,9 +19,9 @@ pub struct Filters {
     request: Vec<HeaderEdit>,
     response: Vec<HeaderEdit>,
     path: Option<PathEdit>,
-    /// The client is sent elsewhere.
+    /// The `RequestRedirect` filter.
     pub redirect: Option<Redirect>,
-    /// Which other sites' pages may ask.
+    /// The `CORS` filter.
     pub cors: Option<Cors>,
 }
 
@@ -78,10 +78,10 @@ impl Filters {
         matches!(self.path.as_ref().or(of_redirect), Some(PathEdit::Prefix(_)))
     }
 
-    /// Changes a request in the form of HTTP/1.1 that has matched `prefix`.
+    /// Applies the filters to an HTTP/1.1 request that matched `prefix`.
     ///
     /// # Errors
-    /// If its path grows too long.
+    /// If the rewritten path is too long.
     pub fn edit_request(&self, head: &mut request::Parts, prefix: &str) -> http::Result<()> {
         self.request.iter().for_each(|edit| edit.apply(&mut head.headers));
         if self.path.is_some() {
@@ -91,7 +91,7 @@ impl Filters {
         Ok(())
     }
 
-    /// Changes an answer's headers.
+    /// Applies the filters to response headers.
     pub fn edit_response(&self, headers: &mut HeaderMap) {
         self.response.iter().for_each(|edit| edit.apply(headers));
     }
@@ -134,7 +134,7 @@ impl HeaderEdit {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum PathEdit {
     Full(String),
-    /// Without a slash at its end.
+    /// Without a trailing slash.
     Prefix(String),
 }
 
@@ -171,7 +171,7 @@ fn target(edit: Option<&PathEdit>, uri: &Uri, prefix: &str) -> String {
     target
 }
 
-/// What follows the prefix: as the client spelled it, unless that could climb out of the new prefix.
+/// The path after the prefix, as the client sent it, unless a `..` segment could escape the new prefix.
 fn rest(path: &str, prefix: &str) -> String {
     let climbs = |rest: &str| percent_decoded(rest).split('/').any(|element| element == "..");
     if let Some(rest) = below(path, prefix).filter(|rest| !climbs(rest)) {
@@ -181,10 +181,10 @@ fn rest(path: &str, prefix: &str) -> String {
     below(&path, prefix).unwrap_or_default().split('/').map(escape).collect::<Vec<_>>().join("/")
 }
 
-/// Where a client is sent; what is not said stays as it was.
+/// A redirect. Unset parts keep the request's values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Redirect {
-    /// The answer's status.
+    /// The response status.
     pub status: StatusCode,
     scheme: Option<Scheme>,
     hostname: Option<Authority>,
@@ -192,12 +192,12 @@ pub struct Redirect {
     path: Option<PathEdit>,
 }
 
-/// Where a request came in.
+/// The scheme, host and port at which a request arrived.
 #[derive(Clone, Copy, Debug)]
 pub struct Origin<'a> {
-    /// By TLS.
+    /// Whether the connection uses TLS.
     pub is_secure: bool,
-    /// The host that it named, without a port.
+    /// The requested host, without a port.
     pub host: &'a str,
     /// The listener's port.
     pub port: u16,
@@ -224,7 +224,7 @@ impl Redirect {
         Ok(Redirect { status, scheme, hostname, port: optional(&spec["port"], port)?, path })
     }
 
-    /// The `Location` for a request that has matched `prefix`. A scheme that is given brings its own port.
+    /// The `Location` for a request that matched `prefix`. An explicit scheme implies its default port.
     pub fn location(&self, from: Origin<'_>, uri: &Uri, prefix: &str) -> String {
         let is_secure = self.scheme.as_ref().map_or(from.is_secure, |s| *s == Scheme::HTTPS);
         let (scheme, usual) = if is_secure { ("https", 443) } else { ("http", 80) };

@@ -1,4 +1,4 @@
-//! Hostnames of listeners and routes. `*.` stands for one label or more, the empty name for every host.
+//! Hostname matching for listeners and routes. `*.` matches one or more labels; the empty name matches every host.
 
 use std::collections::HashMap;
 
@@ -10,33 +10,33 @@ pub fn covers(outer: &str, inner: &str) -> bool {
     }
 }
 
-/// Whether there is a host that both stand for.
+/// Whether some host matches both hostnames.
 pub fn intersect(a: &str, b: &str) -> bool {
     covers(a, b) || covers(b, a)
 }
 
-/// How closely a hostname names a host; the closer one is greater.
+/// How specifically a hostname matches a host; more specific is greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Specificity {
-    /// It stands for all.
+    /// The empty hostname.
     Any,
-    /// By a wildcard before a domain of this length.
+    /// A wildcard before a domain of this length.
     Wildcard(usize),
-    /// By its name.
+    /// An exact name.
     Exact,
 }
 
-/// Things by hostname.
+/// A map keyed by hostname, with wildcard lookup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ByHostname<T> {
     exact: HashMap<String, T>,
-    /// By what follows `*.`.
+    /// Keyed by the domain after `*.`.
     wildcards: HashMap<String, T>,
     any: Option<T>,
 }
 
 impl<T: Default> ByHostname<T> {
-    /// That of a hostname, made if need be.
+    /// The entry of a hostname, created if missing.
     pub fn entry(&mut self, hostname: &str) -> &mut T {
         match hostname.strip_prefix("*.") {
             Some(domain) => self.wildcards.entry(domain.to_owned()).or_default(),
@@ -45,7 +45,7 @@ impl<T: Default> ByHostname<T> {
         }
     }
 
-    /// Those that stand for a host, the most specific first.
+    /// The entries that match a host, the most specific first.
     pub fn matching<'a>(&'a self, host: &str) -> impl Iterator<Item = (Specificity, &'a T)> {
         // Clients choose the host: no time is spent on domains longer than DNS allows.
         let domains = host.match_indices('.').map(|(dot, _)| &host[dot + 1..]);

@@ -1,5 +1,5 @@
-//! The Gateways of our classes and their listeners. All share the nodes' addresses, so listeners have to be
-//! distinct across Gateways too.
+//! Validates the Gateways of rkube's classes and their listeners. All Gateways share the nodes' addresses, so listeners
+//! must also be distinct across Gateways.
 
 use super::objects::{CONTROLLER, GROUP, Kind, Name, Object, Objects};
 use super::read::{Fault, list, only, port, text};
@@ -11,22 +11,22 @@ use std::sync::Arc;
 /// A Gateway of one of our classes.
 #[derive(Clone, Debug)]
 pub struct Gateway {
-    /// As it was written.
+    /// The API object.
     pub object: Arc<Object>,
-    /// Why none of it is served.
+    /// Why the whole Gateway is not accepted.
     pub refusal: Option<Fault>,
     /// In the order of its spec.
     pub listeners: Vec<Listener>,
 }
 
-/// What is spoken at a listener.
+/// The protocol of a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
     /// HTTP without TLS.
     Http,
-    /// HTTP in TLS that ends at the node.
+    /// HTTPS, terminated at the node.
     Https,
-    /// TLS that ends at the backend.
+    /// TLS, terminated at the backend.
     Passthrough,
 }
 
@@ -53,29 +53,29 @@ pub struct Listener {
     pub port: u16,
     /// Empty for all hosts.
     pub hostname: String,
-    /// Or what it asks for that is not supported.
+    /// The protocol, or the unsupported setting.
     pub protocol: Result<Protocol, Fault>,
-    /// Who else wants its port or its hostname.
+    /// A port or hostname conflict with another listener.
     pub conflict: Option<Fault>,
-    /// The Secrets that it names, if it may use them all.
+    /// The referenced Secrets, if all references are permitted.
     pub certificates: Result<Vec<Name>, Fault>,
     /// The kinds of routes that may attach.
     pub kinds: Vec<Kind>,
-    /// That it allows a kind which can't.
+    /// Set if `allowedRoutes` lists a kind that cannot attach.
     pub invalid_kind: Option<Fault>,
     /// The namespaces whose routes may attach; None for the Gateway's own.
     pub(super) namespaces: Option<LabelSelector>,
 }
 
 impl Listener {
-    /// Why it is not accepted.
+    /// Why the listener is not accepted.
     pub fn refusal(&self) -> Option<&Fault> {
         self.protocol.as_ref().err().or(self.conflict.as_ref())
     }
 }
 
 impl Gateway {
-    /// What nodes speak at one of its listeners; None if they don't serve it.
+    /// The protocol that nodes serve at a listener; None if they do not serve it.
     pub fn serves(&self, listener: &Listener) -> Option<Protocol> {
         let is_valid =
             self.refusal.is_none() && listener.conflict.is_none() && listener.certificates.is_ok();
@@ -89,7 +89,7 @@ impl Gateway {
     }
 }
 
-/// Our classes, each with why it is not accepted.
+/// rkube's GatewayClasses, each with the reason if it is not accepted.
 pub fn classes(objects: &Objects) -> impl Iterator<Item = (&Arc<Object>, Option<Fault>)> {
     let ours = objects.of(Kind::GatewayClass).filter(|c| c.spec["controllerName"] == CONTROLLER);
     ours.map(|class| {
@@ -122,7 +122,7 @@ fn check(spec: &Value) -> Result<(), Fault> {
     let known =
         ["gatewayClassName", "listeners", "addresses", "infrastructure", "allowedListeners"];
     only(spec, &known).map_err(|fault| fault.with_reason("Invalid"))?;
-    // These two are for objects that are made for a Gateway, and there are none.
+    // These two fields apply to objects created for a Gateway, and rkube creates none.
     only(&spec["infrastructure"], &["labels", "annotations"])
         .map_err(|fault| fault.with_reason("InvalidParameters"))?;
     if !matches!(text(&spec["allowedListeners"]["namespaces"]["from"]), "" | "None") {
@@ -216,8 +216,8 @@ fn certificates(objects: &Objects, gateway: &Object, tls: &Value) -> Result<Vec<
     }
 }
 
-/// Within a Gateway neither of two rivals wins; between Gateways the older one does. That one is not named: its
-/// owner may be a stranger.
+/// Within a Gateway, both conflicting listeners lose; between Gateways, the older one wins. The message does not name
+/// that Gateway, because it may belong to another tenant.
 fn conflict(listener: &Listener, siblings: &[Listener], older: &[Gateway]) -> Option<Fault> {
     let mut siblings = siblings.iter().filter(|other| other.name != listener.name);
     let older = older.iter().filter(|gateway| gateway.refusal.is_none());

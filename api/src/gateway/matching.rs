@@ -1,4 +1,4 @@
-//! Which requests a rule is for, and which of several rules comes first.
+//! Matches requests against route rules and orders matches by precedence.
 
 use super::objects::Kind;
 use super::read::{Fault, list, only, optional, parse, text};
@@ -10,23 +10,23 @@ use serde_json::Value;
 use std::borrow::Cow;
 use std::str::FromStr;
 
-/// The most memory that a regular expression takes on every node, in bytes.
+/// The memory limit of one compiled regular expression on each node, in bytes.
 const LARGEST_REGEX: usize = 256 << 10;
 
-/// Conditions that all have to hold.
+/// A route match. All of its conditions must be met.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Match {
     pub(super) path: PathMatch,
     method: Option<Method>,
     headers: Vec<(HeaderName, Text)>,
     query: Vec<(String, Text)>,
-    /// Only calls of gRPC, so that an HTTPRoute can have the rest of the host.
+    /// Matches only gRPC calls, so that an HTTPRoute can serve the rest of the host.
     is_grpc: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum PathMatch {
-    /// Without a slash at its end.
+    /// Without a trailing slash.
     Prefix(String),
     Whole(Text),
     Call {
@@ -35,7 +35,7 @@ pub(super) enum PathMatch {
     },
 }
 
-/// What a text has to be as a whole.
+/// An exact or regular expression match of a whole string.
 #[derive(Clone, Debug)]
 pub(super) struct Text {
     written: String,
@@ -55,7 +55,7 @@ impl Text {
         let compile = |text: &str| crate::regexp::compile(text, LARGEST_REGEX);
         let regex = match text(kind) {
             "" | "Exact" => None,
-            // By itself first, or `a)|(b` would pass and leave the anchors behind.
+            // Compile it unanchored first, or `a)|(b` would be accepted and escape the anchors.
             "RegularExpression" => Some(compile(written).and(compile(&format!("^(?:{written})$")))),
             other => return Err(Fault::unsupported(format!("a match of type {other}"))),
         };
@@ -80,7 +80,7 @@ impl Match {
         Ok(Match { path, method, headers, query, is_grpc })
     }
 
-    /// Whether a request meets it; `path` is the [`canonical`] form of the request's.
+    /// Whether a request matches. `path` is the [`canonical`] form of the request's path.
     pub fn matches(&self, head: &request::Parts, path: &str) -> bool {
         let is_call =
             || header(head, &CONTENT_TYPE).is_some_and(|t| t.starts_with("application/grpc"));
@@ -95,7 +95,7 @@ impl Match {
             && (!self.is_grpc || is_call())
     }
 
-    /// Of two that a request meets, the greater one has it.
+    /// The sort key: if several match a request, the greatest wins.
     pub fn precedence(&self) -> impl Ord + use<> {
         let Match { path, method, headers, query, is_grpc } = self;
         (*is_grpc, path.precedence(), method.is_some(), headers.len(), query.len())
@@ -140,7 +140,8 @@ impl PathMatch {
         }
     }
 
-    /// Upstream leaves open where regular expressions stand; behind prefixes, `/` would hide them all.
+    /// The specification leaves the precedence of regular expressions open. They rank above prefixes, or `/` would
+    /// shadow them all.
     fn precedence(&self) -> (u8, usize, usize) {
         let length = |text: &Option<Text>| text.as_ref().map_or(0, |text| text.written.len());
         match self {
@@ -152,7 +153,7 @@ impl PathMatch {
     }
 }
 
-/// Of entries with one name the first counts.
+/// Parses header or query matches. For duplicate names, the first entry applies.
 fn by_name<N: FromStr + PartialEq>(entries: &Value) -> Result<Vec<(N, Text)>, Fault> {
     let mut all: Vec<(N, Text)> = Vec::new();
     for entry in list(entries) {
@@ -164,7 +165,7 @@ fn by_name<N: FromStr + PartialEq>(entries: &Value) -> Result<Vec<(N, Text)>, Fa
     Ok(all)
 }
 
-/// Several lines count as one with commas (RFC 9110, 5.3).
+/// The value of a header. Repeated headers are joined with commas (RFC 9110, 5.3).
 fn header<'a>(head: &'a request::Parts, name: &HeaderName) -> Option<Cow<'a, str>> {
     if let Some(authority) = head.uri.authority().filter(|_| name == HOST) {
         return Some(authority.as_str().into());

@@ -1,9 +1,9 @@
-//! The Gateway API as those read it who serve it: which listeners are the nodes' business, which routes attach to
-//! them, what these ask for, and what is refused.
+//! Interprets Gateway API objects: which listeners the nodes serve, which routes attach to them, what the routes
+//! specify, and what is rejected.
 //!
-//! The controller that writes statuses, the nodes, and the authorizer that shows them certificates all ask
-//! [`gateways`] and [`routes`], so they agree. The kinds are custom resources of whatever release the user has
-//! installed, so objects are read as JSON, and a field that is not known here is refused by its name.
+//! The status controller, the nodes, and the authorizer that grants nodes access to certificates all call [`gateways`]
+//! and [`routes`], so they agree. The kinds are custom resources of whichever release the user installed, so objects
+//! are read as JSON, and an unknown field is rejected by name.
 
 pub mod cors;
 pub mod filter;

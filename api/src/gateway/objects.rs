@@ -1,4 +1,4 @@
-//! The kinds of the Gateway API, and all objects of them.
+//! The kinds of the Gateway API, and a collection of their objects.
 
 use crate::ingress::seniority;
 use k8s_openapi::api::core::v1::ObjectReference;
@@ -10,9 +10,9 @@ use std::sync::Arc;
 
 /// The API group.
 pub const GROUP: &str = "gateway.networking.k8s.io";
-/// The controller of those classes whose Gateways the nodes serve.
+/// The `controllerName` of the classes whose Gateways the nodes serve.
 pub const CONTROLLER: &str = "rkube.dev/gateway";
-/// The class that is there as soon as its kind is.
+/// The GatewayClass that is created as soon as its CRD is installed.
 pub const CLASS: &str = "rkube";
 
 /// Namespace and name.
@@ -21,24 +21,24 @@ pub type Name = (String, String);
 /// The kinds that are read, spelled as in objects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub enum Kind {
-    /// Who serves a Gateway.
+    /// Selects the controller of a Gateway.
     GatewayClass,
     /// Ports, hostnames and certificates.
     Gateway,
-    /// Where requests go.
+    /// Routes HTTP requests.
     HTTPRoute,
-    /// Where calls of gRPC go.
+    /// Routes gRPC calls.
     GRPCRoute,
-    /// Where connections go whose TLS is the backend's business.
+    /// Routes TLS connections that the backend terminates.
     TLSRoute,
-    /// Who may refer to objects of a namespace.
+    /// Permits references to a namespace's objects from other namespaces.
     ReferenceGrant,
-    /// Not carried out; read so that nothing goes unverified to a backend that has one.
+    /// Not implemented. It is read so that no unverified traffic is sent to a backend that has one.
     BackendTLSPolicy,
 }
 
 impl Kind {
-    /// All of them, the class first.
+    /// All kinds, GatewayClass first.
     pub const ALL: [Kind; 7] = [
         Kind::GatewayClass,
         Kind::Gateway,
@@ -48,7 +48,7 @@ impl Kind {
         Kind::ReferenceGrant,
         Kind::BackendTLSPolicy,
     ];
-    /// Those that attach to listeners.
+    /// The kinds that attach to listeners.
     pub const ROUTES: [Kind; 3] = [Kind::HTTPRoute, Kind::GRPCRoute, Kind::TLSRoute];
 
     /// `HTTPRoute`
@@ -86,14 +86,10 @@ pub struct Object {
     /// The version in which it was read.
     #[serde(default)]
     pub api_version: String,
-    /// Its kind.
     pub kind: Kind,
-    /// Its metadata.
     pub metadata: ObjectMeta,
-    /// What it asks for.
     #[serde(default)]
     pub spec: Value,
-    /// What controllers have said.
     #[serde(default)]
     pub status: Value,
 }
@@ -109,7 +105,7 @@ impl Object {
         (self.namespace().to_owned(), self.metadata.name.clone().unwrap_or_default())
     }
 
-    /// As events name it.
+    /// The reference to use in events.
     pub fn reference(&self) -> ObjectReference {
         ObjectReference {
             api_version: Some(self.api_version.clone()),
@@ -122,7 +118,7 @@ impl Object {
     }
 }
 
-/// All that decides on Gateways and routes, beside Services and Secrets.
+/// All inputs for Gateways and routes, except Services and Secrets.
 #[derive(Clone, Debug, Default)]
 pub struct Objects {
     /// The kinds that are defined, with their objects.
@@ -137,22 +133,22 @@ impl Objects {
         self.kinds.contains_key(&Kind::GatewayClass)
     }
 
-    /// Adds one, or replaces it.
+    /// Adds or replaces an object.
     pub fn insert(&mut self, object: Object) {
         self.kinds.entry(object.kind).or_default().insert(object.name(), Arc::new(object));
     }
 
-    /// Those of a kind.
+    /// The objects of a kind.
     pub fn of(&self, kind: Kind) -> impl Iterator<Item = &Arc<Object>> {
         self.kinds.get(&kind).into_iter().flat_map(BTreeMap::values)
     }
 
-    /// One by its name.
+    /// Looks up an object by name.
     pub fn get(&self, kind: Kind, name: &Name) -> Option<&Arc<Object>> {
         self.kinds.get(&kind)?.get(name)
     }
 
-    /// Whether both ask for the same, whatever their statuses say.
+    /// Whether both have the same specs and namespace labels, ignoring statuses.
     pub fn ask_the_same(&self, other: &Objects) -> bool {
         self.namespaces == other.namespaces && self.specs().eq(other.specs())
     }

@@ -1,19 +1,18 @@
-//! Reading fields, and refusing them.
+//! Helpers that read JSON fields and reject unsupported ones.
 
 use serde_json::Value;
 use std::str::FromStr;
 
-/// Why something is not served, as a condition says it.
+/// Why something is not served: the reason and message of a condition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
-    /// Upstream's word for it.
+    /// The reason, as defined by the Gateway API.
     pub reason: &'static str,
-    /// For people.
+    /// The human-readable message.
     pub message: String,
 }
 
 impl Fault {
-    /// With this reason.
     pub fn new(reason: &'static str, message: impl Into<String>) -> Self {
         Fault { reason, message: message.into() }
     }
@@ -32,7 +31,7 @@ pub fn list(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
 
-/// The same, but an empty list stands for one item in which nothing is set.
+/// Like [`list`], but an empty list yields one item with nothing set.
 pub(super) fn list_or_default(value: &Value) -> &[Value] {
     match list(value) {
         [] => &[Value::Null],
@@ -61,7 +60,7 @@ pub(super) fn optional<T>(
     (!value.is_null()).then(|| read(value)).transpose()
 }
 
-/// Refuses any field but these.
+/// Rejects any field that is not in `known`.
 pub(super) fn only(object: &Value, known: &[&str]) -> Result<(), Fault> {
     let mut fields = object.as_object().into_iter().flat_map(|fields| fields.keys());
     match fields.find(|field| !known.contains(&field.as_str())) {

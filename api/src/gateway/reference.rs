@@ -7,7 +7,7 @@ use serde_json::Value;
 /// The reason for a reference to a kind that is not served.
 pub(super) const INVALID_KIND: &str = "InvalidKind";
 
-/// The object of a core `kind` that a reference in `from` names, if it may.
+/// Resolves a reference in `from` to an object of a core `kind`, if the reference is permitted.
 pub(super) fn resolve(
     objects: &Objects,
     from: &Object,
@@ -41,7 +41,7 @@ fn allows(grant: &Object, from: &Object, kind: &str, name: &str) -> bool {
     list(&grant.spec["from"]).iter().any(is_from) && list(&grant.spec["to"]).iter().any(is_to)
 }
 
-/// Whether a BackendTLSPolicy is about a Service.
+/// Whether a BackendTLSPolicy targets the Service.
 pub(super) fn has_tls_policy(objects: &Objects, (namespace, name): &Name) -> bool {
     let policies = objects.of(Kind::BackendTLSPolicy).filter(|p| p.namespace() == namespace);
     let mut targets = policies.flat_map(|policy| list(&policy.spec["targetRefs"]));

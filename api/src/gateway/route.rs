@@ -1,4 +1,4 @@
-//! Which routes attach to which listeners.
+//! Attaches routes to listeners.
 
 use super::hostname::{covers, intersect};
 use super::listener::{Gateway, Listener};
@@ -11,9 +11,9 @@ use std::sync::Arc;
 /// A route of any kind.
 #[derive(Clone, Debug)]
 pub struct Route {
-    /// As it was written.
+    /// The API object.
     pub object: Arc<Object>,
-    /// Those of its parents that are Gateways of ours.
+    /// The parents that are Gateways of rkube's classes.
     pub parents: Vec<Parent>,
     /// Its rules, if it has such a parent.
     pub rules: Vec<Rule>,
@@ -22,9 +22,9 @@ pub struct Route {
 /// A Gateway that a route names.
 #[derive(Clone, Debug)]
 pub struct Parent {
-    /// How it names it.
+    /// The `parentRefs` entry.
     pub reference: Value,
-    /// Its place among the Gateways.
+    /// The index of the Gateway.
     pub gateway: usize,
     /// Where the route attaches, or why it is not accepted.
     pub attachments: Result<Vec<Attachment>, Fault>,
@@ -33,9 +33,9 @@ pub struct Parent {
 /// A route at a listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attachment {
-    /// The listener's place in its Gateway.
+    /// The index of the listener in its Gateway.
     pub listener: usize,
-    /// The hostnames that both stand for.
+    /// The intersection of the route's and the listener's hostnames.
     pub hostnames: Vec<String>,
 }
 
@@ -62,7 +62,7 @@ pub fn parent_gateway(reference: &Value, namespace: &str) -> Option<Name> {
     is_gateway.then(|| (field("namespace", namespace).to_owned(), field("name", "").to_owned()))
 }
 
-/// A route none of whose rules can be served is accepted nowhere.
+/// Parses the rules. If all of them are unsupported, no parent accepts the route.
 fn with_rules(objects: &Objects, object: &Arc<Object>, mut parents: Vec<Parent>) -> Route {
     let specs = if parents.is_empty() { &[] } else { list_or_default(&object.spec["rules"]) };
     let rules: Vec<Rule> = specs.iter().map(|spec| Rule::read(objects, object, spec)).collect();
@@ -101,7 +101,7 @@ fn attach(
     )
 }
 
-/// The items, or a fault if there is none.
+/// Collects the items, or returns an error if there are none.
 fn some<T>(
     items: impl Iterator<Item = T>,
     reason: &'static str,

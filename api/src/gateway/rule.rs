@@ -11,34 +11,34 @@ use std::time::Duration;
 /// A rule of a route.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rule {
-    /// The requests that it is for: those that meet one of these.
+    /// The rule applies to requests that satisfy any of these.
     pub matches: Vec<Match>,
-    /// What is done with them. If that can't be done they fail, and don't go to another rule: the filter that is
-    /// missing may be the one that keeps strangers out.
+    /// How matching requests are handled. If this is an error they fail instead of falling through to another rule,
+    /// because the unsupported filter may be the one that enforces authentication.
     pub action: Result<Action, Fault>,
 }
 
-/// What is done with a request.
+/// How a rule handles a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Action {
-    /// What is changed on its way.
+    /// The rule's filters.
     pub filters: Filters,
-    /// Where it may go.
+    /// The weighted backends.
     pub backends: Vec<BackendRef>,
-    /// Who gets a copy.
+    /// The backends that receive a copy.
     pub mirrors: Vec<Mirror>,
-    /// How long the whole answer may take.
+    /// The timeout for the whole response.
     pub timeout: Option<Duration>,
 }
 
 /// One of a rule's backends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackendRef {
-    /// Its share of the requests, which fail if it is not valid.
+    /// Its share of the requests. They fail if the backend is invalid.
     pub weight: u32,
     /// A Service with its port.
     pub service: Result<(Name, u16), Fault>,
-    /// What is changed for this one alone: headers.
+    /// The header filters of this backend.
     pub filters: Filters,
 }
 
@@ -77,12 +77,12 @@ impl Rule {
         }
     }
 
-    /// What it asks for that is not supported.
+    /// Why the rule is not supported.
     pub fn refusal(&self) -> Option<&Fault> {
         self.action.as_ref().err().filter(|fault| fault.reason != INVALID_KIND)
     }
 
-    /// What it refers to: ports of Services, and what can't be referred to.
+    /// The Service ports that the rule refers to, and its invalid references.
     pub fn references(&self) -> impl Iterator<Item = Result<&(Name, u16), &Fault>> {
         let extension = self.action.as_ref().err().filter(|fault| fault.reason == INVALID_KIND);
         let backends = self.action.iter().flat_map(|action| &action.backends);
@@ -93,7 +93,7 @@ impl Rule {
 }
 
 impl Action {
-    /// The place of the backend on which a random number falls; None if none has any weight.
+    /// Picks a backend's index by weight from a random number; None if all weights are zero.
     pub fn choose(&self, random: u64) -> Option<usize> {
         let mut weights = self.backends.iter().map(|backend| u64::from(backend.weight));
         let point = random.checked_rem(weights.clone().sum())?;
@@ -139,7 +139,7 @@ fn backend(objects: &Objects, route: &Object, spec: &Value) -> Result<BackendRef
     Ok(BackendRef { weight, service, filters: Filters::of_backend(list(&spec["filters"]))? })
 }
 
-/// The shorter of the two, since a request that took too long is not sent again. Zero is for ever.
+/// The shorter of `request` and `backendRequest`, because a timed-out request is not retried. Zero disables a timeout.
 fn timeout(spec: &Value) -> Result<Option<Duration>, Fault> {
     only(spec, &["request", "backendRequest"])?;
     let read = |value: &Value| {

@@ -1,4 +1,4 @@
-//! Rules against requests. Who attaches where is tested by the statuses, in `controller/src/gateway`.
+//! Tests of rules against requests. Attachment is tested through the statuses, in `controller/src/gateway`.
 
 use super::filter::Origin;
 use super::*;
@@ -34,7 +34,7 @@ fn lines(headers: &HeaderMap) -> String {
     lines.join(" ").replace("access-control-", "")
 }
 
-/// Each match is met by the first request beside it and not by the second, and comes before the next match.
+/// Asserts that each match accepts its first request, rejects its second, and takes precedence over the next match.
 fn assert_order(kind: &str, header: &str, table: &[(&str, &str, &str)]) {
     let read = |spec| rule_of(kind, &format!("matches: [{{{spec}}}]")).matches.remove(0);
     for (spec, hit, miss) in table {

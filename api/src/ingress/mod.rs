@@ -1,5 +1,5 @@
-//! Ingresses as those read them who serve them: which of them are the nodes' own business, what each
-//! asks for, and who wins when several ask for the same.
+//! Interprets Ingresses: which ones the nodes serve, their rules, and which Ingress wins when several claim the same
+//! host and path.
 
 pub mod annotations;
 pub mod htpasswd;
@@ -18,9 +18,9 @@ use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend,
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use std::collections::{BTreeMap, HashMap};
 
-/// The controller of those classes whose Ingresses the nodes serve.
+/// The controller name of the classes whose Ingresses the nodes serve.
 pub const CONTROLLER: &str = "rkube.dev/ingress";
-/// The class that every cluster begins with.
+/// The IngressClass that every cluster starts with.
 pub const CLASS: &str = "rkube";
 /// On a class, `"true"`: Ingresses that name no class get it.
 pub const DEFAULT_CLASS: &str = "ingressclass.kubernetes.io/is-default-class";
@@ -28,10 +28,10 @@ pub const DEFAULT_CLASS: &str = "ingressclass.kubernetes.io/is-default-class";
 pub const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 /// On a Node: the comma-separated schemes, `http` and `https`, whose ports its proxy cannot open for Ingresses.
 pub const CLOSED_PORTS: &str = "rkube.dev/closed-ingress-ports";
-/// On an Ingress: where the class stood before it had a field.
+/// On an Ingress: the deprecated predecessor of `spec.ingressClassName`.
 pub const OLD_CLASS: &str = "kubernetes.io/ingress.class";
 
-/// The class that an Ingress names, in the old place or in the new one.
+/// The class of an Ingress. The annotation takes precedence over the field.
 pub fn class_of(ingress: &Ingress) -> Option<&str> {
     let old = ingress.metadata.annotations.as_ref().and_then(|all| all.get(OLD_CLASS));
     let new = ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_ref());
@@ -75,14 +75,14 @@ pub fn is_canary(ingress: &Ingress) -> bool {
     annotation(ingress, "canary").is_some_and(is_true)
 }
 
-/// Which paths a rule is for, in canonical form.
+/// The paths that a rule matches, in canonical form.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Path {
-    /// This one alone.
+    /// Exactly this path.
     Exact(String),
-    /// This one and those below it; without a slash at its end.
+    /// This prefix, without a trailing slash.
     Below(String),
-    /// Those that no rule is for.
+    /// All paths that no other rule matches.
     Rest,
 }
 
@@ -106,20 +106,18 @@ impl std::fmt::Display for Path {
     }
 }
 
-/// Where an Ingress wants requests to go.
+/// A host and path of an Ingress, with its backend.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Rule<'a> {
     /// The host, perhaps with `*` as its first label; empty for all.
     pub host: &'a str,
-    /// The paths.
     pub path: Path,
-    /// Where to.
     pub backend: &'a IngressBackend,
     /// The path as the Ingress specifies it; None for the default backend.
     pub source: Option<&'a HTTPIngressPath>,
 }
 
-/// All that an Ingress asks for.
+/// All rules of an Ingress, including those for its default backend.
 pub fn rules(ingress: &Ingress) -> Vec<Rule<'_>> {
     let Some(spec) = &ingress.spec else { return Vec::new() };
     let mut rules = Vec::new();
@@ -145,7 +143,7 @@ pub fn rules(ingress: &Ingress) -> Vec<Rule<'_>> {
     rules
 }
 
-/// `ImplementationSpecific` is a prefix here; other implementations end one with `/*`.
+/// `ImplementationSpecific` is treated as a prefix. A trailing `/*`, which other controllers use, is accepted.
 fn path_of(kind: &str, path: &str) -> Path {
     match kind {
         "Exact" => Path::Exact(canonical(path).into_owned()),
@@ -165,24 +163,23 @@ pub fn by_precedence<'a>(ingresses: impl IntoIterator<Item = &'a Ingress>) -> Ve
     all
 }
 
-/// Less for the older object; within one second, by namespace and name.
+/// A sort key: older objects first, and within one second, by namespace and name.
 pub(crate) fn seniority(meta: &ObjectMeta) -> impl Ord {
     (&meta.creation_timestamp, &meta.namespace, &meta.name)
 }
 
-/// Something that an Ingress asks for and another one has.
+/// A host and path that an Ingress specifies but another Ingress serves.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lost {
     /// The host; empty for all.
     pub host: String,
-    /// The paths.
     pub path: Path,
-    /// Namespace and name of the one that has it.
+    /// Namespace and name of the Ingress that serves it.
     pub to: (String, String),
 }
 
-/// What Ingresses lose to others, by namespace and name. `all` are those that are served, in any order.
-/// Canaries are left out: they share paths by design.
+/// The paths that each Ingress loses to others, keyed by namespace and name. `all` are the served Ingresses, in any
+/// order. Canaries are skipped: they share paths by design.
 pub fn lost<'a>(
     all: impl IntoIterator<Item = &'a Ingress>,
 ) -> BTreeMap<(String, String), Vec<Lost>> {

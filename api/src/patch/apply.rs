@@ -1,10 +1,9 @@
-//! Server-side apply and the bookkeeping of field managers in `metadata.managedFields`.
+//! Server-side apply and the tracking of field managers in `metadata.managedFields`.
 //!
-//! Each write belongs to a manager. A manager that applies owns exactly the fields of what it
-//! applied last; any other owns the fields that it last changed. An entry is identified by
-//! manager, operation and subresource, and for updates also by API version. Invariant: a path is
-//! in the sets of several managers only if all of them applied it with the same value, or nobody
-//! changed it since the first of them set it. Objects come and go with packed fields
+//! Each write belongs to a manager. A manager that applies owns exactly the fields of its last configuration; any other
+//! manager owns the fields that it last changed. An entry is identified by manager, operation and subresource, and for
+//! updates also by API version. Invariant: several managers own a path only if all of them applied it with the same
+//! value, or it has not changed since the first of them set it. Objects are passed and returned with packed fields
 //! ([`super::managed`]).
 
 use super::fieldset::FieldSet;
@@ -16,11 +15,11 @@ use crate::schema::{Schema, TypeId, make_explicit};
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
-/// More entries of updates than this are folded into one (as upstream does).
+/// Beyond this many update entries, the oldest are merged (as upstream does).
 const MAX_UPDATE_ENTRIES: usize = 10;
-/// The manager into which they are folded.
+/// The manager of the merged entry.
 const ANCIENT: &str = "ancient-changes";
-/// The manager of what was there before anybody was recorded.
+/// The manager of the fields that existed before ownership was tracked.
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 /// Fields that never have an owner.
 const UNOWNED: [&str; 11] = [
@@ -36,15 +35,15 @@ const UNOWNED: [&str; 11] = [
     "metadata.selfLink",
     "metadata.uid",
 ];
-/// The most bytes that an object's annotations may have.
+/// The size limit of an object's annotations, in bytes.
 const MAX_ANNOTATIONS: usize = 256 << 10;
 
-/// Who writes, and when.
+/// The field manager and context of a write.
 #[derive(Clone, Copy, Debug)]
 pub struct Writer<'a> {
     /// `fieldManager`, or the first part of the user agent.
     pub manager: &'a str,
-    /// The version in which the object came.
+    /// The API version of the request.
     pub api_version: &'a str,
     /// `status`, `scale`, …; empty for the object itself.
     pub subresource: &'a str,
@@ -277,20 +276,20 @@ impl Entry {
     }
 }
 
-/// An entry of an object that is written. Most writes touch few of its entries, and reading one
-/// costs more than the rest of the bookkeeping: what is not touched goes through as it is.
+/// An entry of `managedFields`, parsed on demand. Most writes touch few entries, and parsing one costs more than the
+/// rest of the tracking, so untouched entries pass through unparsed.
 enum Held {
-    /// As it stands in the object.
+    /// The entry as stored in the object.
     Whole(Value),
-    /// Read, to be changed.
+    /// Parsed for modification.
     Read(Entry),
 }
 
-/// By what entries are told apart and sorted: what is applied first, then by time and name.
+/// The identity and sort key of an entry: applies first, then by time and name.
 type HeldKey<'a> = (bool, Option<&'a str>, &'a str, &'a str, &'a str);
 
 impl Held {
-    /// All entries of a list; what is no entry is left out.
+    /// All entries of a list, skipping invalid ones.
     fn all(entries: Value) -> Vec<Held> {
         let Value::Array(list) = entries else { return Vec::new() };
         let known = |e: &Value| matches!(text_of(e, "operation"), "Apply" | "Update");
@@ -354,7 +353,7 @@ impl Held {
     }
 }
 
-/// Whether an entry's packed fields have any of the paths; what can't be read has none.
+/// Whether an entry's packed fields contain any of the paths. False if they cannot be parsed.
 fn meets(paths: &FieldSet, fields: &str) -> bool {
     !paths.is_empty()
         && paths.meets(&mut serde_json::Deserializer::from_str(fields)).unwrap_or(false)
@@ -394,7 +393,7 @@ fn raw_entries(object: Option<&Value>) -> Value {
     object.and_then(|o| meta::at(o, &["metadata", "managedFields"])).cloned().unwrap_or(Value::Null)
 }
 
-/// The entries, which are about to be replaced.
+/// Takes the entries out of an object, because they are about to be replaced.
 fn taken_entries(object: &mut Value) -> Value {
     meta::at_mut(object, &["metadata", "managedFields"]).map_or(Value::Null, Value::take)
 }
@@ -403,7 +402,7 @@ fn decode(entries: &Value) -> Vec<Entry> {
     entries.as_array().into_iter().flatten().filter_map(Entry::decode).collect()
 }
 
-/// Drops entries that own nothing, folds too many, and sorts as upstream does.
+/// Drops empty entries, merges excess ones, and sorts as upstream does.
 fn encode(mut entries: Vec<Held>) -> Value {
     entries.retain(|e| !e.is_empty());
     fold_ancient(&mut entries);
@@ -414,8 +413,7 @@ fn encode(mut entries: Vec<Held>) -> Value {
     }
 }
 
-/// Folds the oldest entries of updates into one entry for each API version, until few enough are
-/// left.
+/// Merges the oldest update entries into one per API version, until at most [`MAX_UPDATE_ENTRIES`] remain.
 fn fold_ancient(entries: &mut Vec<Held>) {
     let mut updates: Vec<Held> = Vec::new();
     let mut others: Vec<Held> = Vec::new();
@@ -474,10 +472,10 @@ fn check_config(config: &Value) -> Result<(), ApiError> {
     }
 }
 
-/// Refuses a configuration of another version than the one it is sent to.
+/// Rejects a configuration whose `apiVersion` differs from the endpoint's.
 ///
 /// # Errors
-/// 400 in upstream's words.
+/// 400 with upstream's message.
 pub fn check_version(api_version: &str, config: &Value) -> Result<(), ApiError> {
     let sent = config.get("apiVersion").and_then(Value::as_str).unwrap_or("");
     if sent == api_version {
@@ -488,11 +486,10 @@ pub fn check_version(api_version: &str, config: &Value) -> Result<(), ApiError> 
     )))
 }
 
-/// Refuses a configuration of another kind, with fields that the type lacks, or with values of the
-/// wrong type.
+/// Rejects a configuration of another kind, with unknown fields, or with values of the wrong type.
 ///
 /// # Errors
-/// 500 in upstream's words.
+/// 500 with upstream's message.
 pub fn check_types(
     schema: &Schema,
     ty: TypeId,
@@ -516,7 +513,7 @@ fn full_name(gvk: &GroupVersionKind) -> String {
     }
 }
 
-/// The configuration does not fit its type.
+/// The error for a configuration that does not match its type.
 fn untyped(config: &Value, why: &str) -> ApiError {
     let text = |key: &str| config.get(key).and_then(Value::as_str).unwrap_or("");
     let gvk = GroupVersionKind::new(text("apiVersion"), text("kind"));
@@ -529,8 +526,8 @@ fn untyped(config: &Value, why: &str) -> ApiError {
     )
 }
 
-/// The manager of all that is in an object which nobody manages yet, so that a first apply does
-/// not silently take other people's values over.
+/// An entry that owns all fields of an object without managers, so that the first apply does not silently overwrite
+/// other clients' values.
 fn unmanaged(schema: &Schema, ty: TypeId, live: &Value, writer: &Writer<'_>) -> Option<Entry> {
     let set = writer.restricted(structured::compare_stored(schema, ty, &json!({}), live)).changed;
     let writer = Writer { manager: BEFORE_FIRST_APPLY, ..*writer };
@@ -567,8 +564,7 @@ fn client_side_fields(
     Some(fields)
 }
 
-/// Keeps what client-side apply goes by up to date in an object that was once applied so, as long
-/// as it is kubectl that applies.
+/// Updates the last-applied annotation of client-side apply, if the object has one and the manager is `kubectl`.
 fn sync_last_applied(merged: &mut Value, config: &Value, writer: &Writer<'_>) {
     let annotations = merged.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut);
     let Some(annotations) = annotations.filter(|_| writer.manager == "kubectl") else { return };

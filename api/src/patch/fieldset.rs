@@ -1,9 +1,8 @@
-//! Sets of field paths, as field managers own them, and their form in JSON (`FieldsV1`).
+//! The sets of field paths that field managers own, and their JSON form (`FieldsV1`).
 //!
-//! A set is a tree. An edge is one element of a path in its serialized form: `f:<field>`,
-//! `k:<keys of a list's item>`, `v:<value of a set's item>` or `i:<index>`; keys are written with
-//! sorted names, so that equal elements are equal texts. Invariant: no node below the root is both
-//! outside the set and without children.
+//! A set is a tree. Each edge is a serialized path element: `f:<field>`, `k:<keys of a list item>`, `v:<value of a set
+//! item>` or `i:<index>`. Keys are written sorted by name, so equal elements have equal text. Invariant: every node
+//! below the root is a member of the set or has children.
 
 use litemap::LiteMap;
 use serde::de::{
@@ -17,10 +16,10 @@ use std::fmt;
 /// A set of field paths.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FieldSet {
-    /// The path that leads here is in the set (`.`).
+    /// Whether the path to this node is in the set (`.`).
     pub(super) member: bool,
-    /// Few at each place, mostly put in in their order: a sorted list takes a tenth of the memory
-    /// that a tree's smallest node would.
+    /// Nodes have few children, mostly inserted in order. A sorted list takes a tenth of the memory of a B-tree's
+    /// smallest node.
     pub(super) children: LiteMap<Box<str>, FieldSet>,
 }
 
@@ -41,12 +40,12 @@ impl FieldSet {
         }
     }
 
-    /// Nothing is in it.
+    /// Whether the set has no paths.
     pub fn is_empty(&self) -> bool {
         !self.member && self.children.is_empty()
     }
 
-    /// How many paths are in it.
+    /// The number of paths.
     pub fn len(&self) -> usize {
         usize::from(self.member) + self.children.values().map(FieldSet::len).sum::<usize>()
     }
@@ -88,10 +87,10 @@ impl FieldSet {
         both
     }
 
-    /// Whether any of its paths is in `fields`, a `FieldsV1` that need not be kept for that.
+    /// Whether any of the paths is in `fields`, a `FieldsV1` that is streamed rather than built in memory.
     ///
     /// # Errors
-    /// If `fields` is no `FieldsV1`.
+    /// If `fields` is not a valid `FieldsV1`.
     pub fn meets<'de, D: Deserializer<'de>>(&self, fields: D) -> Result<bool, D::Error> {
         Meets(self).deserialize(fields)
     }
@@ -112,7 +111,7 @@ impl FieldSet {
         }
     }
 
-    /// Hangs a subtree in, unless it is empty.
+    /// Inserts a subtree, unless it is empty.
     pub(super) fn put(&mut self, element: Box<str>, child: FieldSet) {
         if !child.is_empty() {
             self.children.insert(element, child);
@@ -130,16 +129,16 @@ pub(super) fn item_value(value: &Value) -> Box<str> {
     format!("v:{value}").into()
 }
 
-/// The element of an item that these keys tell apart. `keys` must be sorted by name.
+/// The element of a list item with these keys. `keys` must be sorted by name.
 pub(super) fn item_keys<'v>(keys: impl Iterator<Item = (&'v str, &'v Value)>) -> Box<str> {
     let mut out = Vec::with_capacity(64);
     out.extend_from_slice(b"k:");
-    // Texts and values can always be written, and JSON is UTF-8.
+    // Serializing strings and values cannot fail, and JSON is UTF-8.
     let _ = serde_json::Serializer::new(&mut out).collect_map(keys);
     str::from_utf8(&out).unwrap_or_default().into()
 }
 
-/// An element that a client wrote, in the one form in which elements are compared.
+/// Converts an element from a client to the canonical form used for comparison.
 fn canonical_element(text: &str) -> Result<Box<str>, String> {
     let bad = |why: &str| format!("{why} in field path element {text:?}");
     match text.split_at_checked(2) {
@@ -193,7 +192,7 @@ impl<'de> Deserialize<'de> for FieldSet {
     }
 }
 
-/// Looks at a key where it lies: keys with quotes can't be borrowed, and few are kept.
+/// Passes a key to a closure without allocating. Keys with escaped quotes cannot be borrowed, and few are kept.
 struct Key<F>(F);
 
 impl<'de, T, F: FnOnce(&str) -> T> DeserializeSeed<'de> for Key<F> {
@@ -228,7 +227,7 @@ impl Serialize for FieldSet {
     }
 }
 
-/// Walks a `FieldsV1` along a set; whether they meet.
+/// Walks a `FieldsV1` alongside a set to find whether they intersect.
 struct Meets<'s>(&'s FieldSet);
 
 impl<'de> DeserializeSeed<'de> for Meets<'_> {
@@ -260,7 +259,7 @@ impl<'de> Visitor<'de> for Meets<'_> {
 }
 
 impl<'s> Meets<'s> {
-    /// Whether a key says that the path that leads here is in both, and what the set has below it.
+    /// Whether the key marks the current path as a member of both sets, and the set's subtree for the key.
     fn look(&self, key: &str) -> (bool, Option<&'s FieldSet>) {
         let children = &self.0.children;
         let found = children.get(key).or_else(|| {

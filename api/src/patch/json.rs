@@ -7,24 +7,24 @@ use json_patch::{AddOperation, PatchOperation, ReplaceOperation};
 use serde::Deserialize;
 use serde_json::Value;
 
-/// The most operations in one patch.
+/// The maximum number of operations in one patch.
 pub const MAX_OPERATIONS: usize = 10_000;
 
-/// The most bytes that the `copy` operations of one patch may add, as JSON.
+/// The maximum size that the `copy` operations of one patch may add, in bytes of JSON.
 pub const MAX_COPIED_BYTES: usize = 3 << 20;
 
-/// A patch that was read. An operation that is none is found when it is its turn, as upstream does.
+/// A parsed patch. As upstream, an invalid operation is detected only when it is applied.
 #[derive(Debug)]
 pub struct Operations {
     list: Vec<Value>,
-    /// Fields that operations don't have, and fields that come twice: one text each.
+    /// One strict decoding message for each unknown or duplicate field.
     pub strict: Vec<String>,
 }
 
-/// Reads a patch.
+/// Parses a patch.
 ///
 /// # Errors
-/// 400 for what is no list of operations.
+/// 400 if it is not a list of operations.
 pub fn read(schema: &Schema, patch: &[u8]) -> Result<Operations, ApiError> {
     let wrong = |why: String| ApiError::bad_request(format!("error decoding patch: {why}"));
     let (value, mut strict) = schema::read_any(schema, patch).map_err(wrong)?;
@@ -59,8 +59,8 @@ pub fn read(schema: &Schema, patch: &[u8]) -> Result<Operations, ApiError> {
     Ok(Operations { list, strict })
 }
 
-/// Applies the operations in order. A patch with too many operations is a 413; an operation that
-/// is none, a `test` that fails or a path that does not exist a 422.
+/// Applies the operations in order. Too many operations yield 413; an invalid operation, a failed `test` or a missing
+/// path yields 422.
 pub fn apply(object: Value, patch: &Operations) -> Result<Value, ApiError> {
     if patch.list.len() > MAX_OPERATIONS {
         return Err(ApiError::new(
@@ -76,7 +76,7 @@ pub fn apply(object: Value, patch: &Operations) -> Result<Value, ApiError> {
     for operation in &patch.list {
         let operation = PatchOperation::deserialize(operation).map_err(|_| ApiError::rejected())?;
         copied += growth(&object, &operation);
-        // The text says what upstream's log says; the answer has none.
+        // Upstream only logs the cause; the response does not include it.
         if copied > MAX_COPIED_BYTES {
             return Err(ApiError::rejected());
         }
@@ -91,7 +91,7 @@ pub fn apply(object: Value, patch: &Operations) -> Result<Value, ApiError> {
     Ok(object)
 }
 
-/// A `test` for null holds where there is nothing, in a map that is there.
+/// A `test` for null passes if the key is absent from an existing map.
 fn tests_for_absence(object: &Value, operation: &PatchOperation) -> bool {
     let PatchOperation::Test(test) = operation else { return false };
     let parent = test.path.split_back().and_then(|(parent, key)| {

@@ -1,4 +1,4 @@
-//! What holds of patches whatever they are.
+//! Property tests of patches.
 
 use super::{json, merge, strategic};
 use crate::schema::{self, FieldValidation, Schema, TypeId};
@@ -30,7 +30,7 @@ fn container() -> impl Strategy<Value = Value> {
     })
 }
 
-/// A pod without two containers of one name.
+/// A pod with unique container names.
 fn object() -> impl Strategy<Value = Value> {
     let containers = prop::collection::vec(container(), 1..5);
     let labels = prop::collection::btree_map("[a-c]", "[xy]", 0..3);

@@ -1,8 +1,8 @@
-//! `metadata.managedFields` as the server works on it: each entry's `fieldsV1` is the text of its
-//! JSON. Half of a pod's tree would be those fields, and most writes only carry them along.
+//! The server's packed form of `metadata.managedFields`, in which each entry's `fieldsV1` is a string of JSON. Parsed,
+//! these fields would be half of a pod's tree, and most writes only pass them through.
 //!
-//! [`parse`] reads a stored object so, [`pack`] and [`unpack`] turn one form into the other, and
-//! [`Entries`] writes entries of either form as clients see them.
+//! [`parse`] reads a stored object in packed form, [`pack`] and [`unpack`] convert between the forms, and [`Entries`]
+//! serializes either form as clients see it.
 
 use crate::meta;
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
@@ -11,15 +11,15 @@ use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 use std::fmt;
 
-/// Where the fields stand in an entry.
+/// The key of an entry's fields.
 pub(crate) const FIELDS: &str = "fieldsV1";
 
-/// Reads an object with its fields packed.
+/// Parses an object, leaving its fields packed.
 ///
 /// # Errors
-/// If it is no JSON object, or has metadata or entries that are none.
+/// If it is not a JSON object, or its metadata or entries are malformed.
 pub fn parse(json: &[u8]) -> Result<Value, serde_json::Error> {
-    // Checked once for all, not for each string.
+    // Validates UTF-8 once, not for each string.
     let text = str::from_utf8(json).map_err(serde_json::Error::custom)?;
     let mut deserializer = serde_json::Deserializer::from_str(text);
     let value = Level::Object.deserialize(&mut deserializer)?;
@@ -84,7 +84,7 @@ impl Serialize for Entry<'_> {
     }
 }
 
-/// What is being read, on the way from the object to an entry's fields.
+/// The parser's position on the path from the object to an entry's fields.
 #[derive(Clone, Copy)]
 enum Level {
     Object,
@@ -94,7 +94,7 @@ enum Level {
 }
 
 impl Level {
-    /// What the value under a key is, if the way leads through it.
+    /// The level under `key`, if the key is on that path.
     fn below(self, key: &str) -> Option<Level> {
         match (self, key) {
             (Level::Object, "metadata") => Some(Level::Metadata),

@@ -1,5 +1,5 @@
-//! The four ways to change a part of an object: JSON patch, merge patch, strategic merge patch
-//! and server-side apply, with the bookkeeping of field managers.
+//! The four patch types (JSON patch, merge patch, strategic merge patch and server-side apply) and the tracking of
+//! field managers.
 
 pub mod apply;
 pub mod fieldset;
@@ -16,7 +16,7 @@ pub use apply::{Writer, ignore_new_times, track_update};
 
 use serde_json::Value;
 
-/// What Go's decoder calls a value that does not fit.
+/// The name of a JSON type in the errors of Go's decoder.
 fn go_kind(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
@@ -28,7 +28,7 @@ fn go_kind(value: &Value) -> &'static str {
     }
 }
 
-/// A value as Go's `%v` prints it, which some of upstream's refusals do.
+/// Formats a value like Go's `%v`, for upstream error messages that use it.
 pub fn go_shown(value: &Value) -> String {
     match value {
         Value::Null => "<nil>".into(),

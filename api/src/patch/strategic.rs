@@ -1,9 +1,8 @@
 //! Strategic merge patch: a merge patch whose lists merge by key, with directives.
 //!
-//! Directives: `$patch: merge|replace|delete` in a structure or a list's item, `$retainKeys`,
-//! `$setElementOrder/<list>` and `$deleteFromPrimitiveList/<list>`. How a field merges stands in
-//! the schema. Fields that the schema does not know are merged as they come; decoding the result
-//! reports them.
+//! Directives: `$patch: merge|replace|delete` in a struct or list item, `$retainKeys`, `$setElementOrder/<list>` and
+//! `$deleteFromPrimitiveList/<list>`. The schema specifies how each field merges. Unknown fields are merged as they
+//! are; decoding the result reports them.
 
 use crate::error::{ApiError, Reason};
 use crate::schema::{Field, FieldType, Schema, TypeId};
@@ -15,8 +14,8 @@ const RETAIN_KEYS: &str = "$retainKeys";
 const SET_ORDER: &str = "$setElementOrder/";
 const DELETE_FROM: &str = "$deleteFromPrimitiveList/";
 
-/// Merges `patch` into `object`, which is of type `ty`. A patch that is null changes nothing; one
-/// that breaks the form is a 400, 422 or 500, as upstream has it.
+/// Merges `patch` into `object`, which has the type `ty`. A null patch changes nothing. A malformed patch yields 400,
+/// 422 or 500, as upstream.
 pub fn apply(schema: &Schema, ty: TypeId, object: Value, patch: &Value) -> Result<Value, ApiError> {
     let patch = match patch {
         Value::Object(patch) => patch,
@@ -35,7 +34,7 @@ pub fn apply(schema: &Schema, ty: TypeId, object: Value, patch: &Value) -> Resul
     merge.map(original, patch, Shape::Struct(ty)).map(Value::Object)
 }
 
-/// What is known of the value that a map of the patch stands for.
+/// The schema type of the value that a map in the patch applies to.
 #[derive(Clone, Copy)]
 enum Shape<'s> {
     Struct(TypeId),
@@ -144,7 +143,7 @@ impl<'s> Merge<'s> {
             return Ok(patch.iter().filter(|v| !is_directive_item(v)).cloned().collect());
         };
         if original.iter().chain(patch).any(Value::is_array) {
-            // Lists of lists have no items that could be told apart.
+            // Items of nested lists have no identity to merge by.
             return Err(ApiError::rejected());
         }
         let Some(key) = &field.patch_merge_key else {
@@ -318,7 +317,7 @@ fn union(original: &[Value], patch: &[Value]) -> Vec<Value> {
     merged
 }
 
-/// Where in a list an item stands: hostile lists are long.
+/// The index of each item by identity, because hostile lists can be long.
 #[derive(Default)]
 struct Places(HashMap<String, usize>);
 
@@ -340,7 +339,7 @@ impl Places {
     }
 }
 
-/// What tells an item from the others.
+/// An item's identity: its merge key, or else the whole value.
 fn identity<'v>(value: &'v Value, key: Option<&str>) -> &'v Value {
     match key {
         Some(key) => value.get(key).unwrap_or(&Value::Null),
@@ -348,8 +347,8 @@ fn identity<'v>(value: &'v Value, key: Option<&str>) -> &'v Value {
     }
 }
 
-/// Orders a merged list: the items that `order` (or else the patch) names in that order, and
-/// between them the others, before the first named one that they stood before in `original`.
+/// Orders a merged list. Items named in `order` (or else in the patch) follow that order. Each other item goes before
+/// the first named item that it preceded in `original`.
 fn order_list(
     name: &str,
     merged: Vec<Value>,
@@ -381,8 +380,8 @@ fn order_list(
     Ok(interleave(live(others), live(named)))
 }
 
-/// Merges two lists whose items know where they stood: an item of `others` goes before the first
-/// of `named` that it stood before, at the latest to the end.
+/// Merges two lists of items with their original positions. An item of `others` goes before the first item of `named`
+/// that it preceded, or else at the end.
 fn interleave(
     others: Vec<(Option<usize>, Value)>,
     named: Vec<(Option<usize>, Value)>,

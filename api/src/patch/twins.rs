@@ -1,8 +1,8 @@
-//! Items that a strategic merge patch can't tell apart: its key for ports is the number alone, so
-//! port 53 for TCP and port 53 for UDP are one to it, and the wrong one goes or both do.
+//! Handles list items with duplicate merge keys ("twins"). Strategic merge patch identifies ports by number alone, so
+//! it cannot distinguish TCP 53 from UDP 53, and deletes the wrong one or both.
 //!
-//! `kubectl apply` sends the whole manifest along, in an annotation. Lists with such twins are made
-//! from that instead, by all the keys that server-side apply has for their items.
+//! `kubectl apply` includes the whole manifest in an annotation. Lists with twins are rebuilt from that manifest
+//! instead, using all the keys that server-side apply uses for their items.
 
 use super::{merge, strategic};
 use crate::error::ApiError;
@@ -11,13 +11,13 @@ use crate::schema::{FieldType, ListKind, Schema, TypeId};
 use serde_json::{Map, Value};
 use std::collections::HashMap;
 
-/// Where a client keeps the manifest that it applied last.
+/// The annotation with the manifest that a client applied last.
 pub const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
-/// [`strategic::apply`], with twins told apart where the patch carries its manifest.
+/// Like [`strategic::apply`], but distinguishes items with duplicate merge keys if the patch carries its manifest.
 ///
 /// # Errors
-/// As there.
+/// Those of [`strategic::apply`].
 pub fn apply(schema: &Schema, ty: TypeId, object: Value, patch: &Value) -> Result<Value, ApiError> {
     let Some(wanted) = manifest(patch) else {
         return strategic::apply(schema, ty, object, patch);
@@ -33,7 +33,7 @@ fn manifest(object: &Value) -> Option<Value> {
     serde_json::from_str(text).ok()
 }
 
-/// What a place held in the manifest before, holds in the one now, and held in the object.
+/// One field's value in the previous manifest, the new manifest and the stored object.
 #[derive(Clone, Copy)]
 struct Versions<'a> {
     before: &'a Value,
@@ -63,7 +63,7 @@ fn structure(schema: &Schema, ty: TypeId, versions: Versions<'_>, new: &mut Valu
     }
 }
 
-/// A list that merges by `merge_key`, though only all `keys` tell its items apart.
+/// A list that merges by `merge_key`, although only all `keys` together identify an item.
 struct List<'a> {
     schema: &'a Schema,
     item: TypeId,
@@ -71,7 +71,7 @@ struct List<'a> {
     keys: &'a [String],
 }
 
-/// A list's items by what tells them apart: hostile lists are long.
+/// A list's items by identity, because hostile lists can be long.
 type Index<'v> = HashMap<String, &'v Value>;
 
 impl List<'_> {
@@ -91,7 +91,7 @@ impl List<'_> {
         }
     }
 
-    /// The manifest's items, each over what the object has of it, and those that others added.
+    /// The manifest's items merged over the stored ones, followed by the items that other clients added.
     fn merged(&self, Versions { before, wanted, old }: Versions<'_>) -> Value {
         let [before, known, held] = [before, wanted, old].map(|list| index(list, |i| self.id(i)));
         let own = items(wanted).map(|item| {
@@ -109,7 +109,7 @@ impl List<'_> {
         own.chain(others).collect()
     }
 
-    /// The values of all keys; a default stands for one that is not said.
+    /// The values of all keys, with defaults for unset ones.
     fn id(&self, item: &Value) -> String {
         let fields = &self.schema.get(self.item).fields;
         let value = |key: &String| {
@@ -144,8 +144,8 @@ mod tests {
         object
     }
 
-    /// The ports after a manifest with `from` was followed by one with `to`. The patch is what
-    /// `kubectl apply` makes, whose key is the number alone.
+    /// The ports after applying a manifest with `from` and then one with `to`. `patch` is what `kubectl apply`
+    /// generates, keyed by port number alone.
     fn applied(from: Value, to: Value, others: Value, patch: Value) -> Value {
         let schema = builtin();
         let ty = schema.id("core.v1.Pod").unwrap();
@@ -179,7 +179,7 @@ mod tests {
                 gone,
                 json!([udp(), other()]),
             ),
-            // A protocol that is not named is TCP.
+            // The protocol defaults to TCP.
             (
                 json!([{"containerPort": 53}, udp()]),
                 json!([{"containerPort": 53}]),

@@ -1,4 +1,4 @@
-//! Short ways to read and fill a JSON object. As in Go, an empty string and null count as unset.
+//! Helpers to read and default the fields of a JSON object. As in Go, an empty string and null count as unset.
 
 use crate::quantity::Quantity;
 use serde_json::{Map, Value};
@@ -9,17 +9,17 @@ pub(super) fn fields(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
     value.as_object().into_iter().flatten()
 }
 
-/// A field that is there and not null.
+/// A field that is present and not null.
 pub(super) fn get<'a>(value: &'a Value, key: &str) -> Option<&'a Value> {
     value.get(key).filter(|v| !v.is_null())
 }
 
-/// A list's items with their index; none if the field is missing or no list.
+/// A list's items with their indexes; empty if the field is missing or not a list.
 pub(super) fn items<'a>(value: &'a Value, key: &str) -> impl Iterator<Item = (usize, &'a Value)> {
     value.get(key).and_then(Value::as_array).into_iter().flatten().enumerate()
 }
 
-/// A list's objects, to change; none if the field is missing or no list.
+/// A list's objects, mutably; empty if the field is missing or not a list.
 pub(super) fn items_mut<'a>(
     value: &'a mut Value,
     key: &str,
@@ -47,7 +47,7 @@ pub(super) fn int(value: &Value, key: &str) -> Option<i64> {
     value.get(key).and_then(Value::as_i64)
 }
 
-/// A truth field, false if missing.
+/// A boolean field, false if missing.
 pub(super) fn flag(value: &Value, key: &str) -> bool {
     value.get(key).and_then(Value::as_bool).unwrap_or(false)
 }
@@ -70,7 +70,7 @@ pub(super) fn default_to(value: &mut Value, key: &str, default: impl Into<Value>
     }
 }
 
-/// The object at a key, made if missing; None if something else is there.
+/// The object at a key, created if missing; None if the value is not an object.
 pub(super) fn child<'a>(value: &'a mut Value, key: &str) -> Option<&'a mut Value> {
     default_to(value, key, Map::new());
     value.get_mut(key).filter(|v| v.is_object())
@@ -81,9 +81,9 @@ pub(super) fn existing<'a>(value: &'a mut Value, key: &str) -> Option<&'a mut Va
     value.get_mut(key).filter(|v| v.is_object())
 }
 
-/// Sets or removes a key, so that `value` has there what `from` has.
+/// Copies a key from `from` to `value`, or removes it if `from` lacks it.
 pub(super) fn carry_over(value: &mut Value, from: &Value, key: &str) {
-    // Mostly it has, and comparing is far cheaper than copying.
+    // The values are usually equal, and comparing is far cheaper than copying.
     if let Some(map) = value.as_object_mut().filter(|map| map.get(key) != from.get(key)) {
         match from.get(key) {
             Some(kept) => map.insert(key.into(), kept.clone()),
@@ -92,12 +92,12 @@ pub(super) fn carry_over(value: &mut Value, from: &Value, key: &str) {
     }
 }
 
-/// Takes a key away.
+/// Removes a key.
 pub(super) fn remove(value: &mut Value, key: &str) -> Option<Value> {
     value.as_object_mut().and_then(|map| map.remove(key))
 }
 
-/// Truth fields that are not optional in Go: it doesn't write them when they are false.
+/// Boolean fields that are not pointers in Go, and so are omitted when false.
 const PLAIN_FLAGS: &[&str] = &[
     "hostIPC",
     "hostNetwork",
@@ -129,8 +129,7 @@ const PLAIN_MAPS: &[&str] = &[
 /// Maps of quantities.
 const AMOUNTS: &[&str] = &["limits", "overhead", "requests"];
 
-/// Whether a value says no more than its absence: a Go client that reads and writes an object back
-/// leaves such values out.
+/// Whether a value is equivalent to an absent field: a Go client drops such values in a round trip.
 fn is_negligible(key: &str, value: &Value) -> bool {
     match value {
         Value::Null => true,
@@ -173,8 +172,7 @@ fn equivalent_at(key: &str, a: &Value, b: &Value) -> bool {
         || (AMOUNTS.contains(&key) && are_same_amounts(a, b))
 }
 
-/// Whether two maps hold the same quantities, whatever their texts: what was stored with `0.5` is no
-/// other object than one that says `500m`.
+/// Whether two maps hold equal quantities regardless of spelling, such as `0.5` and `500m`.
 fn are_same_amounts(a: &Value, b: &Value) -> bool {
     let amounts = |value: &Value| -> Option<BTreeMap<String, Quantity>> {
         let amount = |v| Quantity::from_value(v).ok().map(Quantity::rounded_to_milli);
@@ -183,7 +181,7 @@ fn are_same_amounts(a: &Value, b: &Value) -> bool {
     amounts(a).is_some_and(|known| amounts(b) == Some(known))
 }
 
-/// The same for two fields that may be missing.
+/// Whether a field, which may be missing, is equivalent in both objects.
 pub(super) fn same_field(a: &Value, b: &Value, key: &str) -> bool {
     let unset = &Value::Null;
     equivalent_at(key, a.get(key).unwrap_or(unset), b.get(key).unwrap_or(unset))

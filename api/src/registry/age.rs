@@ -1,4 +1,4 @@
-//! Spans of time as people read them.
+//! Human-readable durations for table columns.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -8,9 +8,8 @@ const HOUR: i64 = 60 * MINUTE;
 const DAY: i64 = 24 * HOUR;
 const YEAR: i64 = 365 * DAY;
 
-/// A span in at most two units, coarser the longer it is (`duration.HumanDuration` upstream):
-/// `7s`, `3m5s`, `25m`, `4h2m`, `12h`, `3d4h`, `12d`, `2y5d`, `9y`. Up to two seconds in the future
-/// count as none; more is `<invalid>`.
+/// Formats a duration in at most two units, coarser as it grows (upstream's `duration.HumanDuration`): `7s`, `3m5s`,
+/// `25m`, `4h2m`, `12h`, `3d4h`, `12d`, `2y5d`, `9y`. Less than two seconds in the future is `0s`; more is `<invalid>`.
 pub fn human_duration(seconds: i64) -> String {
     let (minutes, hours, days) = (seconds / MINUTE, seconds / HOUR, seconds / DAY);
     match seconds {

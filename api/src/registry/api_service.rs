@@ -1,4 +1,4 @@
-//! APIService: who serves a group's version, this server or one behind a Service.
+//! APIService: whether an API group version is served locally or by an aggregated server behind a Service.
 
 use super::access::{carry_over, default_to, flag, get, int, items, name_cell, remove, text};
 use super::age::age_cell;
@@ -13,7 +13,6 @@ use serde_json::Value;
 
 const SPEC: Path<'static> = Path::root("spec");
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     vec![
         define::<APIService>()
@@ -102,8 +101,7 @@ impl Strategy for ApiServiceRules {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut faults = metadata::validate(object, names::dns_subdomain);
-        // The name of the core group's version ends with a dot, and what is a good name follows
-        // from the spec alone.
+        // The name for the core group ends with a dot, and the valid name is determined by the spec alone.
         faults.0.retain(|fault| fault.path() != "metadata.name");
         body(&mut faults, object);
         faults.0

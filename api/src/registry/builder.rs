@@ -1,4 +1,4 @@
-//! The compact form in which an entry is written.
+//! The builder that declares registry entries.
 
 use super::rules::{Applied, Rules};
 use super::{Column, Conversion, Kind, Strategy, Subresource};
@@ -9,10 +9,10 @@ use schemars::JsonSchema;
 pub(super) const ALL_VERBS: &[&str] =
     &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 
-/// One column as it stands in an entry: heading, type, priority.
+/// A column declaration: heading, type, priority.
 type ColumnSpec = (&'static str, &'static str, i32);
 
-/// A [`Kind`] in the making.
+/// Builds a [`Kind`].
 pub(super) struct Builder {
     kind: Kind,
 }
@@ -21,7 +21,7 @@ pub(super) fn owned(words: &[&str]) -> Vec<String> {
     words.iter().map(|w| (*w).to_owned()).collect()
 }
 
-/// What a column shows.
+/// The description of a column.
 fn describe(heading: &str) -> &'static str {
     match heading {
         "Name" => "The object's name, unique in its namespace and resource.",
@@ -162,7 +162,7 @@ fn describe(heading: &str) -> &'static str {
     }
 }
 
-/// Where the objects of a type live.
+/// Whether a type is namespaced.
 pub(super) trait Scope: ResourceScope {
     const IS_NAMESPACED: bool;
 }
@@ -175,8 +175,7 @@ impl Scope for NamespaceResourceScope {
     const IS_NAMESPACED: bool = true;
 }
 
-/// Starts an entry for a kind of Kubernetes: its names, its scope and what its fields are for are those
-/// of its type.
+/// Starts an entry for an upstream kind. Its names, scope and field descriptions come from `T`.
 pub(super) fn define<T: JsonSchema + Resource<Scope: Scope>>() -> Builder {
     let mut builder = define_own(T::GROUP, T::VERSION, T::KIND, T::URL_PATH_SEGMENT);
     builder.kind.namespaced = T::Scope::IS_NAMESPACED;
@@ -186,8 +185,7 @@ pub(super) fn define<T: JsonSchema + Resource<Scope: Scope>>() -> Builder {
     builder
 }
 
-/// Starts an entry for a kind that Kubernetes does not have, with all verbs and no columns, outside of
-/// namespaces.
+/// Starts an entry for an rkube-specific kind: cluster-scoped, with all verbs and no columns.
 pub(super) fn define_own(group: &str, version: &str, kind: &str, plural: &str) -> Builder {
     let package = if group.is_empty() { "core" } else { group.split('.').next().unwrap_or(group) };
     Builder {
@@ -235,7 +233,7 @@ impl Builder {
         self
     }
 
-    /// Takes verbs away from the full set.
+    /// Removes verbs from the full set.
     pub fn without_verbs(mut self, verbs: &[&str]) -> Self {
         self.kind.verbs.retain(|v| !verbs.contains(&v.as_str()));
         self
@@ -291,44 +289,44 @@ impl Builder {
         self
     }
 
-    /// Warns whoever uses the kind.
+    /// Sets the deprecation warning that clients receive.
     pub fn deprecated(mut self, warning: &str) -> Self {
         self.kind.deprecation = Some(warning.into());
         self
     }
 
-    /// A deletion that doesn't say what becomes of dependents leaves them behind.
+    /// A deletion without a propagation policy orphans dependents.
     pub fn orphans(mut self) -> Self {
         self.kind.orphans = true;
         self
     }
 
-    /// A PUT of an object that is not there creates it.
+    /// A PUT of a missing object creates it.
     pub fn created_by_update(mut self) -> Self {
         self.kind.created_by_update = true;
         self
     }
 
-    /// A PUT must say which revision it replaces.
+    /// A PUT must specify `resourceVersion`.
     pub fn needs_revision(mut self) -> Self {
         self.kind.needs_revision = true;
         self
     }
 
-    /// A DELETE answers with the object instead of its name alone.
+    /// A DELETE responds with the object instead of a `Status`.
     pub fn comes_back_deleted(mut self) -> Self {
         self.kind.comes_back_deleted = true;
         self
     }
 
-    /// Nothing acts on the objects yet: what does not happen, as in "run it". Goes when the kind gets
-    /// its controller.
+    /// Marks a kind that has no controller yet. `what` is the missing action, such as "run it". Remove the call when
+    /// the kind gets its controller.
     pub fn idle(mut self, what: &'static str) -> Self {
         self.kind.idle = Some(what);
         self
     }
 
-    /// A subresource that takes and gives the kind itself.
+    /// A subresource whose request and response are the kind itself.
     pub fn subresource(mut self, name: &str, verbs: &[&str]) -> Self {
         self.kind.subresources.push(Subresource {
             name: name.into(),
@@ -338,7 +336,7 @@ impl Builder {
         self
     }
 
-    /// A subresource with a kind of its own (group, version, kind).
+    /// A subresource with a different kind (group, version, kind).
     pub fn subresource_of(mut self, name: &str, verbs: &[&str], kind: (&str, &str, &str)) -> Self {
         self.kind.subresources.push(Subresource {
             name: name.into(),
@@ -353,26 +351,26 @@ impl Builder {
         self.subresource_of("scale", &["get", "patch", "update"], ("autoscaling", "v1", "Scale"))
     }
 
-    /// The objects are made on request: there is nothing to create, change or watch.
+    /// The objects are computed on request and cannot be created, updated or watched.
     pub fn computed(mut self, verbs: &[&str]) -> Self {
         self.kind.computed = true;
         self.kind.verbs = owned(verbs);
         self
     }
 
-    /// The objects are kept in the form of another kind.
+    /// The objects are stored as another kind.
     pub fn stored_as(mut self, conversion: Conversion) -> Self {
         self.kind.stored_as = Some(conversion);
         self
     }
 
-    /// Ends the entry with what it adds to the rules of every kind.
+    /// Finishes the entry with rules that extend the common ones.
     pub fn rules(self, rules: Rules) -> Kind {
         let applied = Applied::new(rules, self.kind.has_status, &self.kind.columns);
         self.build(applied)
     }
 
-    /// Ends the entry with rules of its own making.
+    /// Finishes the entry with a custom strategy.
     pub fn build(mut self, strategy: impl Strategy + 'static) -> Kind {
         self.kind.strategy = Box::new(strategy);
         self.kind

@@ -1,5 +1,5 @@
-//! CertificateSigningRequests: who asks is written down by the server, who approves and who signs write
-//! through subresources of their own.
+//! CertificateSigningRequests. The server records the requester; approvers and signers write through separate
+//! subresources.
 
 use super::access::{carry_over, int, items, len, name_cell, remove, text};
 use super::age::{age_cell, human_duration};
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 pub const CERTIFICATES: &str = "certificates.k8s.io";
 const LEGACY: &str = "kubernetes.io/legacy-unknown";
 const SHORTEST_SECONDS: i64 = 600;
-/// Conditions that stay once they are there.
+/// Conditions that cannot be removed once set.
 const LASTING: [&str; 3] = ["Approved", "Denied", "Failed"];
 const USAGES: [&str; 23] = [
     "any",
@@ -43,7 +43,6 @@ const USAGES: [&str; 23] = [
     "timestamping",
 ];
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     vec![
         define::<CertificateSigningRequest>()
@@ -104,7 +103,7 @@ fn body(faults: &mut Faults, object: &Value) {
     }
 }
 
-/// The faults of a signer's name.
+/// Validates a signer name.
 pub(super) fn signer(faults: &mut Faults, path: &Path<'_>, name: &str) {
     if name.is_empty() {
         return faults.required(path, "");
@@ -130,7 +129,7 @@ pub(super) fn signer(faults: &mut Faults, path: &Path<'_>, name: &str) {
     }
 }
 
-/// What a change of conditions may not do.
+/// Validates an update of the conditions and the certificate.
 fn condition_faults(faults: &mut Faults, new: &Value, old: &Value) {
     let root = Path::root("status");
     let path = root.field("conditions");
@@ -168,7 +167,7 @@ fn condition_faults(faults: &mut Faults, new: &Value, old: &Value) {
 impl Strategy for Rules {
     fn prepare_create(&self, object: &mut Value) {
         object["status"] = serde_json::Map::new().into();
-        // Who asks is for the server to say.
+        // The server sets the requester's identity.
         if let Some(spec) = object.get_mut("spec") {
             for key in ["username", "uid", "groups", "extra"] {
                 remove(spec, key);
@@ -182,7 +181,7 @@ impl Strategy for Rules {
             Target::Approval => {
                 let sent = new["status"]["conditions"].clone();
                 carry_over(new, old, "status");
-                // Whether it failed is for who signs to say.
+                // Only the signer may set `Failed`.
                 let failed = |v: &Value| text(v, "type") == "Failed";
                 let mut all: Vec<Value> = conditions(old, "Failed").cloned().collect();
                 let sent = sent.as_array().into_iter().flatten();
@@ -190,7 +189,7 @@ impl Strategy for Rules {
                 new["status"]["conditions"] = json!(all);
             }
             Target::Status => {
-                // Whether it is approved is for who approves to say.
+                // Only the approver may set `Approved` or `Denied`.
                 let decided = |v: &Value| matches!(text(v, "type"), "Approved" | "Denied");
                 let kept = |v: &Value, keep: bool| -> Vec<Value> {
                     let none = Value::Null;

@@ -1,4 +1,4 @@
-//! ComponentStatus: whether the parts of the control plane are well, found out when it is asked.
+//! ComponentStatus: the health of control plane components, computed on request.
 
 use super::Kind;
 use super::access::{items, text};
@@ -8,7 +8,6 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ComponentStatus;
 use serde_json::Value;
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     vec![
         define::<ComponentStatus>()

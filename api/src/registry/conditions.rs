@@ -9,7 +9,7 @@ const STATUSES: &[&str] = &["False", "True", "Unknown"];
 const MAX_REASON: usize = 1024;
 const MAX_MESSAGE: usize = 32 * 1024;
 
-/// The faults of a status's conditions.
+/// Validates the conditions of a status.
 pub(super) fn check(faults: &mut Faults, path: &Path<'_>, status: &Value) {
     let mut seen = Vec::new();
     for (index, condition) in items(status, "conditions") {

@@ -13,12 +13,11 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret, ServiceAccount};
 use serde_json::Value;
 
-/// The most that the values of a ConfigMap or Secret may weigh together.
+/// The maximum total size of the values of a ConfigMap or Secret.
 const MAX_BYTES: usize = 1024 * 1024;
 const IMMUTABLE: &str = "field is immutable when `immutable` is set";
 const REDACTED: &str = "<secret contents redacted>";
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     vec![config_map(), secret(), service_account()]
 }
@@ -51,7 +50,7 @@ fn service_account() -> Kind {
         .build(ServiceAccountRules)
 }
 
-/// What an object with `immutable: true` keeps.
+/// Rejects changes to these fields of an object with `immutable: true`.
 fn frozen(faults: &mut Faults, new: &Value, old: &Value, keys: &[&'static str]) {
     if !flag(old, "immutable") {
         return;
@@ -66,7 +65,7 @@ fn frozen(faults: &mut Faults, new: &Value, old: &Value, keys: &[&'static str]) 
     }
 }
 
-/// How many bytes a base64 text stands for.
+/// The decoded size of base64 text.
 fn decoded_len(text: &str) -> usize {
     (text.len() / 4 * 3).saturating_sub(text.bytes().rev().take_while(|b| *b == b'=').count())
 }
@@ -91,7 +90,7 @@ impl ConfigMapRules {
             bytes += value.as_str().map_or(0, decoded_len);
         }
         if bytes > MAX_BYTES {
-            // The whole object is meant, which upstream writes so.
+            // Upstream uses this path for the whole object.
             faults.too_long(&Path::root("[]"), MAX_BYTES);
         }
     }
@@ -137,12 +136,12 @@ impl SecretRules {
         Self::of_type(faults, object);
     }
 
-    /// The keys that a type asks for.
+    /// Checks the keys that the Secret's type requires.
     fn of_type(faults: &mut Faults, object: &Value) {
         let none = Value::Null;
         let data = object.get("data").unwrap_or(&none);
         let path = Path::root("data");
-        // Upstream writes these two paths so.
+        // Upstream's paths for these two types contain a literal `%s`.
         let odd = Path::root("data[%s]");
         match text(object, "type") {
             "kubernetes.io/service-account-token" => service_account_name(faults, object),

@@ -15,10 +15,9 @@ use serde_json::Value;
 
 const SPEC: Path<'static> = Path::root("spec");
 const POLICIES: &[&str] = &["Allow", "Forbid", "Replace"];
-/// A job's name gets eleven characters more, and has to stay a label.
+/// A Job's name is eleven characters longer and must still be a valid label.
 const MAX_NAME: usize = 52;
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     vec![
         define::<CronJob>()

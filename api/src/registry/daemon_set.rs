@@ -17,10 +17,9 @@ use k8s_openapi::api::apps::v1::DaemonSet;
 use serde_json::{Value, json};
 
 const SPEC: Path<'static> = Path::root("spec");
-/// How often the template has changed; a field once, now kept here for old clients.
+/// The annotation that counts template changes. It replaces a removed field, for old clients.
 const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     vec![
         define::<DaemonSet>()

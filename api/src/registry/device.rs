@@ -22,7 +22,6 @@ const MAX_EXPRESSION: usize = 10 * 1024;
 const MAX_DEVICES: usize = 128;
 const MAX_CONSUMERS: usize = 256;
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     vec![class(), claim(), claim_template(), slice()]
 }
@@ -37,7 +36,7 @@ fn class() -> Kind {
                 selectors(faults, &list, spec(object));
                 configurations(faults, &SPEC, spec(object));
             },
-            // Drivers' charts set it, and their classes serve claims all the same.
+            // Only a warning: drivers' Helm charts set it, and their classes still work for claims.
             warnings: |object| {
                 let warning = "spec.extendedResourceName is not supported: pods get these devices by resourceClaims only";
                 get(spec(object), "extendedResourceName").map(|_| warning.into()).into_iter().collect()
@@ -161,7 +160,7 @@ fn default_request(request: &mut Value) {
     }
 }
 
-/// A label that no other of the list has.
+/// Validates that `name` is a DNS label and unique in its list.
 pub(super) fn unique_name<'a>(
     faults: &mut Faults,
     path: &Path<'_>,
@@ -228,7 +227,7 @@ fn check_claim(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
     }
 }
 
-/// What a constraint or a configuration applies to is `REQUEST` or `REQUEST/SUBREQUEST`.
+/// A constraint or configuration refers to `REQUEST` or `REQUEST/SUBREQUEST`.
 fn check_references(faults: &mut Faults, path: &Path<'_>, entry: &Value, devices: &Value) {
     fn named<'a>(of: &'a Value, list: &str, name: &str) -> Option<&'a Value> {
         items(of, list).map(|(_, one)| one).find(|one| text(one, "name") == name)
@@ -298,7 +297,7 @@ fn fixed_spec(faults: &mut Faults, new: &Value, old: &Value) {
     }
 }
 
-/// What has become of a claim.
+/// The `State` column of a claim.
 fn state(object: &Value) -> String {
     let status = status(object);
     let mut words = Vec::new();

@@ -14,7 +14,6 @@ const EFFECTS: &[&str] = &["NoExecute", "NoSchedule", "None"];
 const MAX_CONDITIONS: usize = 8;
 const MAX_DRIVER: usize = 63;
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     vec![
         define::<DeviceTaintRule>()
@@ -46,7 +45,7 @@ fn added(rule: &Value) -> &str {
     get(spec(rule), "taint").map_or("", |taint| text(taint, "timeAdded"))
 }
 
-/// Says when the taint was added, where the client doesn't.
+/// Sets `timeAdded` if the client did not.
 fn set_time(rule: &mut Value, time: &str) {
     let taint = existing(rule, "spec").and_then(|spec| existing(spec, "taint"));
     if let Some(taint) = taint.filter(|_| !time.is_empty()) {

@@ -13,10 +13,9 @@ use serde_json::{Value, json};
 
 const SPEC: Path<'static> = Path::root("spec");
 const POLICIES: &[&str] = &["AlwaysAllow", "IfHealthyBudget"];
-/// The numbers of a status, all of which are always there.
+/// The status counters, which are always present.
 const COUNTS: &[&str] = &["disruptionsAllowed", "currentHealthy", "desiredHealthy", "expectedPods"];
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     vec![
         define::<PodDisruptionBudget>()

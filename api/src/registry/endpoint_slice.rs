@@ -19,7 +19,6 @@ const MAX_PORTS: usize = 20_000;
 const ADDRESS_TYPES: &[&str] = &["FQDN", "IPv4", "IPv6"];
 const PROTOCOLS: &[&str] = &["SCTP", "TCP", "UDP"];
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     let slice = define::<EndpointSlice>()
         .columns(&[

@@ -1,4 +1,4 @@
-//! Endpoints: the old form of endpoint slices.
+//! Endpoints, the deprecated predecessor of EndpointSlice.
 
 use super::access::{default_to, get, int, items, items_mut, len, text};
 use super::builder::define;
@@ -15,7 +15,6 @@ const SHOWN: usize = 3;
 const DEPRECATED: &str =
     "v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice";
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     vec![
         define::<Endpoints>()
@@ -77,7 +76,7 @@ fn address(faults: &mut Faults, path: &Path<'_>, address: &Value) {
     }
 }
 
-/// Addresses that no endpoint can have.
+/// Rejects unspecified, loopback and link-local endpoint addresses.
 pub fn special(faults: &mut Faults, path: &Path<'_>, shown: &str, ip: IpAddr) {
     let (link_local, link_local_multicast) = match ip {
         IpAddr::V4(v4) => (v4.is_link_local(), v4.octets()[..3] == [224, 0, 0]),

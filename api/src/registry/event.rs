@@ -15,7 +15,6 @@ use std::collections::BTreeSet;
 const MAX_INSTANCE: usize = 128;
 const MAX_NOTE: usize = 1024;
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     vec![core_event(), event_view(), lease()]
 }
@@ -124,7 +123,7 @@ fn lease() -> Kind {
         .build(LeaseRules)
 }
 
-/// Rules of both forms of an event; `view` is the one of events.k8s.io.
+/// The strategy of both Event APIs; `view` selects events.k8s.io.
 struct EventRules {
     view: bool,
 }
@@ -181,7 +180,7 @@ impl EventRules {
         }
     }
 
-    /// An event lives where the object lives; one about the cluster in `default` or `kube-system`.
+    /// An event must be in its object's namespace, or in `default` or `kube-system` for a cluster-scoped object.
     fn namespaces_agree(&self, faults: &mut Faults, event: &Value) {
         let own = metadata_str(event, "namespace");
         let about = text(self.get(event, "involvedObject"), "namespace");
@@ -197,7 +196,7 @@ impl EventRules {
 }
 
 impl Strategy for EventRules {
-    /// Fields that stand in every event, empty or not.
+    /// Adds the fields that every serialized event has, even if empty.
     fn default(&self, object: &mut Value) {
         let Some(event) = object.as_object_mut() else { return };
         let mut fill = |core, value: Value| {
@@ -214,7 +213,7 @@ impl Strategy for EventRules {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        // Upstream takes any name of an event that a path can hold.
+        // Upstream accepts any event name that is a valid path segment.
         let mut faults = metadata::validate(object, |_| Vec::new());
         self.body(&mut faults, object);
         if self.view {
@@ -296,7 +295,7 @@ impl Strategy for EventRules {
 }
 
 impl EventRules {
-    /// Who saw it, and where.
+    /// The reporting component and host.
     fn source(&self, event: &Value) -> String {
         let source = self.get(event, "source");
         let first = |a: &str, b: &str| if a.is_empty() { b.to_owned() } else { a.to_owned() };

@@ -1,4 +1,4 @@
-//! Paths of fields, written out only when something is wrong, and the list of faults found.
+//! Field paths and the list of validation errors, like upstream's `field.Path` and `field.ErrorList`.
 
 use super::access::{equivalent, get, items, len, text};
 use crate::error::FieldError;
@@ -6,8 +6,8 @@ use serde_json::Value;
 use std::collections::HashSet;
 use std::fmt;
 
-/// A field's place in an object. It borrows its parent, so that checking a sound object builds no
-/// text.
+/// The path of a field. It borrows its parent and is formatted only on error, so validating a valid object allocates no
+/// strings.
 #[derive(Clone, Copy)]
 pub(super) struct Path<'a> {
     parent: Option<&'a Path<'a>>,
@@ -57,10 +57,10 @@ impl fmt::Display for Path<'_> {
     }
 }
 
-/// Returns what is wrong with a name.
+/// Returns the validation messages for a name.
 pub(super) type NameRule = fn(&str) -> Vec<String>;
 
-/// What is wrong with an object so far.
+/// Collects the field errors of an object.
 #[derive(Default)]
 pub(super) struct Faults(pub Vec<FieldError>);
 
@@ -77,7 +77,7 @@ impl Faults {
         });
     }
 
-    /// One fault for each message about a value.
+    /// Adds one `Invalid` error per message.
     pub fn each(&mut self, path: &Path<'_>, value: &str, messages: Vec<String>) {
         for message in messages {
             self.invalid(path, value, message);
@@ -126,7 +126,7 @@ impl Faults {
         }
     }
 
-    /// A word out of a set; an empty one is missing.
+    /// A required enumeration. An empty string counts as missing.
     pub fn one_of(&mut self, path: &Path<'_>, value: &str, supported: &[&str]) {
         if value.is_empty() {
             self.required(path, "");

@@ -1,4 +1,4 @@
-//! How the API server shares itself out: FlowSchema and PriorityLevelConfiguration.
+//! API Priority and Fairness: FlowSchema and PriorityLevelConfiguration.
 
 use super::access::{child, default_to, existing, get, int, items, len, text};
 use super::builder::define;
@@ -14,7 +14,6 @@ const MAX_PRECEDENCE: i64 = 10_000;
 const DISTINGUISHERS: &[&str] = &["ByNamespace", "ByUser"];
 const SUBJECTS: &[&str] = &["Group", "ServiceAccount", "User"];
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     vec![schema(), level()]
 }

@@ -5,9 +5,8 @@ use super::{Kind, Target};
 use crate::meta::{self, str_at};
 use serde_json::Value;
 
-/// The terms by which an object is found without a scan: `owner=<uid>` for each owner; pods
-/// `node=<name>`; events `involved=<uid>`; services `clusterIP=<ip>` and `nodePort=<n>`; nodes
-/// `podCIDR=<cidr>`.
+/// The index terms that find an object without a scan: `owner=<uid>` for each owner; for pods `node=<name>`; for events
+/// `involved=<uid>`; for Services `clusterIP=<ip>` and `nodePort=<n>`; for nodes `podCIDR=<cidr>`.
 pub fn index_terms(kind: &Kind, object: &Value) -> Vec<String> {
     let mut terms: Vec<String> = object
         .get("metadata")
@@ -64,7 +63,7 @@ fn service_terms(terms: &mut Vec<String>, spec: &Value) {
     terms.extend(numbers.into_iter().map(|n| format!("nodePort={n}")));
 }
 
-/// Whether anything but names, metadata and status differs.
+/// Whether anything other than `apiVersion`, `kind`, `metadata` and `status` differs.
 pub(super) fn differ_beside_status(new: &Value, old: &Value) -> bool {
     let desired =
         |key: &&String| !matches!(key.as_str(), "apiVersion" | "kind" | "metadata" | "status");
@@ -72,9 +71,8 @@ pub(super) fn differ_beside_status(new: &Value, old: &Value) -> bool {
     keys.filter(desired).any(|key| !same_field(new, old, key))
 }
 
-/// Sets `metadata.generation` of a changed object: the old one's, plus one if what is desired has
-/// changed. A kind without generations keeps whatever the old object has. With `old` null (a
-/// creation) it is 1. What comes by `status` desires nothing.
+/// Sets `metadata.generation` to the old value, plus one if the desired state changed. It is 1 on create (`old` is
+/// null). A kind without generations keeps the old value. Writes to `/status` never increment it.
 pub fn bump_generation(kind: &Kind, target: Target, new: &mut Value, old: &Value) {
     let before = meta::at(old, &["metadata", "generation"]).and_then(Value::as_i64);
     let generation = match (kind.has_generation, before) {

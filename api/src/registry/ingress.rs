@@ -22,7 +22,6 @@ const MAX_CONTROLLER: usize = 250;
 /// How many hosts a row shows.
 const SHOWN: usize = 3;
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     vec![ingress(), class()]
 }
@@ -190,7 +189,7 @@ fn service(faults: &mut Faults, path: &Path<'_>, service: &Value) {
     }
 }
 
-/// The addresses at which something is reached from outside.
+/// Validates `status.loadBalancer`.
 fn balancer(faults: &mut Faults, status: &Value) {
     let root = Path::root("status");
     let balancer = root.field("loadBalancer");

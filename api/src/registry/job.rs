@@ -26,7 +26,7 @@ const MODES: &[&str] = &["Indexed", "NonIndexed"];
 const REPLACEMENTS: &[&str] = &["Failed", "TerminatingOrFailed"];
 const ACTIONS: &[&str] = &["Count", "FailIndex", "FailJob", "Ignore"];
 const MAX_INDEXED: i64 = 100_000;
-/// Fields of a spec that a job begins and ends with.
+/// The immutable fields of a Job's spec.
 const FIXED: &[&str] = &[
     "selector",
     "completionMode",
@@ -36,7 +36,6 @@ const FIXED: &[&str] = &[
     "successPolicy",
 ];
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     vec![
         define::<Job>()
@@ -92,13 +91,13 @@ fn default(job: &mut Value) {
         }
     }
     default_template(spec);
-    // A new job gets them after `identify` has added the generated ones.
+    // A new Job inherits the labels later, after `identify` has added the generated ones.
     if get(spec, "selector").is_some() {
         inherit_labels(job);
     }
 }
 
-/// Gives the pods labels by which this job and no other finds them.
+/// Adds the generated pod labels and selector that are unique to this Job.
 fn identify(job: &mut Value) {
     let (name, uid) = (metadata_str(job, "name").to_owned(), metadata_str(job, "uid").to_owned());
     let Some(spec) = existing(job, "spec") else { return };
@@ -152,7 +151,7 @@ fn check(faults: &mut Faults, job: &Value) {
     }
 }
 
-/// The labels and the selector that the server makes, unless the client does.
+/// Validates the generated labels and selector, unless `manualSelector` is set.
 fn generated_selector(faults: &mut Faults, job: &Value) {
     let spec = spec(job);
     if spec["manualSelector"] == true {
@@ -186,7 +185,7 @@ fn generated_selector(faults: &mut Faults, job: &Value) {
     }
 }
 
-/// The faults of the spec of a job or of a template of jobs, its selector left out.
+/// Validates the spec of a Job or job template, except its selector.
 pub(super) fn validate_spec(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
     for key in [
         "parallelism",
@@ -463,7 +462,7 @@ fn check_change(faults: &mut Faults, new: &Value, old: &Value) {
     }
 }
 
-/// An indexed job may be made larger or smaller, with its parallelism.
+/// An indexed Job may change `completions` together with `parallelism`.
 fn completions(faults: &mut Faults, now: &Value, before: &Value) {
     let path = SPEC.field("completions");
     let changed = get(now, "completions") != get(before, "completions");

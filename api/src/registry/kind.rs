@@ -1,4 +1,4 @@
-//! What is known of a kind: names, scope, columns, selectable fields, subresources, rules.
+//! The description of a kind: names, scope, columns, selectable fields, subresources and strategy.
 
 use super::access::carry_over;
 use super::custom::Custom;
@@ -33,9 +33,8 @@ pub struct Kind {
     pub type_name: String,
     /// Columns of the printed table, in order.
     pub columns: Vec<Column>,
-    /// Fields that `fieldSelector` knows, beside `metadata.name` and `metadata.namespace`.
+    /// The fields that `fieldSelector` supports besides `metadata.name` and `metadata.namespace`.
     pub selectable_fields: Vec<String>,
-    /// What hangs below an object.
     pub subresources: Vec<Subresource>,
     /// `spec` and `status` have different writers: the main resource ignores `status`.
     pub has_status: bool,
@@ -45,27 +44,27 @@ pub struct Kind {
     pub status_ignores: &'static [&'static str],
     /// `metadata.generation` counts changes of the spec.
     pub has_generation: bool,
-    /// The objects are kept in another kind's form, which this one is a view of.
+    /// Set if this kind is a view of objects that are stored as another kind.
     pub stored_as: Option<Conversion>,
-    /// What clients are warned of whenever they use the kind.
+    /// The deprecation warning that clients receive.
     pub deprecation: Option<String>,
-    /// A deletion that doesn't say what becomes of dependents leaves them behind.
+    /// A deletion without a propagation policy orphans dependents.
     pub orphans: bool,
-    /// The objects are never kept: the server makes them on request from what it knows.
+    /// The objects are not stored but computed on request.
     pub computed: bool,
-    /// A PUT of an object that is not there creates it.
+    /// A PUT of a missing object creates it.
     pub created_by_update: bool,
-    /// A PUT must say which revision it replaces.
+    /// A PUT must specify `resourceVersion`.
     pub needs_revision: bool,
-    /// A DELETE answers with the object instead of its name alone.
+    /// A DELETE responds with the object instead of a `Status`.
     pub comes_back_deleted: bool,
-    /// What does not happen to an object because nothing acts on the kind yet.
+    /// For a kind that has no controller yet, the action that does not happen.
     pub idle: Option<&'static str>,
-    /// Hands over what the kind and all types that it refers to are for, if that is known.
+    /// Adds the descriptions of the kind and its referenced types to a generator, if there are any.
     pub describe: Option<fn(&mut SchemaGenerator)>,
-    /// What a CustomResourceDefinition says beside that, if one made the kind.
+    /// Set if a CustomResourceDefinition defines the kind.
     pub custom: Option<Box<Custom>>,
-    /// The rules.
+    /// Defaulting, validation and table cells.
     pub strategy: Box<dyn Strategy>,
 }
 
@@ -82,7 +81,7 @@ impl Kind {
         if group.is_empty() { self.plural.clone() } else { format!("{}.{group}", self.plural) }
     }
 
-    /// The types that the kind's own is one of.
+    /// The schema that contains the kind's type.
     pub fn schema(&self) -> &Schema {
         match &self.custom {
             Some(custom) => &custom.schema,
@@ -98,7 +97,7 @@ impl Kind {
         }
     }
 
-    /// What to tell who makes an object; None if something acts on it.
+    /// The warning on create for a kind without a controller.
     pub fn idle_warning(&self) -> Option<String> {
         let (kind, what) = (&self.kind, self.idle?);
         Some(format!(
@@ -151,7 +150,7 @@ impl Kind {
     }
 }
 
-/// How a kind's objects are kept in another kind's form.
+/// Converts between a kind and the kind that it is stored as.
 #[derive(Clone)]
 pub struct Conversion {
     /// Group of the kind that is stored.
@@ -171,7 +170,7 @@ pub struct Subresource {
     pub name: String,
     /// The verbs that discovery names.
     pub verbs: Vec<String>,
-    /// Group, version and kind of what it takes and gives; the parent's own if None.
+    /// The group, version and kind of requests and responses; the parent's if None.
     pub kind: Option<(String, String, String)>,
 }
 
@@ -184,13 +183,13 @@ pub struct Column {
     pub ty: String,
     /// `name` for the column that identifies the row.
     pub format: String,
-    /// What it shows.
+    /// The column's description.
     pub description: String,
     /// Above 0: only with `-o wide`.
     pub priority: i32,
 }
 
-/// What of an object is written: the whole, or one subresource.
+/// The part of an object that a request writes: the main resource or a subresource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
     /// The object itself.
@@ -203,7 +202,7 @@ pub enum Target {
     EphemeralContainers,
     /// `pods/resize`: the resources of a running pod's containers.
     Resize,
-    /// `certificatesigningrequests/approval`: the conditions of who approves.
+    /// `certificatesigningrequests/approval`: the approver's conditions.
     Approval,
 }
 
@@ -221,29 +220,29 @@ impl Target {
     }
 }
 
-/// The rules of a kind that a table of types can't state. All methods are pure.
+/// The behaviour of a kind that the type table cannot express. All methods are pure.
 ///
-/// A write runs them in this order: `default` (after the table's defaults), `prepare_*`,
-/// `identify` (of a new object), admission, `validate*`.
+/// A write calls them in this order: `default` (after the table's defaults), `prepare_*`, `identify` (on create),
+/// admission, `validate*`.
 pub trait Strategy: Send + Sync {
-    /// Fills what depends on other fields.
+    /// Sets the defaults that depend on other fields.
     fn default(&self, _object: &mut Value) {}
 
     /// Clears what a client may not set at creation and sets what the server owns.
     fn prepare_create(&self, _object: &mut Value) {}
 
-    /// Sets what is made of the object's name and uid, which are known by then.
+    /// Sets the fields derived from the object's name and UID, which are assigned by then.
     fn identify(&self, _object: &mut Value) {}
 
-    /// The same as `prepare_create` for an update: carries over what `target` may not change.
+    /// Like `prepare_create`, for an update: restores what `target` may not change.
     fn prepare_update(&self, _target: Target, _new: &mut Value, _old: &Value) {}
 
-    /// All faults of a new object, those of its metadata among them.
+    /// Validates a new object, including its metadata.
     fn validate(&self, _object: &Value) -> Vec<FieldError> {
         Vec::new()
     }
 
-    /// All faults of a change, immutable fields among them; includes those of `validate`.
+    /// Validates an update, including immutable fields and the checks of `validate`.
     fn validate_update(&self, _target: Target, new: &Value, _old: &Value) -> Vec<FieldError> {
         self.validate(new)
     }
@@ -261,12 +260,12 @@ pub trait Strategy: Send + Sync {
     /// The cells of the object's row, in the order of [`Kind::columns`].
     fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value>;
 
-    /// Whether a change is one of what is desired, so that `metadata.generation` counts it.
+    /// Whether the desired state changed, which increments `metadata.generation`.
     fn desired_changed(&self, new: &Value, old: &Value) -> bool {
         index::differ_beside_status(new, old)
     }
 
-    /// Whether a name is good for this kind, with what is wrong if not. `validate` asks it.
+    /// The error message if a name is invalid for this kind. `validate` applies the same rule.
     fn validate_name(&self, _name: &str) -> Option<String> {
         None
     }

@@ -1,4 +1,4 @@
-//! What the kinds beyond pods, Services and Deployments are told: faults and forbidden changes.
+//! Tests of validation and forbidden updates for kinds other than pods, Services and Deployments.
 
 use super::*;
 use crate::meta::split_api_version;

@@ -1,4 +1,4 @@
-//! The whole registry against the table of what Kubernetes serves.
+//! Compares the registry with the table of kinds that Kubernetes serves.
 
 use super::*;
 
@@ -43,7 +43,7 @@ fn block(kind: &Kind) -> Vec<String> {
     lines
 }
 
-/// `UPDATE_KINDS=1` writes the table: hold what changed against upstream.
+/// `UPDATE_KINDS=1` rewrites the table. Compare the changes with upstream.
 #[test]
 fn every_kind_is_declared_as_kubernetes_does() {
     let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join(TABLE);

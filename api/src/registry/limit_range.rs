@@ -11,7 +11,6 @@ use serde_json::Value;
 
 const SPEC: Path<'static> = Path::root("spec");
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     vec![
         define::<LimitRange>()
@@ -22,7 +21,7 @@ pub(super) fn entries() -> Vec<Kind> {
     ]
 }
 
-/// Fills what `to` lacks of what `from` says.
+/// Copies the entries of `from` that `to` lacks.
 fn fill(item: &mut Value, to: &str, from: &str) {
     let missing: Vec<(String, Value)> = fields(&item[from])
         .filter(|(key, _)| item[to].get(key.as_str()).is_none())
@@ -69,7 +68,7 @@ fn body(faults: &mut Faults, object: &Value) {
     }
 }
 
-/// The order in which the values of one resource have to stand.
+/// Checks that each resource's minimum, default request, default limit and maximum are in order.
 fn bounds(faults: &mut Faults, path: &Path<'_>, item: &Value) {
     let mut names: Vec<&String> =
         ["min", "max", "default", "defaultRequest", "maxLimitRequestRatio"]
@@ -110,7 +109,7 @@ fn bounds(faults: &mut Faults, path: &Path<'_>, item: &Value) {
     }
 }
 
-/// What a container's bounds leave out follows from the others.
+/// Derives a container's missing defaults from its other bounds.
 fn fill_bounds(object: &mut Value) {
     let Some(spec) = child(object, "spec") else { return };
     for item in items_mut(spec, "limits").filter(|item| item["type"] == "Container") {

@@ -1,5 +1,5 @@
-//! Member: one member of the control plane. It is computed from Raft's state whenever it is asked
-//! for, never stored, and served without a quorum too.
+//! Member: one member of the control plane. It is computed from the Raft state on each request, never stored, and
+//! served even without a quorum.
 
 use super::access::{name_cell, text};
 use super::builder::define_own;
@@ -7,7 +7,6 @@ use super::{Kind, Strategy};
 use jiff::Timestamp;
 use serde_json::Value;
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     vec![
         define_own("rkube.dev", "v1", "Member", "members")
@@ -34,7 +33,7 @@ struct MemberRules;
 impl Strategy for MemberRules {
     fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         let (spec, status) = (&object["spec"], &object["status"]);
-        // As in other columns, what is not known has a word of its own.
+        // As in other columns, unknown values show `<unknown>`.
         let known = |text: &str| if text.is_empty() { "<unknown>".into() } else { text.into() };
         let number = |field: &str| match status[field].as_i64() {
             Some(number) => number.to_string().into(),

@@ -1,4 +1,4 @@
-//! What holds for every object's metadata, and for labels and selectors wherever they stand.
+//! Validates object metadata, labels and label selectors.
 
 use super::access::{fields, flag, get, items, text};
 use super::fault::{Faults, NameRule, Path};
@@ -6,12 +6,12 @@ use super::names;
 use crate::error::FieldError;
 use serde_json::Value;
 
-/// The most that all annotations may weigh, keys and values together.
+/// The maximum total size of annotation keys and values.
 const MAX_ANNOTATION_BYTES: usize = 256 * 1024;
 
 const METADATA: Path<'static> = Path::root("metadata");
 
-/// The faults of a new object's metadata. Whether a namespace is needed follows from the URL.
+/// Validates a new object's metadata. Whether a namespace is required depends on the URL.
 pub(super) fn validate(object: &Value, rule: NameRule) -> Faults {
     let mut faults = Faults::default();
     let unset = Value::Null;
@@ -24,7 +24,7 @@ pub(super) fn validate(object: &Value, rule: NameRule) -> Faults {
 fn name_faults(faults: &mut Faults, metadata: &Value, rule: NameRule) {
     let (name, prefix) = (text(metadata, "name"), text(metadata, "generateName"));
     if !prefix.is_empty() {
-        // What is appended makes a trailing dash good.
+        // A trailing dash is valid, because a suffix is appended.
         let shown = prefix.strip_suffix('-').filter(|p| !p.is_empty()).unwrap_or(prefix);
         faults.each(&METADATA.field("generateName"), prefix, rule(shown));
     }
@@ -63,7 +63,7 @@ pub(super) fn labels(faults: &mut Faults, path: &Path<'_>, labels: Option<&Value
     }
 }
 
-/// The annotations of some metadata: keys, and the size of all.
+/// Validates the keys and the total size of annotations.
 pub(super) fn annotations(faults: &mut Faults, path: &Path<'_>, metadata: &Value) {
     let mut bytes = 0;
     for (key, value) in metadata.get("annotations").into_iter().flat_map(fields) {
@@ -131,7 +131,7 @@ fn finalizers(faults: &mut Faults, metadata: &Value) {
 
 const UNQUALIFIED: &str = "name is neither a standard finalizer name nor is it fully qualified";
 
-/// The same faults for kinds whose finalizers need not be qualified: definitions and custom kinds.
+/// Drops the errors about unqualified finalizers, which CRDs and custom kinds allow.
 pub(super) fn with_any_finalizers(mut faults: Faults) -> Faults {
     let harmless =
         |f: &FieldError| matches!(f, FieldError::Invalid { detail, .. } if detail == UNQUALIFIED);
@@ -148,7 +148,7 @@ pub(super) fn finalizer_name(faults: &mut Faults, item: &Path<'_>, name: &str, l
     }
 }
 
-/// The faults of a change of metadata.
+/// Validates an update of metadata.
 pub(super) fn validate_update(new: &Value, old: &Value) -> Faults {
     let mut faults = Faults::default();
     let unset = Value::Null;

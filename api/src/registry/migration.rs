@@ -12,7 +12,6 @@ use serde_json::Value;
 const SPEC: Path<'static> = Path::root("spec");
 const STATUS: Path<'static> = Path::root("status");
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     vec![
         define::<StorageVersionMigration>()

@@ -1,8 +1,8 @@
-//! One entry a kind: its names, scope, columns, selectable fields, subresources and the rules
-//! that a table of types can't state.
+//! The registry of kinds. Each entry has a kind's names, scope, columns, selectable fields, subresources, and the rules
+//! that the type table cannot express.
 //!
-//! Each kind (or small group of kinds) has one module here, with its entry and its rules;
-//! [`builtin`] lists them. All rules are pure.
+//! Each kind (or small group of kinds) has one module here, whose `entries` function declares it; [`builtin`] lists
+//! them. All rules are pure.
 
 mod access;
 mod age;
@@ -145,8 +145,8 @@ impl Registry {
         self.kinds.iter().find(|k| k.kind == kind && k.group == group && k.version == version)
     }
 
-    /// The first kind that a person means by a short name, a singular, a plural or a kind in any
-    /// case; `name.group` chooses the group.
+    /// The first kind whose short name, singular, plural or kind matches, case-insensitively. `name.group` selects the
+    /// group.
     pub fn by_short_name(&self, name: &str) -> Option<&Arc<Kind>> {
         let name = name.to_lowercase();
         let (word, group) = match name.split_once('.') {
@@ -163,8 +163,8 @@ impl Registry {
     }
 }
 
-/// How new a version is: those without suffix, then beta, then alpha, each with its highest numbers
-/// first, then names of any other form by the alphabet, as upstream orders them in discovery.
+/// The sort key of a version in discovery, as upstream: GA, then beta, then alpha, each with the highest numbers first,
+/// then all other names alphabetically.
 pub fn version_rank(version: &str) -> (u8, Reverse<(u64, u64)>, String) {
     let ranked = || {
         let rest = version.strip_prefix('v')?;

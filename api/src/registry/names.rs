@@ -1,5 +1,5 @@
-//! Checks of names, label keys and the like, by hand: they run for every field of every write.
-//! Each returns what is wrong in upstream's words; a sound text costs no allocation.
+//! Validates names, label keys and similar strings. The checks avoid regular expressions, because they run for every
+//! field of every write. Each returns upstream's messages and does not allocate for valid input.
 
 const SUBDOMAIN: &str = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')";
 const WILDCARD: &str = "a wildcard DNS-1123 subdomain must start with '*.', followed by a valid DNS subdomain, which must consist of lower case alphanumeric characters, '-' or '.' and end with an alphanumeric character (e.g. '*.example.com', regex used for validation is '\\*\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')";
@@ -19,7 +19,7 @@ fn lower_alnum(b: u8) -> bool {
     b.is_ascii_lowercase() || b.is_ascii_digit()
 }
 
-/// Starts and ends with `edge`, and holds nothing but `inner`.
+/// Whether the text starts and ends with an `edge` byte and consists only of `inner` bytes.
 fn shaped(text: &str, edge: fn(u8) -> bool, inner: fn(u8) -> bool) -> bool {
     let bytes = text.as_bytes();
     matches!((bytes.first(), bytes.last()), (Some(a), Some(b)) if edge(*a) && edge(*b))
@@ -75,7 +75,7 @@ pub(super) fn wildcard_subdomain(text: &str) -> Vec<String> {
     wrong
 }
 
-/// What may stand as one segment of a path: the names of roles.
+/// A valid URL path segment, as required for RBAC names.
 pub(super) fn path_segment(text: &str) -> Vec<String> {
     if matches!(text, "." | "..") {
         return vec![format!("may not be '{text}'")];
@@ -215,7 +215,7 @@ pub(super) fn cidr(text: &str) -> Vec<String> {
     }
 }
 
-/// A value as the `Strategy::validate_name` of a kind wants it.
+/// Joins the messages into the result of `Strategy::validate_name`.
 pub(super) fn first(wrong: Vec<String>) -> Option<String> {
     if wrong.is_empty() { None } else { Some(wrong.join(", ")) }
 }
@@ -256,7 +256,7 @@ mod tests {
     }
 
     proptest::proptest! {
-        /// The checks by hand accept what the regular expressions in their messages do.
+        /// The hand-written checks accept the same strings as the regular expressions in their messages.
         #[test]
         fn hand_written_checks_agree_with_their_expressions(
             text in "[-_.aZ9/ ]{0,6}", long in "[a.]{60,64}"

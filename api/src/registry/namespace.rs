@@ -11,10 +11,9 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Namespace;
 use serde_json::{Value, json};
 
-/// The label by which a selector can mean a namespace by its name.
+/// The label that lets a selector match a namespace by name.
 const NAME_LABEL: &str = "kubernetes.io/metadata.name";
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     let namespace = define::<Namespace>()
         .short_names(&["ns"])

@@ -1,4 +1,4 @@
-//! NetworkPolicy, and the cluster's own addresses: IPAddress and ServiceCIDR.
+//! NetworkPolicy, IPAddress and ServiceCIDR.
 
 use super::access::{child, default_to, get, int, items, items_mut, len, text};
 use super::builder::define;
@@ -15,7 +15,6 @@ const SPEC: Path<'static> = Path::root("spec");
 const PROTOCOLS: &[&str] = &["SCTP", "TCP", "UDP"];
 const POLICY_TYPES: &[&str] = &["Egress", "Ingress"];
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     vec![policy(), address(), service_range()]
 }
@@ -230,7 +229,7 @@ fn service_range() -> Kind {
             check_change: |faults, new, old| {
                 let list = SPEC.field("cidrs");
                 let (now, before) = (spec(new), spec(old));
-                // A second family may be added.
+                // A CIDR of the second IP family may be added.
                 let kept = items(before, "cidrs").all(|(i, cidr)| now["cidrs"].get(i) == Some(cidr));
                 if !kept {
                     faults.immutable(&list, get(now, "cidrs"), get(before, "cidrs"));

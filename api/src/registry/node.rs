@@ -18,7 +18,6 @@ use std::collections::BTreeSet;
 const ROLE_PREFIX: &str = "node-role.kubernetes.io/";
 const ROLE_LABEL: &str = "kubernetes.io/role";
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     let node = define::<Node>()
         .short_names(&["no"])
@@ -130,7 +129,7 @@ impl Strategy for NodeRules {
 fn body(faults: &mut Faults, object: &Value) {
     let none = Value::Null;
     let spec = object.get("spec").unwrap_or(&none);
-    // Upstream names the taints so.
+    // Upstream reports taints under `metadata.taints`.
     let metadata = Path::root("metadata");
     taints(faults, &metadata.field("taints"), spec);
     let root = Path::root("spec");

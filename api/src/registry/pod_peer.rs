@@ -1,6 +1,5 @@
-//! PodPeer: a pod as others on the network need to know it. The objects are the pods themselves, seen in
-//! these few fields, so that every node may read them to carry out policies, and no node reads
-//! another's environment, commands or volumes.
+//! PodPeer: a read-only view of pods with only the fields needed for networking. Every node may read it to enforce
+//! NetworkPolicies, without seeing the environment, commands or volumes of other nodes' pods.
 
 use super::access::{flag, items, text};
 use super::builder::define_own;
@@ -9,7 +8,6 @@ use super::{Conversion, Kind};
 use serde_json::{Map, Value, json};
 use std::net::IpAddr;
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     let kind = define_own("rkube.dev", "v1", "PodPeer", "pods")
         .without_verbs(&["create", "delete", "deletecollection", "patch", "update"])
@@ -17,7 +15,7 @@ pub(super) fn entries() -> Vec<Kind> {
         .stored_as(Conversion {
             group: String::new(),
             version: "v1".into(),
-            // Nobody writes one.
+            // The kind is read-only.
             to_stored: |object| object,
             from_stored: |pod| of_pod(&pod),
         })
@@ -28,7 +26,7 @@ pub(super) fn entries() -> Vec<Kind> {
             },
             ..Rules::default()
         });
-    // `pod` means the pod itself.
+    // No singular name, so that `pod` resolves to the core kind.
     vec![Kind { namespaced: true, singular: String::new(), ..kind }]
 }
 
@@ -39,7 +37,7 @@ fn of_pod(pod: &Value) -> Value {
         .filter_map(|key| Some((key.to_owned(), pod["metadata"].get(key)?.clone())))
         .collect();
     let (spec, status) = (&pod["spec"], &pod["status"]);
-    // Sidecars are reached by name too.
+    // Sidecars can have named ports too.
     let containers = items(spec, "containers").chain(items(spec, "initContainers"));
     let ports = containers.flat_map(|(_, container)| items(container, "ports"));
     let named = ports.filter(|(_, port)| !text(port, "name").is_empty());

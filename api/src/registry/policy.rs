@@ -17,7 +17,6 @@ use serde_json::{Map, Value, json};
 
 const REASONS: [&str; 4] = ["Forbidden", "Invalid", "RequestEntityTooLarge", "Unauthorized"];
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     let policy =
         |entry: Builder| entry.needs_revision().categories(&["api-extensions"]).generation();
@@ -89,7 +88,7 @@ impl Strategy for PolicyRules {
     }
 
     fn prepare_update(&self, target: Target, new: &mut Value, old: &Value) {
-        // Each writer keeps what the other one wrote.
+        // The main resource and `/status` each preserve the other's half.
         if !self.mutating {
             let half = if target == Target::Status { "spec" } else { "status" };
             access::carry_over(new, old, half);
@@ -205,7 +204,7 @@ fn match_resources(faults: &mut Faults, path: &Path<'_>, resources: &Value) {
     }
 }
 
-/// An expression has to be there and to compile.
+/// Checks that an expression is present and compiles.
 fn expression(
     faults: &mut Faults,
     path: &Path<'_>,

@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::scheduling::v1::PriorityClass;
 use serde_json::Value;
 
-/// The classes that every cluster has: name, value and what they are for.
+/// The built-in classes: name, value and description.
 pub const SYSTEM_PRIORITY_CLASSES: [(&str, i64, &str); 2] = [
     (
         "system-node-critical",
@@ -25,10 +25,9 @@ pub const SYSTEM_PRIORITY_CLASSES: [(&str, i64, &str); 2] = [
     ),
 ];
 
-/// The highest value that users may give.
+/// The highest value of a user-defined class.
 const HIGHEST: i64 = 1_000_000_000;
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     vec![
         define::<PriorityClass>()

@@ -38,7 +38,6 @@ const MEASURED: [&str; 10] = [
     "limits.ephemeral-storage",
 ];
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     vec![
         define::<ResourceQuota>()

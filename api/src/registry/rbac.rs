@@ -1,4 +1,4 @@
-//! Roles and what binds them: the rules and their columns.
+//! Roles, ClusterRoles and their bindings: validation, table columns and ClusterRole aggregation.
 
 use super::access::{self, get, items, len, name_cell, text};
 use super::age::age_cell;
@@ -14,7 +14,6 @@ use serde_json::{Value, json};
 /// The group of roles and bindings.
 pub const RBAC: &str = "rbac.authorization.k8s.io";
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     let role_columns = [("Name", "string", 0), ("Created At", "date", 0)];
     let binding_columns = [
@@ -232,8 +231,8 @@ impl Strategy for BindingRules {
     }
 }
 
-/// The rules that a ClusterRole should gather from others and has not; None if it does not aggregate, or
-/// has them. `roles` are in the order of names.
+/// The aggregated rules of a ClusterRole, if they differ from its current ones. None if it has no aggregation rule or
+/// is up to date. `roles` must be sorted by name.
 pub fn gather(role: &Value, roles: &[Value]) -> Option<Value> {
     let selectors = role["aggregationRule"]["clusterRoleSelectors"].as_array()?;
     let mut rules: Vec<&Value> = Vec::new();

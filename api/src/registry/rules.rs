@@ -1,4 +1,4 @@
-//! The rules of most kinds: the common work is done here, an entry names what is its own.
+//! The generic [`Strategy`] of most kinds. It does the common work and calls the hooks that an entry sets.
 
 use super::access::{carry_over, get, text};
 use super::age::age_cell;
@@ -9,40 +9,40 @@ use crate::meta::metadata_str;
 use jiff::Timestamp;
 use serde_json::{Map, Value};
 
-/// What a kind does beyond what every kind does. Whatever is left out does nothing.
+/// A kind's hooks. Those left at their default do nothing kind-specific.
 ///
-/// An entry's columns `Name`, `Age` and `Created At` are filled here; `cells` gives the others.
+/// The columns `Name`, `Age` and `Created At` are filled in automatically; `cells` returns the others.
 #[derive(Clone, Copy)]
 pub(super) struct Rules {
     /// The rule for names.
     pub name: NameRule,
-    /// Fills what depends on other fields.
+    /// Sets the defaults that depend on other fields.
     pub default: fn(&mut Value),
-    /// The status that a new object begins with, if the kind has one.
+    /// The initial status, if the kind has one.
     pub status: fn(&Value) -> Value,
-    /// Clears and sets what belongs to the server at creation.
+    /// Resets the server-owned fields on create.
     pub create: fn(&mut Value),
-    /// Sets what is made of the object's name and uid.
+    /// Sets the fields derived from the object's name and UID.
     pub identify: fn(&mut Value),
-    /// The same for a change of the object itself.
+    /// Prepares an update of the main resource.
     pub update: fn(&mut Value, &Value),
-    /// The same for a change of the status.
+    /// Prepares an update of the status.
     pub update_status: fn(&mut Value, &Value),
-    /// The faults of an object, those of its metadata left out.
+    /// Validates an object, except its metadata.
     pub check: fn(&mut Faults, &Value),
-    /// The faults of a change of the object itself: new, then old. `check` runs before.
+    /// Validates an update of the main resource (new, old), after `check`.
     pub check_change: fn(&mut Faults, &Value, &Value),
-    /// The faults of a change of the status: new, then old.
+    /// Validates an update of the status (new, old).
     pub check_status: fn(&mut Faults, &Value, &Value),
-    /// The cells of all columns but those named above, in the columns' order.
+    /// The cells of the other columns, in order.
     pub cells: fn(&Value, Timestamp) -> Vec<Value>,
-    /// What stands behind the name in its cell.
+    /// The suffix of the `Name` cell.
     pub name_suffix: fn(&Value) -> &'static str,
     /// The values of the kind's selectable fields.
     pub selectable: fn(&Value) -> Vec<String>,
     /// Texts for the `Warning` header.
     pub warnings: fn(&Value) -> Vec<String>,
-    /// Whether a change is one of what is desired.
+    /// Whether the desired state changed.
     pub desired_changed: fn(&Value, &Value) -> bool,
 }
 
@@ -76,7 +76,7 @@ enum Source {
     Own,
 }
 
-/// Rules with what they need to know of the entry.
+/// [`Rules`] together with the parts of the entry that they need.
 pub(super) struct Applied {
     rules: Rules,
     has_status: bool,
@@ -192,7 +192,7 @@ pub(super) fn status(object: &Value) -> &Value {
     object.get("status").unwrap_or(&Value::Null)
 }
 
-/// Whether an object is on its way out.
+/// Whether an object is being deleted.
 pub(super) fn is_terminating(object: &Value) -> bool {
     object.get("metadata").is_some_and(|m| get(m, "deletionTimestamp").is_some())
 }
@@ -203,7 +203,7 @@ pub(super) fn annotation<'a>(object: &'a Value, key: &str) -> &'a str {
     annotations.map_or("", |a| text(a, key))
 }
 
-/// What is said of a name that pods' host names are made of and that is no label.
+/// The warning for a name that is used in pod hostnames but is not a DNS label.
 pub(super) fn name_warning(object: &Value) -> Option<String> {
     let wrong = names::first(names::dns_label(metadata_str(object, "name")))?;
     Some(format!(

@@ -8,7 +8,6 @@ use super::{Kind, metadata, names, pod};
 use k8s_openapi::api::node::v1::RuntimeClass;
 use serde_json::Value;
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     vec![
         define::<RuntimeClass>()

@@ -16,7 +16,7 @@ use k8s_openapi::api::core::v1::Service;
 use serde_json::{Map, Value, json};
 use std::net::IpAddr;
 
-/// How long a client sticks to its endpoint, in seconds, where nothing else is said.
+/// The default session affinity timeout.
 const AFFINITY_SECONDS: i64 = 10_800;
 const MAX_AFFINITY_SECONDS: i64 = 86_400;
 const SPEC: Path<'static> = Path::root("spec");
@@ -24,7 +24,6 @@ const PROTOCOLS: &[&str] = &["SCTP", "TCP", "UDP"];
 const TYPES: &[&str] = &["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"];
 const POLICIES: &[&str] = &["Cluster", "Local"];
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     let service = define::<Service>()
         .created_by_update()
@@ -51,12 +50,12 @@ pub(super) fn entries() -> Vec<Kind> {
     vec![service]
 }
 
-/// Whether services of this type have an address of their own.
+/// Whether the Service's type has a cluster IP.
 fn has_cluster_ip(spec: &Value) -> bool {
     text(spec, "type") != "ExternalName"
 }
 
-/// Whether nodes listen for it.
+/// Whether the Service's type can have node ports.
 fn may_have_node_ports(spec: &Value) -> bool {
     matches!(text(spec, "type"), "NodePort" | "LoadBalancer")
 }
@@ -208,7 +207,7 @@ impl Strategy for ServiceRules {
     }
 }
 
-/// An address of a load balancer is one that nodes may answer themselves, unless it says otherwise.
+/// Defaults the `ipMode` of load balancer addresses to `VIP`, which nodes may serve directly.
 fn balancer_modes(object: &mut Value) {
     let is_balanced = object.pointer("/spec/type").is_some_and(|kind| kind == "LoadBalancer");
     let balancer = object.pointer_mut("/status/loadBalancer").filter(|_| is_balanced);
@@ -230,14 +229,14 @@ fn affinity(spec: &mut Value) {
     }
 }
 
-/// An address of IPv6 has many spellings, and Services are found by the text of theirs.
+/// Canonicalizes an IP address: IPv6 has many spellings, and Services are indexed by the text.
 fn canonical(address: &mut Value) {
     if let Some(ip) = address.as_str().and_then(|text| text.parse::<IpAddr>().ok()) {
         *address = ip.to_string().into();
     }
 }
 
-/// `clusterIP` and the first of `clusterIPs` are one.
+/// Keeps `clusterIP` and the first of `clusterIPs` in sync.
 fn addresses(spec: &mut Value) {
     if !has_cluster_ip(spec) {
         remove(spec, "internalTrafficPolicy");
@@ -259,8 +258,8 @@ fn addresses(spec: &mut Value) {
     }
 }
 
-/// The policy of a service that names none. A headless one without a selector may have endpoints of any family.
-/// Which families follow from it depends on the cluster, so the API server says that.
+/// Defaults `ipFamilyPolicy`. A headless Service without a selector may have endpoints of any IP family. The API server
+/// derives `ipFamilies`, because they depend on the cluster.
 fn family_policy(spec: &mut Value) {
     if has_cluster_ip(spec) {
         let any = text(spec, "clusterIP") == "None" && len(spec, "selector") == 0;
@@ -268,7 +267,7 @@ fn family_policy(spec: &mut Value) {
     }
 }
 
-/// Who only changes the policy to `SingleStack` means that the second family goes.
+/// Drops the secondary IP family if an update changes only the policy to `SingleStack`.
 fn release_secondary(spec: &mut Value, old: &Value) {
     if text(spec, "ipFamilyPolicy") != "SingleStack" {
         return;
@@ -281,7 +280,7 @@ fn release_secondary(spec: &mut Value, old: &Value) {
     }
 }
 
-/// An update that leaves allocated values out keeps them.
+/// Keeps the allocated values that an update omits.
 fn keep_allocated(spec: &mut Value, old: &Value) {
     if has_cluster_ip(spec) && has_cluster_ip(old) && text(spec, "clusterIP").is_empty() {
         for key in ["clusterIP", "clusterIPs"] {
@@ -289,7 +288,7 @@ fn keep_allocated(spec: &mut Value, old: &Value) {
         }
     }
     if has_cluster_ip(spec) && has_cluster_ip(old) {
-        // A client that knows of `clusterIP` alone means no change to the second address.
+        // A client that knows only `clusterIP` does not intend to change the secondary address.
         let names_first =
             len(spec, "clusterIPs") == 1 && spec["clusterIPs"][0] == old["clusterIPs"][0];
         if names_first && len(spec, "ipFamilies") == 0 {
@@ -320,7 +319,7 @@ fn node_port(port: &Value) -> i64 {
     int(port, "nodePort").unwrap_or(0)
 }
 
-/// Ports go by their names; a number that the new ports use otherwise is not kept.
+/// Keeps node ports by port name, unless the new ports already use the number.
 fn keep_node_ports(spec: &mut Value, old: &Value) {
     let wanted: Vec<i64> =
         items(spec, "ports").map(|(_, p)| node_port(p)).filter(|n| *n > 0).collect();
@@ -336,7 +335,7 @@ fn keep_node_ports(spec: &mut Value, old: &Value) {
     }
 }
 
-/// A change of type drops what only the old type had, unless it was changed with it.
+/// On a change of type, drops the fields that only the old type uses, unless the update also changed them.
 fn drop_unneeded(spec: &mut Value, old: &Value) {
     let same = |spec: &Value, key: &str| spec.get(key) == old.get(key);
     if has_cluster_ip(old)
@@ -404,7 +403,7 @@ fn by_type(faults: &mut Faults, spec: &Value, headless: bool) {
             }
             let name = text(spec, "externalName");
             let path = SPEC.field("externalName");
-            // A trailing dot is good: the name goes to a CNAME record as it is.
+            // A trailing dot is valid: the name is used in a CNAME record as is.
             let plain = name.strip_suffix('.').unwrap_or(name);
             if name.is_empty() {
                 faults.required(&path, "");
@@ -634,7 +633,7 @@ fn shown_port(port: &Value) -> String {
     }
 }
 
-/// Where the service can be reached from outside.
+/// The `External-IP` column.
 fn external(object: &Value, spec: &Value) -> String {
     let joined = |list: Vec<&str>, none: &str| {
         if list.is_empty() { none.to_owned() } else { list.join(",") }

@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 
 const SPEC: Path<'static> = Path::root("spec");
 const RETENTION: &[&str] = &["Delete", "Retain"];
-/// What may change of a spec.
+/// The mutable fields of the spec.
 const CHANGEABLE: &[&str] = &[
     "replicas",
     "ordinals",
@@ -34,7 +34,6 @@ const CHANGEABLE: &[&str] = &[
 ];
 const FIXED: &str = "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', 'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden";
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     vec![
         define::<StatefulSet>()
@@ -150,8 +149,8 @@ fn check(faults: &mut Faults, object: &Value) {
     }
 }
 
-/// The spec with the volumes that its pods will have: one for each claim, in the place of the
-/// template's own of that name.
+/// The spec with the volumes that its pods will have: one per claim template, replacing a template volume of the same
+/// name.
 fn with_claims(spec: &Value) -> Value {
     let mut spec = spec.clone();
     let claims: Vec<String> = items(&spec, "volumeClaimTemplates")
@@ -173,8 +172,8 @@ fn with_claims(spec: &Value) -> Value {
     spec
 }
 
-/// The selector of a workload, and the template that it has to choose; `lower` and `kind` are the
-/// words for the workload in upstream's messages.
+/// Validates a workload's selector and the template that it must match. `lower` and `kind` name the workload in
+/// upstream's messages.
 pub(super) fn selected_template(faults: &mut Faults, spec: &Value, lower: &str, kind: &str) {
     let none = Value::Null;
     let path = SPEC.field("selector");
@@ -251,7 +250,7 @@ fn check_change(faults: &mut Faults, new: &Value, old: &Value) {
         carry_over(&mut new, old, key);
     }
     let mut old = old.clone();
-    // What a claim's template says of a status means nothing.
+    // The status of a claim template is ignored.
     for spec in [&mut new, &mut old] {
         for claim in items_mut(spec, "volumeClaimTemplates") {
             if let Some(status) = existing(claim, "status") {

@@ -25,7 +25,6 @@ const MAX_PARAMETERS: usize = 512;
 const MAX_PARAMETER_BYTES: usize = 256 * 1024;
 const MAX_ATTACHMENT_BYTES: usize = 256 * 1024;
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     vec![
         storage_class(),
@@ -84,7 +83,7 @@ fn storage_class() -> Kind {
         })
 }
 
-/// What marks the class that claims without one get.
+/// The name suffix that marks the default class.
 fn default_suffix(class: &Value) -> &'static str {
     if DEFAULT_CLASS.iter().any(|mark| annotation(class, mark) == "true") {
         " (default)"
@@ -101,7 +100,7 @@ fn check_class(faults: &mut Faults, class: &Value) {
     topologies(faults, class);
 }
 
-/// The name of a provisioner or driver: a qualified name in any case.
+/// Validates a provisioner or driver name: a case-insensitive qualified name.
 fn provisioner(faults: &mut Faults, path: &Path<'_>, name: &str) {
     if name.is_empty() {
         faults.required(path, "");
@@ -224,7 +223,7 @@ fn default_driver(object: &mut Value) {
     }
 }
 
-/// The name of a CSI driver: at most 63 bytes, a subdomain in any case.
+/// Validates a CSI driver name: a case-insensitive subdomain of at most 63 bytes.
 fn driver_name(faults: &mut Faults, path: &Path<'_>, name: &str) {
     if name.is_empty() {
         faults.required(path, "");

@@ -1,4 +1,4 @@
-//! ReplicationController, and what keeps templates: PodTemplate and ControllerRevision.
+//! ReplicationController, PodTemplate and ControllerRevision.
 
 use super::access::{child, default_to, existing, get, int, items, len, text};
 use super::builder::define;
@@ -19,7 +19,6 @@ use serde_json::{Value, json};
 
 const SPEC: Path<'static> = Path::root("spec");
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     vec![replication_controller(), pod_template(), controller_revision()]
 }
@@ -50,7 +49,7 @@ fn replication_controller() -> Kind {
         })
 }
 
-/// The template's labels are the selector's and the object's own, if these have none.
+/// An empty selector and empty object labels default to the template's labels.
 fn default_controller(object: &mut Value) {
     let Some(spec) = child(object, "spec") else { return };
     default_to(spec, "replicas", 1);

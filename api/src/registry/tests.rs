@@ -1,4 +1,4 @@
-//! Golden data over all kinds: what a real API server stores, and what it answers to faults.
+//! Golden tests for all kinds: the objects that kube-apiserver stores and the validation errors that it returns.
 
 use super::*;
 use crate::error::ApiError;
@@ -13,7 +13,7 @@ fn kind_of(object: &Value) -> &'static Arc<Kind> {
     builtin().kind(group, version, kind).unwrap()
 }
 
-/// The way of a new object up to validation, admission left out.
+/// Runs the create path up to validation, without admission.
 fn create(mut object: Value) -> Value {
     let kind = kind_of(&object);
     let types = schema::builtin();
@@ -202,7 +202,7 @@ fn only_a_load_balancer_has_its_addresses() {
             "status.loadBalancer.ingress: Forbidden: may only be used when `spec.type` is \"LoadBalancer\""
         ]
     );
-    // What is left of one is no reason to refuse something else.
+    // A leftover load balancer status does not block other updates.
     assert_eq!(faults("ClusterIP", json!({"ingress": [{"ip": "203.0.113.1"}]})), [""; 0]);
 }
 
@@ -554,7 +554,7 @@ fn host_ports_are_set_in_pods_but_not_in_templates() {
     assert_eq!(kind_of(&set).strategy.validate(&set), []);
 }
 
-/// What a change of one object into another is told.
+/// The validation errors of an update.
 fn change(target: Target, old: Value, patch: Value) -> Vec<String> {
     let old = create(old);
     let mut new = old.clone();
@@ -678,7 +678,7 @@ fn what_may_change_of_a_status() {
     );
 }
 
-/// Every place in a value, as JSON pointers.
+/// Collects the JSON pointers of all nodes in a value.
 fn places(value: &Value, at: String, all: &mut Vec<String>) {
     match value {
         Value::Object(map) => {
@@ -697,7 +697,7 @@ fn places(value: &Value, at: String, all: &mut Vec<String>) {
     all.push(at);
 }
 
-/// The rules run on what the schema let through, but must not fall over anything.
+/// Strategies run on values that passed the schema, but must not panic on any value.
 #[test]
 fn no_shape_makes_the_rules_panic() {
     let now: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();

@@ -13,7 +13,6 @@ use serde_json::Value;
 const SPEC: Path<'static> = Path::root("spec");
 const MAX_BYTES: usize = 1024 * 1024;
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     vec![
         define::<ClusterTrustBundle>()
@@ -47,7 +46,7 @@ fn check(faults: &mut Faults, object: &Value) {
     }
 }
 
-/// The bundles of a signer bear its name in theirs.
+/// A signer's bundles must have the signer's name as a prefix.
 fn name_faults(name: &str, signer: &str) -> Vec<String> {
     if signer.is_empty() {
         let marked = name.contains(':');

@@ -1,4 +1,4 @@
-//! NodeMetrics and PodMetrics: what nodes and pods use, found out when it is asked.
+//! NodeMetrics and PodMetrics: the resource usage of nodes and pods, computed on request.
 
 use super::Kind;
 use super::access::{items, text};
@@ -8,13 +8,12 @@ use crate::quantity::Quantity;
 use jiff::Timestamp;
 use serde_json::Value;
 
-/// Their group, which gives way to a server that somebody installs for it.
+/// The API group. An aggregated server that is installed for it takes precedence.
 pub const GROUP: &str = "metrics.k8s.io";
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     let define = |kind, plural, cells: fn(&Value, Timestamp) -> Vec<Value>| Kind {
-        // As upstream, so that `pod` and `node` mean the objects themselves.
+        // As upstream, no singular name, so that `pod` and `node` resolve to the core kinds.
         singular: String::new(),
         ..define_own(GROUP, "v1beta1", kind, plural)
             .computed(&["get", "list"])

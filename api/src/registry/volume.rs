@@ -23,7 +23,6 @@ const RECLAIM: &[&str] = &["Delete", "Recycle", "Retain"];
 const VOLUME_MODES: &[&str] = &["Block", "Filesystem"];
 const FIXED_CLAIM: &str = "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims";
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     vec![volume(), claim()]
 }
@@ -51,7 +50,7 @@ fn volume() -> Kind {
             default: default_volume,
             status: |_| json!({"phase": "Pending"}),
             identify: |volume| {
-                // The first phase begins when the object does.
+                // The first phase starts at creation.
                 let created = crate::meta::metadata_str(volume, "creationTimestamp").to_owned();
                 if let Some(status) = existing(volume, "status").filter(|_| !created.is_empty()) {
                     status["lastPhaseTransitionTime"] = created.into();
@@ -225,7 +224,7 @@ fn class_and_mode(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
     }
 }
 
-/// The class of a volume or claim; an annotation is its old place.
+/// The class of a volume or claim. The deprecated annotation takes precedence.
 fn class_of(object: &Value) -> &str {
     match annotation(object, OLD_CLASS) {
         "" => text(spec(object), "storageClassName"),
@@ -313,12 +312,12 @@ fn claim() -> Kind {
         })
 }
 
-/// Fills the spec of a claim or of a template of claims.
+/// Defaults the spec of a claim or claim template.
 pub(super) fn default_claim_spec(spec: &mut Value) {
     default_to(spec, "volumeMode", "Filesystem");
 }
 
-/// `dataSource` is the old name of `dataSourceRef`, as far as it can say the same.
+/// Keeps `dataSource` and its successor `dataSourceRef` in sync, where `dataSource` can express the same.
 fn same_sources(spec: &mut Value) {
     // Charts render `dataSource: {}` for no source.
     if unset(&spec["dataSource"], "kind") && unset(&spec["dataSource"], "name") {
@@ -334,7 +333,7 @@ fn same_sources(spec: &mut Value) {
     }
 }
 
-/// The faults of the spec of a claim or of a template of claims.
+/// Validates the spec of a claim or claim template.
 pub(super) fn validate_claim_spec(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
     let list = path.field("accessModes");
     if len(spec, "accessModes") == 0 {
@@ -399,7 +398,7 @@ fn changed_claim(faults: &mut Faults, new: &Value, old: &Value) {
         pod::quantity(get(requests, "storage")?)
     };
     let has = get(status(old), "capacity").and_then(|c| pod::quantity(get(c, "storage")?));
-    // Who asked for more than there is may ask for less again, as long as the volume still grows.
+    // A pending expansion may be reduced, as long as the request stays above the current capacity.
     if let (true, Some(now), Some(before)) = (bound, storage(new), storage(old))
         && now < before
         && has.is_some_and(|has| now <= has)

@@ -14,12 +14,11 @@ use k8s_openapi::api::admissionregistration::v1::{
 use rkube_cel::Type;
 use serde_json::{Map, Value};
 
-/// The most conditions of one webhook.
+/// The maximum number of match conditions.
 const MOST_CONDITIONS: usize = 64;
 const FORMAT: &str = "; desired format: https://host[/path]";
 const OPERATIONS: [&str; 5] = ["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     let configuration = |entry: Builder, rules: Rules| {
         entry
@@ -147,8 +146,7 @@ fn review_versions(faults: &mut Faults, path: &Path<'_>, hook: &Value) {
     }
 }
 
-/// A rule: operations, groups, versions, resources and scope, where a star leaves room for nothing
-/// else.
+/// Validates a rule's operations, groups, versions, resources and scope. A wildcard must be the only entry.
 pub(super) fn rule(faults: &mut Faults, path: &Path<'_>, rule: &Value) {
     let words = |key: &str| -> Vec<&str> {
         items(rule, key).map(|(_, v)| v.as_str().unwrap_or("")).collect()
@@ -185,7 +183,7 @@ pub(super) fn rule(faults: &mut Faults, path: &Path<'_>, rule: &Value) {
     }
 }
 
-/// A star among other words says them already.
+/// Rejects a wildcard that is combined with other entries.
 fn alone(faults: &mut Faults, path: &Path<'_>, list: &[&str], what: &str) {
     if list.len() > 1 && list.contains(&"*") {
         let shown: Vec<Value> = list.iter().map(|v| (*v).into()).collect();
@@ -233,7 +231,7 @@ fn resources(faults: &mut Faults, path: &Path<'_>, list: &[&str]) {
     }
 }
 
-/// Where a webhook is: at a URL or behind a Service.
+/// Validates a `clientConfig`: a URL or a Service.
 pub(super) fn client_config(faults: &mut Faults, path: &Path<'_>, config: &Value) {
     match (get(config, "url"), get(config, "service")) {
         (None, None) | (Some(_), Some(_)) => {
@@ -306,7 +304,7 @@ fn webhook_service(faults: &mut Faults, path: &Path<'_>, service: &Value) {
     }
 }
 
-/// Conditions in CEL: their names, and that they compile under the names that they may use.
+/// Validates match conditions: their names, and that they compile with the available variables.
 pub(super) fn conditions(faults: &mut Faults, path: &Path<'_>, owner: &Value, known: &Names) {
     let count = len(owner, "matchConditions");
     if count > MOST_CONDITIONS {

@@ -17,7 +17,7 @@ use serde_json::{Map, Value, json};
 const SPEC: Path<'static> = Path::root("spec");
 const PERCENT: &str = "a valid percent string must be a numeric string followed by an ending '%' (e.g. '1%',  or '93%', regex used for validation is '[0-9]+%')";
 
-/// The columns of what keeps a number of pods.
+/// The columns of ReplicaSets and ReplicationControllers.
 pub(super) const REPLICA_COLUMNS: [(&str, &str, i32); 8] = [
     ("Name", "string", 0),
     ("Desired", "integer", 0),
@@ -29,7 +29,6 @@ pub(super) const REPLICA_COLUMNS: [(&str, &str, i32); 8] = [
     ("Selector", "string", 1),
 ];
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     vec![deployment(), replica_set()]
 }
@@ -65,7 +64,7 @@ fn replica_set() -> Kind {
         .build(ReplicaSetRules)
 }
 
-/// Fills the pod template.
+/// Defaults the pod template.
 pub(super) fn default_template(spec: &mut Value) {
     let Some(template) = child(spec, "template") else { return };
     child(template, "metadata");
@@ -74,12 +73,12 @@ pub(super) fn default_template(spec: &mut Value) {
     }
 }
 
-/// Each writer keeps what the other one wrote.
+/// The main resource and `/status` each preserve the other's half.
 fn keep_other_half(target: Target, new: &mut Value, old: &Value) {
     carry_over(new, old, if target == Target::Status { "spec" } else { "status" });
 }
 
-/// What holds for the spec of both kinds, up to the pod template.
+/// Validates the spec fields that both kinds share, including the pod template.
 fn common(faults: &mut Faults, spec: &Value) {
     faults.non_negative(&SPEC.field("replicas"), int(spec, "replicas"));
     let none = Value::Null;
@@ -128,7 +127,7 @@ pub(super) fn selects_template(
     }
 }
 
-/// Numbers of a status that can't be negative, nor above others.
+/// Checks that status counters are not negative and do not exceed their bounds.
 pub(super) fn status_faults(
     faults: &mut Faults,
     object: &Value,
@@ -149,7 +148,7 @@ pub(super) fn status_faults(
     }
 }
 
-/// What the counts of a workload's status may not exceed; `other` counts some of the replicas.
+/// The upper bounds of a workload's status counters. `other` is one more counter that `replicas` bounds.
 pub(super) fn replica_bounds(
     other: &'static str,
 ) -> [(&'static str, &'static str, &'static str); 4] {
@@ -304,7 +303,7 @@ impl Strategy for DeploymentRules {
         cells
     }
 
-    /// Upstream counts changes of the annotations too: they are carried on to the replica sets.
+    /// Upstream also counts annotation changes, because they are propagated to the ReplicaSets.
     fn desired_changed(&self, new: &Value, old: &Value) -> bool {
         let none = &Value::Null;
         let (now, before) =
@@ -330,7 +329,7 @@ pub(super) fn template_warnings(object: &Value) -> Vec<String> {
     warnings
 }
 
-/// The same for a workload whose name is part of its pods' host names.
+/// Like [`template_warnings`], for a workload whose name is part of its pods' hostnames.
 pub(super) fn named_template_warnings(object: &Value) -> Vec<String> {
     let mut warnings = template_warnings(object);
     warnings.extend(name_warning(object));

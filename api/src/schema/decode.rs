@@ -1,8 +1,8 @@
-//! Bodies of requests to values under a type, in one pass: unknown fields are found and pruned,
-//! types checked, scalars put in their canonical form, and everything worded as Go's decoder does.
+//! Decodes request bodies against a type in one pass: finds and prunes unknown fields, checks types and canonicalizes
+//! scalars. Errors match those of Go's decoder.
 //!
-//! The same pass runs over bytes ([`decode`]), over YAML ([`decode_yaml`]) and over a value that
-//! is there already, such as the result of a patch ([`check`]).
+//! The same pass runs over JSON bytes ([`decode`]), YAML ([`decode_yaml`]) and an existing value, such as the result of
+//! a patch ([`check`]).
 
 use super::{Field, FieldType, Scalar, Schema, TypeDef, TypeId, scalar, stays};
 use crate::error::ApiError;
@@ -11,7 +11,7 @@ use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, Seq
 use serde_json::{Map, Number, Value};
 use std::fmt;
 
-/// What happens with unknown and duplicate fields.
+/// How unknown and duplicate fields are handled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum FieldValidation {
     /// They are dropped silently.
@@ -19,12 +19,12 @@ pub enum FieldValidation {
     /// They are dropped with a warning; the server's default.
     #[default]
     Warn,
-    /// The request is refused.
+    /// The request is rejected.
     Strict,
 }
 
 impl FieldValidation {
-    /// From the query parameter; empty means the default, None that it is none of the three.
+    /// Parses the query parameter. Empty selects the default; an unknown value yields None.
     pub fn parse(text: &str) -> Option<Self> {
         match text {
             "" | "Warn" => Some(FieldValidation::Warn),
@@ -44,10 +44,10 @@ pub struct Decoded {
     pub warnings: Vec<String>,
 }
 
-/// Deeper nesting is refused. The parser's own limit of 128 comes first for text.
+/// Deeper nesting is rejected. For text, the parser's own limit of 128 applies first.
 const MAX_DEPTH: usize = 200;
-/// More objects than this in one body are refused: an empty object takes 3 bytes to send and
-/// hundreds to hold, so the body's size alone bounds nothing.
+/// The limit of objects in one body. An empty object takes 3 bytes to send but hundreds in memory, so the body size
+/// limit is not enough.
 const MAX_OBJECTS: usize = 300_000;
 /// Go stops counting strict errors here.
 const MAX_STRICT: usize = 100;
@@ -55,7 +55,7 @@ const MAX_STRICT: usize = 100;
 /// Decodes a JSON body.
 ///
 /// # Errors
-/// 400 with the words of upstream for broken JSON, wrong types and, if strict, unknown fields.
+/// 400 with upstream's message for invalid JSON, wrong types and, if strict, unknown fields.
 pub fn decode(
     schema: &Schema,
     id: TypeId,
@@ -77,7 +77,7 @@ pub fn decode(
 /// Runs the same pass over a value.
 ///
 /// # Errors
-/// As [`decode`], without faults of syntax.
+/// As [`decode`], except for syntax errors.
 pub fn check(
     schema: &Schema,
     id: TypeId,
@@ -87,7 +87,7 @@ pub fn check(
     check_from(schema, id, value, mode, Vec::new())
 }
 
-/// The same with what an earlier pass over the text has found.
+/// Like [`check`], with the strict errors of an earlier pass over the text.
 fn check_from(
     schema: &Schema,
     id: TypeId,
@@ -102,19 +102,19 @@ fn check_from(
     })
 }
 
-/// What a value lacks to be of a type.
+/// Why a value does not match its type.
 #[derive(Debug, PartialEq)]
 pub enum Misfit {
-    /// Unknown and duplicate fields, one text each; only if the validation is `Strict`.
+    /// One message per unknown or duplicate field; only with `Strict` validation.
     Strict(Vec<String>),
-    /// A value of the wrong type or form, in the words of Go's decoder.
+    /// A value of the wrong type or format, with the message of Go's decoder.
     Content(String),
 }
 
-/// [`check`] for who words the refusal himself. `found` is what an earlier pass has found.
+/// Like [`check`], for callers that build their own API error. `found` holds the strict errors of an earlier pass.
 ///
 /// # Errors
-/// What does not fit.
+/// If the value does not match the type.
 pub fn fit(
     schema: &Schema,
     id: TypeId,
@@ -134,11 +134,11 @@ pub fn fit(
     }
 }
 
-/// Reads JSON of any shape, bounded as any body, with a text for each field that comes twice (the
-/// last one counts).
+/// Parses JSON of any shape, with the usual body limits. Also returns a message for each duplicate field (the last
+/// value wins).
 ///
 /// # Errors
-/// The fault in the words of Go's decoder.
+/// The message of Go's decoder.
 pub fn read_any(schema: &Schema, body: &[u8]) -> Result<(Value, Vec<String>), String> {
     let mut source = serde_json::Deserializer::from_slice(body);
     let mut cx = Context::new(schema, FieldValidation::Warn, Vec::new());
@@ -154,7 +154,7 @@ pub fn read_any(schema: &Schema, body: &[u8]) -> Result<(Value, Vec<String>), St
 /// Decodes a YAML body of one document.
 ///
 /// # Errors
-/// 400 for broken YAML and for aliases that multiply, otherwise as [`decode`].
+/// 400 for invalid YAML and excessive aliasing, otherwise as [`decode`].
 pub fn decode_yaml(
     schema: &Schema,
     id: TypeId,
@@ -173,10 +173,10 @@ pub fn decode_yaml(
     check_from(schema, id, value, mode, twice)
 }
 
-/// Fills an absent `kind` and `apiVersion` of a decoded object and refuses others than expected.
+/// Defaults the `kind` and `apiVersion` of a decoded object, and rejects unexpected ones.
 ///
 /// # Errors
-/// 400 in upstream's words.
+/// 400 with upstream's message.
 pub fn expect_kind(value: &mut Value, expected: &crate::GroupVersionKind) -> Result<(), ApiError> {
     let head = Head::of(value);
     let api_version = expected.api_version();
@@ -191,7 +191,7 @@ pub fn expect_kind(value: &mut Value, expected: &crate::GroupVersionKind) -> Res
         false => format!(
             "converting ({version}.{}) to ({}.{}): unknown conversion",
             head.kind,
-            // Upstream's internal packages are called like the group's first word.
+            // Upstream's internal packages are named after the group's first label.
             expected.group.split('.').next().filter(|g| !g.is_empty()).unwrap_or("core"),
             expected.kind
         ),
@@ -230,7 +230,7 @@ fn run(
     }
 }
 
-/// The type that a body says it has.
+/// The `kind` and `apiVersion` of a body.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Head {
@@ -290,7 +290,7 @@ fn summary(body: &[u8]) -> String {
     }
 }
 
-/// The fault in the words of Go's `encoding/json`.
+/// A syntax error in the wording of Go's `encoding/json`.
 pub fn syntax_error(body: &[u8], error: &serde_json::Error) -> String {
     if error.is_eof() {
         return "unexpected end of JSON input".into();
@@ -325,13 +325,13 @@ fn offender(body: &[u8], error: &serde_json::Error) -> Option<char> {
     line.get(error.column().saturating_sub(1)).map(|&b| char::from(b))
 }
 
-/// Where the pass is, and what it has found.
+/// The current path of the pass, and its errors.
 struct Context<'s> {
     schema: &'s Schema,
     mode: FieldValidation,
     path: Vec<Segment<'s>>,
     strict: Vec<String>,
-    /// What is unknown or comes twice goes without a word.
+    /// Unknown and duplicate fields are dropped silently.
     quiet: bool,
     fault: Option<String>,
     objects: usize,
@@ -348,7 +348,7 @@ impl<'s> Context<'s> {
         Context { schema, mode, path: Vec::new(), strict, quiet: false, fault: None, objects: 0 }
     }
 
-    /// Stops the pass with a text that goes out.
+    /// Aborts the pass with a message for the client.
     fn fail<E: Error>(&mut self, text: String) -> E {
         self.fault.get_or_insert(text);
         E::custom("content")
@@ -421,12 +421,12 @@ impl<'s> Context<'s> {
     }
 }
 
-/// One value to come: its type and, inside a structure, its field.
+/// The next value to decode: its type and, inside a struct, its field.
 struct Node<'a, 's> {
     cx: &'a mut Context<'s>,
     ty: &'a FieldType,
     field: Option<&'s Field>,
-    /// A value of another type stays as it is.
+    /// A value of the wrong type is kept as is.
     lenient: bool,
 }
 
@@ -453,7 +453,7 @@ fn go_type(schema: &Schema, ty: &FieldType, own: Option<&str>) -> String {
     }
 }
 
-/// What Go makes of `null` in a list or map: the zero value.
+/// The zero value, which Go decodes `null` in a list or map to.
 fn zero(ty: &FieldType) -> Value {
     match ty {
         FieldType::Struct(_) => Value::Object(Map::new()),
@@ -471,7 +471,7 @@ fn absent(ty: &FieldType, lenient: bool) -> Value {
 }
 
 impl<'s> Node<'_, 's> {
-    /// Reads on without a word about fields that are unknown or come twice.
+    /// Runs `read` without reporting unknown or duplicate fields.
     fn quietly<T>(self, read: impl FnOnce(Node<'_, 's>) -> T) -> T {
         let Node { cx, ty, field, lenient } = self;
         let before = std::mem::replace(&mut cx.quiet, true);
@@ -486,7 +486,7 @@ impl<'s> Node<'_, 's> {
         self.cx.fail(format!("json: cannot unmarshal {found} into Go {place} of type {ty}"))
     }
 
-    /// The words of types that decode themselves: they don't know where they stand.
+    /// The error of Go types with a custom decoder, which lacks the field path.
     fn plain<E: Error>(self, found: &str, ty: &str) -> E {
         self.cx.fail(format!("json: cannot unmarshal {found} into Go value of type {ty}"))
     }
@@ -638,7 +638,7 @@ impl<'s> Node<'_, 's> {
     }
 }
 
-/// The positions of the fields that came already.
+/// The positions of the fields seen so far.
 #[derive(Default)]
 struct Seen(Vec<u64>);
 

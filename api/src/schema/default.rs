@@ -56,7 +56,7 @@ fn for_each_struct(
     }
 }
 
-/// Brings amounts to whole thousandths.
+/// Rounds quantities up to whole thousandths.
 fn round_up(amounts: &mut Value) {
     for amount in amounts.as_object_mut().into_iter().flat_map(|map| map.values_mut()) {
         if let Ok(exact) = Quantity::from_value(amount)

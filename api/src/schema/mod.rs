@@ -1,8 +1,8 @@
-//! The one schema engine: every type of every kind in one form, from which decoding, pruning,
-//! defaulting, type validation, patches, OpenAPI and protobuf follow.
+//! The schema engine: one representation of every type of every kind, which drives decoding, pruning, defaulting, type
+//! validation, patches, OpenAPI and protobuf.
 //!
-//! The built-in types come from a table that is compiled in ([`builtin`]). A
-//! CustomResourceDefinition's structural schema becomes the same form at run time.
+//! The built-in types come from a compiled-in table ([`builtin`]). A CustomResourceDefinition's structural schema is
+//! converted to the same representation at run time.
 
 pub mod decode;
 pub mod default;
@@ -45,15 +45,14 @@ pub struct TypeDef {
     pub fields: Fields,
     /// `x-kubernetes-map-type: atomic`: apply and patch treat the structure as one value.
     pub atomic: bool,
-    /// It has a protobuf form.
+    /// Whether the type has a protobuf encoding.
     pub has_protobuf: bool,
-    /// It comes from a CustomResourceDefinition: values that don't fit and nulls stay for validation
-    /// to find, and no field stands in its parent by value.
+    /// Whether the type comes from a CustomResourceDefinition. Mismatched values and nulls are then kept for validation
+    /// to report, and no field is embedded by value.
     pub custom: bool,
-    /// Unknown fields stay (`x-kubernetes-preserve-unknown-fields`).
+    /// Unknown fields are kept (`x-kubernetes-preserve-unknown-fields`).
     pub preserve: bool,
-    /// Where its fields stand in protobuf; the first is the message itself, the others are messages
-    /// nested in it whose fields JSON inlines.
+    /// The protobuf layouts: first the message itself, then the nested messages whose fields JSON inlines.
     pub(crate) layouts: Vec<Layout>,
 }
 
@@ -78,13 +77,12 @@ pub(crate) enum Slot {
 pub struct Field {
     /// The JSON name.
     pub name: Box<str>,
-    /// What it holds.
     pub ty: FieldType,
-    /// Without it the object is refused.
+    /// An object without this field is rejected.
     pub required: bool,
     /// A zero value (`""`, 0, false, an empty list) differs from no value.
     pub keep_zero: bool,
-    /// Go holds a pointer, so that none can be told from zero.
+    /// The Go field is a pointer, so unset differs from zero.
     pub pointer: bool,
     /// `x-kubernetes-patch-strategy` contains `merge`.
     pub patch_merge: bool,
@@ -92,17 +90,17 @@ pub struct Field {
     pub patch_retain_keys: bool,
     /// `x-kubernetes-patch-strategy` is `replace`.
     pub patch_replace: bool,
-    /// For apply, whether the value has parts, where that differs from what its type says.
+    /// For apply, whether the value is granular, if that overrides its type.
     pub granular: Option<bool>,
     /// `x-kubernetes-patch-merge-key`.
     pub patch_merge_key: Option<String>,
-    /// A default that depends on nothing else.
+    /// A static default.
     pub default: Option<Value>,
     /// The map's quantities are kept in whole thousandths, rounded up.
     pub milli: bool,
     /// The protobuf field number; 0 if the field has none.
     pub number: u32,
-    /// The name of the scalar's type in Go's errors (`v1.PullPolicy`), if it has one of its own.
+    /// The name of the scalar's Go type in errors (`v1.PullPolicy`), if it is a named type.
     pub go_name: Option<Box<str>>,
 }
 
@@ -115,22 +113,22 @@ pub enum FieldType {
     Struct(TypeId),
     /// A list.
     List {
-        /// What it holds.
+        /// The item type.
         item: Box<FieldType>,
-        /// How apply and patch tell the items apart.
+        /// How apply and patch identify items.
         kind: ListKind,
     },
     /// A map with string keys.
     Map {
-        /// What it holds.
+        /// The value type.
         value: Box<FieldType>,
-        /// One value for apply, instead of one value a key.
+        /// Apply treats the map as one value instead of one per key.
         atomic: bool,
     },
     /// Anything (`RawExtension`, `JSON`, `FieldsV1`).
     Any,
-    /// A structure or something else, which JSON tells apart (`JSONSchemaPropsOrBool`). As upstream,
-    /// whose decoder begins anew there, fields that the structure does not know go without a word.
+    /// A struct or another type, distinguished by the JSON type (`JSONSchemaPropsOrBool`). Unknown fields of the struct
+    /// are dropped silently, as upstream, which uses a separate decoder there.
     Either(Box<(FieldType, FieldType)>),
 }
 
@@ -168,7 +166,7 @@ pub enum ListKind {
     Atomic,
     /// Items are unique scalars.
     Set,
-    /// Items are told apart by these fields.
+    /// Items are identified by these fields.
     Map(Vec<String>),
 }
 
@@ -197,8 +195,7 @@ impl Schema {
         self.id(name).map(|id| self.get(id))
     }
 
-    /// The type of a kind: a group is known by its first label (`rbac.authorization.k8s.io` has
-    /// `rbac.v1.Role`).
+    /// The type of a kind. Type names use the group's first label (`rbac.v1.Role` for `rbac.authorization.k8s.io`).
     pub fn id_of_kind(&self, group: &str, version: &str, kind: &str) -> Option<TypeId> {
         let label = match group.split('.').next() {
             None | Some("") => "core",
@@ -251,7 +248,7 @@ impl Fields {
 
     /// The position of the field with this JSON name.
     pub(crate) fn position(&self, name: &str) -> Option<usize> {
-        // Byte by byte: most names differ in the first, sooner than `memcmp` is called.
+        // Compare byte by byte: most names differ in the first byte, which is cheaper than calling `memcmp`.
         self.0.binary_search_by(|f| f.name.bytes().cmp(name.bytes())).ok()
     }
 
@@ -282,7 +279,7 @@ impl Fields {
 }
 
 impl Field {
-    /// Go's value is never absent: protobuf has it even when nothing was said.
+    /// Whether the Go value is never absent, so that protobuf encodes it even if unset.
     pub(crate) fn is_always_there(&self) -> bool {
         let has_zero = match self.ty {
             FieldType::Scalar(scalar) => scalar != Scalar::Bytes,
@@ -315,7 +312,7 @@ impl Field {
         })
     }
 
-    /// Null is a value of its own: Go's zero time, where it isn't left out.
+    /// Whether null is kept: it encodes Go's zero time in a field without `omitempty`.
     pub(crate) fn keeps_null(&self) -> bool {
         let is_time = matches!(self.ty, FieldType::Scalar(Scalar::Time | Scalar::MicroTime));
         is_time && self.keep_zero && !self.pointer
@@ -349,8 +346,8 @@ pub(crate) fn is_zero(value: &Value) -> bool {
     }
 }
 
-/// Whether a decoded value of a field stays: zero values of fields that don't tell zero from
-/// absence are dropped, as a Go server's round trip does. Structures stay, even empty.
+/// Whether a decoded field value is kept. As in a Go round trip, zero values are dropped unless the field distinguishes
+/// zero from unset. Structs are kept even if empty.
 pub(crate) fn stays(field: &Field, value: &Value) -> bool {
     match field.ty {
         _ if value.is_null() => field.keeps_null(),

@@ -1,8 +1,7 @@
-//! Objects in Kubernetes' protobuf form, by the table: no generated structs.
+//! Encodes and decodes Kubernetes protobuf, driven by the type table instead of generated structs.
 //!
-//! A message on its own carries neither `apiVersion` nor `kind`; the envelope around it
-//! (`k8s\0` and a `runtime.Unknown`) does. Go's encoder writes fields that are no pointers even
-//! when they are zero, so zero values that mean nothing are dropped while decoding.
+//! A bare message has neither `apiVersion` nor `kind`; they are in the envelope (`k8s\0` and a `runtime.Unknown`). Go's
+//! encoder writes non-pointer fields even when they are zero, so insignificant zero values are dropped while decoding.
 
 use super::decode::{Decoded, FieldValidation};
 use super::wire::{Raw, Reader, WireError, Writer};
@@ -24,7 +23,7 @@ pub const WATCH_MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf;stream=w
 const MAGIC: &[u8] = b"k8s\0";
 /// `contentEncoding` and `contentType`, both empty.
 const ENVELOPE_TAIL: &[u8] = b"\x1a\0\x22\0";
-/// Deeper nesting is refused; the deepest type of the API stays far below.
+/// Deeper nesting is rejected. The deepest API type is far below this limit.
 const MAX_DEPTH: usize = 100;
 /// As in [`super::decode`]: an empty message takes two bytes to send.
 const MAX_OBJECTS: usize = 300_000;
@@ -71,7 +70,7 @@ pub fn envelope(gvk: &GroupVersionKind, message: &[u8]) -> Bytes {
     [&envelope_head(gvk, message.len()).finish(), message, ENVELOPE_TAIL].concat().into()
 }
 
-/// What stands before a message of so many bytes.
+/// The envelope's bytes before a message of this length.
 fn envelope_head(gvk: &GroupVersionKind, length: usize) -> Writer {
     let mut writer = Writer::after(MAGIC.to_vec());
     writer.message(1, |w| {
@@ -82,8 +81,7 @@ fn envelope_head(gvk: &GroupVersionKind, length: usize) -> Writer {
     writer
 }
 
-/// A list with its envelope, piece by piece, from the messages of its items. `gvk` is the list's own
-/// (`PodList`).
+/// Encodes a list with its envelope, in chunks, from the messages of its items. `gvk` is the list's kind (`PodList`).
 pub fn encode_list(
     schema: &Schema,
     gvk: &GroupVersionKind,
@@ -160,7 +158,7 @@ fn bad(error: WireError) -> ApiError {
     ApiError::bad_request(format!("unable to decode the protobuf body: proto: {error}"))
 }
 
-/// Has `write` write each field of a layout, by its position and number, in the order of the numbers.
+/// Calls `write` with the position and number of each field of a layout, in order of field number.
 pub(super) fn walk_layout(
     def: &TypeDef,
     layout: usize,
@@ -242,7 +240,7 @@ pub(super) fn write_item(
     }
 }
 
-/// The places of the structure and of what may stand in its place.
+/// The field numbers of the struct and of its alternative.
 fn places((_, other): &(FieldType, FieldType)) -> (u32, u32) {
     if *other == FieldType::Scalar(Scalar::Bool) { (2, 1) } else { (1, 2) }
 }
@@ -252,7 +250,7 @@ fn write_either(schema: &Schema, both: &(FieldType, FieldType), value: &Value, w
     if !value.is_object() {
         return write_field(schema, other, &both.1, value, w);
     }
-    // A structure that stands for true says so.
+    // A struct also sets `allows` to true.
     if both.1 == FieldType::Scalar(Scalar::Bool) {
         w.bool(other, true);
     }
@@ -540,7 +538,7 @@ impl Decoder<'_> {
         Ok(Value::Array(list))
     }
 
-    /// JSON, or an object with an envelope of its own.
+    /// Decodes JSON, or a nested object with its own envelope.
     fn any(&mut self, message: &[u8], depth: usize) -> Result<Value, WireError> {
         let mut reader = Reader::new(message);
         let mut content: &[u8] = &[];
@@ -626,9 +624,9 @@ fn read_quantity(message: &[u8]) -> Result<Value, WireError> {
     scalar::normalize(Scalar::Quantity, &text).map(Value::from).map_err(WireError::Content)
 }
 
-/// As Go writes it: what has no fraction as a whole number.
+/// Converts a double as Go prints it: without a fraction, as an integer.
 fn double(value: f64) -> Value {
-    // Up to here every whole number is a double.
+    // Every integer up to this value is exact as a double.
     const WHOLE: f64 = 9_007_199_254_740_992.0;
     match value.fract() == 0.0 && value.abs() < WHOLE {
         true => (value as i64).into(),

@@ -1,4 +1,4 @@
-//! Texts of scalars: times, durations, base64 and quantities, checked and put in Go's own form.
+//! Validates times, durations, base64 and quantities, and converts them to Go's canonical form.
 
 use super::Scalar;
 use crate::duration;
@@ -38,7 +38,7 @@ fn parse_time(text: &str, layout: &str) -> Result<Timestamp, String> {
     })
 }
 
-/// The text of a time in whole seconds since 1970; the years 1 to 9999 are kept to.
+/// Formats Unix seconds, clamped to the years 1 to 9999.
 pub(super) fn time_text(seconds: i64) -> String {
     clamp(seconds, 0).strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }

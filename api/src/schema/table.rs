@@ -1,29 +1,29 @@
-//! Reads the compact table of types (`types.tbl`); its head explains the form.
+//! Parses the compact type table `types.tbl`, whose header explains the format.
 
 use super::{Field, FieldType, Fields, Layout, ListKind, Scalar, Schema, Slot, TypeDef, TypeId};
 use std::collections::{BTreeMap, HashMap};
 
-/// What is wrong with a table.
+/// A syntax error in a table.
 #[derive(Debug, thiserror::Error)]
 #[error("type table, line {line}: {why}")]
 pub struct TableError {
     /// Counted from 1.
     pub line: usize,
-    /// What is wrong there.
+    /// The cause.
     pub why: String,
 }
 
-/// What the objects of every kind have.
+/// The fields that every kind has.
 const KIND_FIELDS: [&str; 3] =
     ["apiVersion string 0", "kind string 0", "metadata meta.v1.ObjectMeta 1"];
-/// What every list of them has beside its items.
+/// The fields that every list has besides its items.
 const LIST_FIELDS: [&str; 3] =
     ["apiVersion string 0", "kind string 0", "metadata meta.v1.ListMeta 1"];
 
 /// A field with the path of its protobuf numbers.
 type RawField = (Field, Vec<u32>);
 
-/// The schema of a table.
+/// Parses a table into a schema.
 pub fn parse(text: &str) -> Result<Schema, TableError> {
     let names = type_names(text);
     let mut types = Vec::with_capacity(names.len());
@@ -56,7 +56,7 @@ pub fn parse(text: &str) -> Result<Schema, TableError> {
     Ok(Schema { types, names })
 }
 
-/// The names of all types with their places in the order of the alphabet.
+/// Assigns each type name an ID, in alphabetical order.
 fn type_names(text: &str) -> HashMap<String, TypeId> {
     let mut names = Vec::new();
     for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with([' ', '#'])) {

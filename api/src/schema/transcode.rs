@@ -1,5 +1,5 @@
-//! From an object's JSON straight to its protobuf message: the same bytes as by way of a tree of values,
-//! which would take most of the time.
+//! Transcodes an object's JSON directly to its protobuf message. The bytes are the same as via a `Value` tree, but
+//! building that tree would take most of the time.
 
 use super::decode::Key;
 use super::protobuf::{check_form, walk_layout, write_field, write_item};
@@ -15,14 +15,14 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use std::fmt;
 
-/// What [`super::protobuf::encode_message`] makes of the value that this JSON stands for.
+/// Produces the same message as [`super::protobuf::encode_message`], from JSON bytes.
 ///
 /// # Errors
-/// 406 if the type has no protobuf form, 500 for what is no JSON object.
+/// 406 if the type has no protobuf form, 500 if the input is not a JSON object.
 pub fn transcode(schema: &Schema, id: TypeId, json: &[u8]) -> Result<Vec<u8>, ApiError> {
     let def = schema.get(id);
     check_form(def)?;
-    // Checked once for all, not for each string.
+    // Validates UTF-8 once, not for each string.
     let json = str::from_utf8(json).map_err(ApiError::internal)?;
     let mut w = Writer::after(Vec::with_capacity(json.len()));
     let mut source = serde_json::Deserializer::from_str(json);
@@ -44,7 +44,7 @@ impl<'de> Visitor<'de> for Structure<'_> {
         f.write_str("an object")
     }
 
-    /// Fields are written as they come, and then put in the order of their numbers.
+    /// Fields are written in input order and then sorted by number.
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
         let Structure { schema, def, w } = self;
         let start = w.len();
@@ -76,8 +76,8 @@ impl<'de> Visitor<'de> for Structure<'_> {
     }
 }
 
-/// Writes a structure's field, or else an item of a list or map. What is neither text nor structure nor a
-/// field's list or map is small or rare, and goes by way of a value.
+/// Writes a struct field, or an item of a list or map. Values other than strings, structs and a field's list or map are
+/// small or rare, and go through a `Value`.
 struct Place<'a> {
     schema: &'a Schema,
     number: u32,

@@ -1,11 +1,11 @@
-//! Required fields and types, with the paths and words that Kubernetes uses for faults that the
-//! schema alone can find (those of custom resources).
+//! Checks required fields and types, with the paths and messages that Kubernetes uses for schema errors in custom
+//! resources.
 
 use super::{FieldType, Scalar, Schema, TypeId};
 use crate::error::FieldError;
 use serde_json::Value;
 
-/// All faults of a value under a type. `path` is where the value stands; empty for a whole object.
+/// Validates a value against a type. `path` is the value's field path; empty for a whole object.
 pub fn validate(schema: &Schema, id: TypeId, value: &Value, path: &str) -> Vec<FieldError> {
     let mut faults = Vec::new();
     Validator { schema, faults: &mut faults }.structure(id, value, path);
@@ -71,7 +71,7 @@ fn join(path: &str, name: &str) -> String {
     if path.is_empty() { name.to_string() } else { format!("{path}.{name}") }
 }
 
-/// The type that was wanted, if the value is of another one.
+/// The expected type, if the value has another one.
 fn unfit(scalar: Scalar, value: &Value) -> Option<&'static str> {
     let (fits, wanted) = match scalar {
         Scalar::Bool => (value.is_boolean(), "boolean"),

@@ -1,4 +1,4 @@
-//! The protobuf wire format: a writer that appends and a reader that trusts nothing.
+//! The protobuf wire format: an appending writer, and a reader for untrusted input.
 
 /// Appends fields to a buffer.
 #[derive(Debug, Default)]
@@ -7,7 +7,7 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// A writer that appends to what is there.
+    /// A writer that appends to an existing buffer.
     pub fn after(out: Vec<u8>) -> Self {
         Writer { out }
     }
@@ -21,14 +21,14 @@ impl Writer {
         self.out.len()
     }
 
-    /// Takes back what was written behind so many bytes.
+    /// Removes and returns the bytes after offset `at`.
     pub fn split_off(&mut self, at: usize) -> Vec<u8> {
         let rest = self.out[at..].to_vec();
         self.out.truncate(at);
         rest
     }
 
-    /// Whole fields that are encoded already.
+    /// Appends fields that are already encoded.
     pub fn append(&mut self, fields: &[u8]) {
         self.out.extend_from_slice(fields);
     }
@@ -64,7 +64,7 @@ impl Writer {
         self.out.extend_from_slice(value);
     }
 
-    /// What stands before a field of so many bytes.
+    /// Writes the tag and length of a length-delimited field.
     pub fn announce(&mut self, number: u32, length: usize) {
         self.tag(number, 2);
         self.varint(length as u64);
@@ -81,8 +81,8 @@ impl Writer {
         }
     }
 
-    /// A nested message, written by `fill`. Its length stands before it but is known after it:
-    /// one byte is kept free for it, more are made room for.
+    /// Writes a nested message with `fill`. The length prefix is known only afterwards: one byte is reserved, and the
+    /// message is shifted if more are needed.
     pub fn message<T>(&mut self, number: u32, fill: impl FnOnce(&mut Writer) -> T) -> T {
         self.tag(number, 2);
         let at = self.out.len();
@@ -100,7 +100,7 @@ impl Writer {
     }
 }
 
-/// What is wrong with a message.
+/// A protobuf decoding error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum WireError {
     #[error("unexpected EOF")]
@@ -121,7 +121,7 @@ pub(super) enum WireError {
     Content(String),
 }
 
-/// One field as it stands on the wire.
+/// One field as encoded on the wire.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Raw<'a> {
     Int(u64),

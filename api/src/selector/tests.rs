@@ -1,4 +1,4 @@
-//! Selectors of labels and fields: texts, objects, what they select, what is refused.
+//! Tests of label and field selectors: parsing, matching and errors.
 
 use super::*;
 use proptest::prelude::*;

@@ -1,8 +1,8 @@
-//! A place in a text, and what stands there.
+//! A cursor over YAML text that tracks line and column.
 
 use super::Position;
 
-/// A place in characters, each number from 0.
+/// A zero-based position in characters.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Mark {
     pub index: usize,
@@ -11,13 +11,13 @@ pub(super) struct Mark {
 }
 
 impl Mark {
-    /// As people count.
+    /// The one-based position.
     pub fn position(self) -> Position {
         Position { line: self.line + 1, column: self.column + 1 }
     }
 }
 
-/// Moves over a text by characters. What YAML looks for is ASCII, but for three line breaks.
+/// Advances through a text by characters. YAML's syntax is ASCII, except for three line breaks.
 pub(super) struct Cursor<'t> {
     text: &'t str,
     /// In bytes.
@@ -38,7 +38,7 @@ impl<'t> Cursor<'t> {
         self.at.column
     }
 
-    /// The byte `ahead` of here; 0 behind the end, and nowhere else.
+    /// The byte at offset `ahead`. It is 0 only past the end.
     pub fn byte(&self, ahead: usize) -> u8 {
         self.text.as_bytes().get(self.offset + ahead).copied().unwrap_or(0)
     }
@@ -51,7 +51,7 @@ impl<'t> Cursor<'t> {
         self.text[self.offset..].starts_with(what)
     }
 
-    /// How many bytes the line break has that stands `ahead`; 0 if there is none.
+    /// The length in bytes of the line break at offset `ahead`; 0 if there is none.
     fn break_len(&self, ahead: usize) -> usize {
         match (self.byte(ahead), self.byte(ahead + 1), self.byte(ahead + 2)) {
             (b'\r', b'\n', _) => 2,
@@ -87,7 +87,7 @@ impl<'t> Cursor<'t> {
         self.column() == 0 && marks && self.ends_word(3)
     }
 
-    /// Goes over one character.
+    /// Consumes one character.
     pub fn skip(&mut self) -> Option<char> {
         let c = self.text[self.offset..].chars().next()?;
         self.offset += c.len_utf8();
@@ -103,7 +103,7 @@ impl<'t> Cursor<'t> {
         }
     }
 
-    /// Goes over blanks and tabs if nothing but a comment stands behind them in this line.
+    /// Skips spaces and tabs if only a comment follows them on this line.
     pub fn skip_blank_rest(&mut self) -> bool {
         let rest = self.text.as_bytes()[self.offset..].iter();
         let blanks = rest.take_while(|b| matches!(b, b' ' | b'\t')).count();
@@ -116,16 +116,16 @@ impl<'t> Cursor<'t> {
         is_rest
     }
 
-    /// Moves one character into a text.
+    /// Consumes one character and appends it to a string.
     pub fn read(&mut self, into: &mut String) {
         into.extend(self.skip());
     }
 
-    /// Goes over a line break, if one is here; says how it reads.
+    /// Consumes a line break, if there is one, and returns its normalized form.
     pub fn skip_break(&mut self) -> Option<char> {
         let length = Some(self.break_len(0)).filter(|length| *length > 0)?;
         let found = &self.text[self.offset..self.offset + length];
-        // Unicode's separators stay what they are.
+        // Unicode line and paragraph separators are preserved.
         let read = if length == 3 { found.chars().next()? } else { '\n' };
         self.offset += length;
         let Mark { index, line, .. } = self.at;
@@ -133,7 +133,7 @@ impl<'t> Cursor<'t> {
         Some(read)
     }
 
-    /// Moves a line break into a text.
+    /// Consumes a line break and appends it to a string.
     pub fn read_break(&mut self, into: &mut String) {
         into.extend(self.skip_break());
     }

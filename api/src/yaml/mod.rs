@@ -1,11 +1,11 @@
-//! Manifests, read exactly as kubectl reads them.
+//! Parses YAML manifests exactly as kubectl does.
 //!
-//! kubectl's parser is a port of libyaml, which takes much that stricter ones refuse, and its scalars
-//! are YAML 1.1's: `on`, `yes` and `y` are true, `0755` is octal, `1_000` and `1e3` are numbers, dates
-//! stay text, and there are merge keys. No ready-made reader has these rules, so this one goes the same
-//! way itself: characters ([`cursor`], [`scalar`]), tokens ([`scan`]), events ([`parse`]), values
-//! (here). It bounds depth and aliases, and remembers where each field stands, so that a complaint
-//! about `spec.replicas` can name a line and a column, and which keys came twice (the last one counts).
+//! kubectl's parser is a port of libyaml, which accepts much that stricter parsers reject, and its scalars follow YAML
+//! 1.1: `on`, `yes` and `y` are true, `0755` is octal, `1_000` and `1e3` are numbers, dates stay strings, and merge
+//! keys exist. No existing crate has these rules, so this module implements the same stages: characters ([`cursor`],
+//! [`scalar`]), tokens ([`scan`]), events ([`parse`]) and values (here). It limits depth and aliases. It records each
+//! field's position, so that an error about `spec.replicas` can give a line and column, and it records duplicate keys
+//! (the last one wins).
 
 mod cursor;
 mod parse;
@@ -18,29 +18,29 @@ use parse::{Event, Parser, Sink};
 use serde_json::{Map, Number, Value};
 use std::collections::HashMap;
 
-/// Deeper nesting is refused: every consumer of a value recurses.
+/// Deeper nesting is rejected, because every consumer of a value recurses.
 pub const MAX_DEPTH: usize = 200;
 /// How much aliases may add to one document, as [`weight`] counts (an alias bomb adds billions).
 pub const MAX_ALIASED: usize = 100_000;
-/// How much may stand behind anchors, each of which keeps a copy.
+/// The limit on the total [`weight`] of anchored values, each of which is copied.
 const MAX_ANCHORED: usize = 1_000_000;
-/// What stands behind `!!`.
+/// The prefix that `!!` expands to.
 const CORE_TAG: &str = "tag:yaml.org,2002:";
 
 /// One document of a stream.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Document {
-    /// What it says.
+    /// The content.
     pub value: Value,
     /// The line where it begins, from 1.
     pub line: usize,
-    /// Where each field's key, or each item, stands (`spec.containers[0].image`).
+    /// The position of each key or list item, by path (`spec.containers[0].image`).
     pub positions: HashMap<String, Position>,
-    /// Where a key comes again in its map; the last one counts.
+    /// The duplicate keys. The last value wins.
     pub twice: Vec<YamlError>,
 }
 
-/// A place in a text; both count from 1.
+/// A one-based position in a text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Position {
     /// The line.
@@ -49,7 +49,7 @@ pub struct Position {
     pub column: usize,
 }
 
-/// Why a text can't be read, and where.
+/// A parse error with its position.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {message}")]
 pub struct YamlError {
@@ -62,7 +62,7 @@ pub struct YamlError {
 }
 
 impl Document {
-    /// Where a field stands, or its nearest ancestor that is written down.
+    /// The position of a field, or else of its nearest ancestor that appears in the text.
     pub fn position(&self, path: &str) -> Option<Position> {
         let mut path = path;
         loop {
@@ -75,7 +75,7 @@ impl Document {
     }
 }
 
-/// All documents of a text that say something; empty ones are left out, as kubectl does.
+/// Parses all documents of a text. Empty ones are skipped, as kubectl does.
 ///
 /// A text that begins with `{` is a stream of JSON objects.
 pub fn parse_documents(text: &str) -> Result<Vec<Document>, YamlError> {
@@ -83,15 +83,15 @@ pub fn parse_documents(text: &str) -> Result<Vec<Document>, YamlError> {
     if text.trim_start().starts_with('{') {
         return parse_json(text).or_else(|json| parse_yaml(text, Places::Kept).map_err(|_| json));
     }
-    // kubectl reads by lines and ends each with a break, which a block at the end then has.
+    // kubectl reads line by line and terminates each, so a final block scalar ends with a line break.
     match text.ends_with('\n') {
         true => parse_yaml(text, Places::Kept),
         false => parse_yaml(&format!("{text}\n"), Places::Kept),
     }
 }
 
-/// One value as kubectl would read it from YAML: `a: on` gives `{"a": true}`; nothing gives null.
-/// The places of its fields are not kept, so a text of any kind costs a small multiple of its size.
+/// Parses one value as kubectl would: `a: on` gives `{"a": true}`, and empty input gives null. Positions are not
+/// recorded, so memory use stays a small multiple of the input size.
 pub fn parse_value(text: &str) -> Result<Value, YamlError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     if text.trim_start().starts_with('{')
@@ -103,20 +103,20 @@ pub fn parse_value(text: &str) -> Result<Value, YamlError> {
     Ok(parse_yaml(text, Places::Forgotten)?.into_iter().next().map_or(Value::Null, |d| d.value))
 }
 
-/// The same with the places where a key comes again in its map.
+/// Like [`parse_value`], but also returns the duplicate keys.
 pub fn parse_last(text: &str) -> Result<(Value, Vec<YamlError>), YamlError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let first = parse_yaml(text, Places::Forgotten)?.into_iter().next();
     Ok(first.map_or((Value::Null, Vec::new()), |d| (d.value, d.twice)))
 }
 
-/// Equal keys as upstream's strict reader names them; None if there are none.
+/// Formats duplicate keys like upstream's strict decoder; None if there are none.
 pub fn unmarshal_errors(twice: &[YamlError]) -> Option<String> {
     let lines = twice.iter().map(|e| format!("\n  line {}: {}", e.line, e.message));
     (!twice.is_empty()).then(|| format!("yaml: unmarshal errors:{}", lines.collect::<String>()))
 }
 
-/// What a reader makes of bare characters; an error for numbers that JSON lacks.
+/// Resolves a plain scalar. Fails for numbers that JSON cannot represent.
 pub fn parse_plain(text: &str) -> Result<Value, String> {
     resolve_plain(text)
 }
@@ -168,7 +168,7 @@ fn parse_json(text: &str) -> Result<Vec<Document>, YamlError> {
             }
         }
     }
-    // JSON is YAML too: a second reading finds the fields' places.
+    // JSON is also YAML, so a second parse finds the positions of the fields.
     if let ([one], Ok(mut again)) = (documents.as_mut_slice(), parse_yaml(text, Places::Kept))
         && again.len() == 1
     {
@@ -177,7 +177,7 @@ fn parse_json(text: &str) -> Result<Vec<Document>, YamlError> {
     Ok(documents)
 }
 
-/// Whether the positions of fields are wanted: each holds a path, which can be long.
+/// Whether to record field positions. Each holds a path, which can be long.
 #[derive(Clone, Copy, PartialEq)]
 enum Places {
     Kept,
@@ -202,7 +202,7 @@ fn read_yaml(text: &str, places: Places) -> Result<Vec<Document>, YamlError> {
     Ok(documents)
 }
 
-/// YAML has no room for most control characters.
+/// YAML does not allow most control characters.
 fn refuse_controls(text: &str) -> Result<(), YamlError> {
     let is_bad = |c: char| c.is_control() && !matches!(c, '\t' | '\n' | '\r' | '\u{85}');
     let Some(at) = text.find(is_bad) else { return Ok(()) };
@@ -211,8 +211,8 @@ fn refuse_controls(text: &str) -> Result<(), YamlError> {
     Err(error(Position { line, column }, "control characters are not allowed"))
 }
 
-/// What was copied from a web page may hold spaces that only look like some. The fault is found on
-/// their line or the next one.
+/// Adds a hint about no-break spaces, which text copied from a web page may contain. The error occurs on their line or
+/// the next.
 fn name_odd_space(text: &str, mut error: YamlError) -> YamlError {
     let lines = text.lines().enumerate().skip(error.line.saturating_sub(2)).take(2);
     let holds = |(_, line): &(usize, &str)| line.contains('\u{a0}');
@@ -240,7 +240,7 @@ enum Parts {
         map: Map<String, Value>,
         /// The key whose value comes next.
         key: Option<Key>,
-        /// Filled in behind the map's own keys.
+        /// Merged maps, which fill in the keys that the map itself lacks.
         merged: Vec<Map<String, Value>>,
     },
 }
@@ -443,7 +443,7 @@ fn join(path: &str, key: &str) -> String {
     if path.is_empty() { key.to_owned() } else { format!("{path}.{key}") }
 }
 
-/// What `<<` takes over: a map, or a list of maps of which the first wins.
+/// The maps that `<<` merges: one map, or a list of maps in which the first wins.
 fn merge_sources(value: Value, at: Position) -> Result<Vec<Map<String, Value>>, YamlError> {
     let wrong = || error(at, "map merge requires map or sequence of maps as the value");
     match value {
@@ -488,7 +488,7 @@ fn depth(value: &Value) -> usize {
     }
 }
 
-/// The value of a scalar by its tag; `plain` if it stands bare and without one.
+/// Resolves a scalar by its tag. `plain` means unquoted and untagged.
 fn resolve(text: &str, plain: bool, tag: Option<&str>) -> Result<Value, String> {
     match tag {
         None if plain => resolve_plain(text),

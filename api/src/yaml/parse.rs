@@ -1,4 +1,4 @@
-//! From tokens to events: one for each scalar, list, map and alias, and for the end of a list or map.
+//! Turns tokens into events: one for each scalar, list, map and alias, and for the end of a list or map.
 
 use super::scan::{Scanner, Token};
 use super::{Position, YamlError, error};
@@ -8,7 +8,7 @@ use std::collections::HashMap;
 pub(super) enum Event {
     Scalar {
         text: String,
-        /// It stands bare and without a tag, so its text tells its type.
+        /// The scalar is unquoted and untagged, so its type is inferred from its text.
         plain: bool,
         tag: Option<String>,
         anchor: Option<String>,
@@ -19,8 +19,8 @@ pub(super) enum Event {
     Alias(String),
 }
 
-/// Takes the events of a document, each with its place. What it refuses ends the parsing: it bounds
-/// how deep lists and maps may be in each other.
+/// Receives a document's events with their positions. An error aborts parsing, which is how the sink limits nesting
+/// depth.
 pub(super) trait Sink {
     fn event(&mut self, event: Event, at: Position) -> Result<(), YamlError>;
 }
@@ -28,9 +28,9 @@ pub(super) trait Sink {
 /// Reads documents.
 pub(super) struct Parser<'t> {
     scanner: Scanner<'t>,
-    /// What the handles of tags stand for.
+    /// The prefix of each tag handle.
     handles: HashMap<String, String>,
-    /// A document went before and was not ended by `...`.
+    /// The previous document was not terminated by `...`.
     open: bool,
 }
 
@@ -41,7 +41,7 @@ impl<'t> Parser<'t> {
         Parser { scanner: Scanner::new(text), handles: HashMap::new(), open: false }
     }
 
-    /// Goes to the next document; its place, or None at the end.
+    /// Advances to the next document and returns its position; None at the end.
     pub fn next_document(&mut self) -> Result<Option<Position>, YamlError> {
         while self.skip_if(&Token::DocumentEnd)? {
             self.open = false;
@@ -85,7 +85,7 @@ impl<'t> Parser<'t> {
         Ok(())
     }
 
-    /// Hands the document's content on.
+    /// Emits the document's content to the sink.
     pub fn content(&mut self, sink: &mut impl Sink) -> Parsed {
         use Token::{Directive, DocumentEnd, DocumentStart, StreamEnd};
         match self.scanner.peek()? {
@@ -114,7 +114,7 @@ impl<'t> Parser<'t> {
         Ok(found)
     }
 
-    /// A value that is left out.
+    /// Emits an empty scalar for an omitted value.
     fn nothing(&mut self, sink: &mut impl Sink) -> Parsed {
         let at = self.scanner.peek()?.1;
         sink.event(Event::Scalar { text: String::new(), plain: true, tag: None, anchor: None }, at)
@@ -150,7 +150,7 @@ impl<'t> Parser<'t> {
         }
     }
 
-    /// `bare_items`: a list's items may stand at the column of the key before them.
+    /// `bare_items`: list items may be at the same column as their key.
     fn node(&mut self, sink: &mut impl Sink, block: bool, bare_items: bool) -> Parsed {
         let at = self.scanner.peek()?.1;
         let (anchor, tag) = self.description()?;
@@ -207,7 +207,7 @@ impl<'t> Parser<'t> {
         sink.event(Event::End, end)
     }
 
-    /// Items at the column of their key: the map's end is theirs.
+    /// A list at the same column as its key, which has no end token of its own.
     fn bare_list(&mut self, sink: &mut impl Sink, anchor: Option<String>, at: Position) -> Parsed {
         use Token::{BlockEnd, Item, Key, Value};
         sink.event(Event::List(anchor), at)?;
@@ -285,8 +285,8 @@ impl<'t> Parser<'t> {
         }
     }
 
-    /// Behind an item of a flow list or map there is a comma or the end. Where one was forgotten is
-    /// told best by the bracket that is open.
+    /// Expects a comma or the closing bracket after a flow item. The error points at the opening bracket, which best
+    /// locates a missing one.
     fn comma(&mut self, end: &Token, began: Position, fault: &str) -> Parsed {
         if self.skip_if(&Token::Comma)? || self.is_next(std::slice::from_ref(end))? {
             return Ok(());

@@ -1,10 +1,10 @@
-//! Texts of scalars: plain, quoted and in blocks.
+//! Scans plain, quoted and block scalars.
 
 use super::cursor::Cursor;
 use super::{YamlError, error};
 
-/// What stands between two words of a scalar that goes over lines: blanks within a line stay, one
-/// line break becomes a blank, and empty lines are breaks.
+/// The whitespace between two words of a multi-line scalar. Spaces within a line are kept, a single line break folds to
+/// a space, and empty lines become line breaks.
 #[derive(Default)]
 struct Gap {
     blanks: String,
@@ -15,8 +15,8 @@ struct Gap {
 }
 
 impl Gap {
-    /// Takes in the blanks and breaks that stand here. Tabs may not stand where a line's indent of
-    /// `least` blanks is wanted; in an empty line they mean nothing.
+    /// Consumes spaces and line breaks. Tabs are not allowed within the first `least` columns of indentation, except on
+    /// empty lines.
     fn read(cursor: &mut Cursor<'_>, least: usize) -> Result<Self, &'static str> {
         let mut gap = Gap::default();
         loop {
@@ -57,8 +57,7 @@ impl Gap {
     }
 }
 
-/// A scalar without quotes, within flow brackets or not, in a block of this indent. Says whether it
-/// was ended by a new line.
+/// Scans a plain scalar, in flow context or in a block with this indent. Also returns whether a line break ended it.
 pub(super) fn plain(
     cursor: &mut Cursor<'_>,
     in_flow: bool,
@@ -119,7 +118,7 @@ pub(super) fn quoted(cursor: &mut Cursor<'_>) -> Result<String, YamlError> {
         }
         let mut gap = Gap::read(cursor, 0).unwrap_or_default();
         if joined {
-            // The escaped break is none; those behind it are.
+            // The escaped line break is dropped; the following ones are kept.
             gap.more_breaks.insert_str(0, &gap.first_break);
             text.push_str(&gap.more_breaks);
         } else {
@@ -128,8 +127,7 @@ pub(super) fn quoted(cursor: &mut Cursor<'_>) -> Result<String, YamlError> {
     }
 }
 
-/// What a backslash and the next characters stand for. True for an escaped line break, which joins
-/// two lines.
+/// Scans an escape sequence. Returns true for an escaped line break, which joins two lines.
 fn escape(cursor: &mut Cursor<'_>, text: &mut String) -> Result<bool, YamlError> {
     let start = cursor.position();
     let fault = |problem| Err(error(start, format!("while parsing a quoted scalar, {problem}")));
@@ -184,7 +182,7 @@ fn escaped(letter: char) -> Option<char> {
     })
 }
 
-/// What becomes of the line breaks at a block's end.
+/// How a block scalar's trailing line breaks are handled.
 #[derive(PartialEq)]
 enum Chomp {
     Strip,
@@ -192,7 +190,7 @@ enum Chomp {
     Keep,
 }
 
-/// A block of lines behind `|` or `>`, in a block of this indent.
+/// Scans a block scalar after `|` or `>`, in a block with this indent.
 pub(super) fn block(cursor: &mut Cursor<'_>, indent: isize) -> Result<String, YamlError> {
     let start = cursor.position();
     let fault = |problem| error(start, format!("while scanning a block scalar, {problem}"));
@@ -231,7 +229,7 @@ pub(super) fn block(cursor: &mut Cursor<'_>, indent: isize) -> Result<String, Ya
     Ok(text)
 }
 
-/// What stands behind the `|`: how to end, and how much deeper the lines stand, in any order.
+/// Scans a block scalar's header: the chomping and indentation indicators, in any order.
 fn header(cursor: &mut Cursor<'_>) -> Result<(Chomp, usize), &'static str> {
     let (mut chomp, mut increment) = (None, 0);
     for _ in 0..2 {
@@ -259,7 +257,7 @@ fn header(cursor: &mut Cursor<'_>) -> Result<(Chomp, usize), &'static str> {
     Ok((chomp.unwrap_or(Chomp::Clip), increment))
 }
 
-/// Goes over empty lines and the indent of the next one, which sets `own` where it is still 0.
+/// Skips empty lines and the next line's indent, which sets `own` if it is still 0.
 fn empty_lines(
     cursor: &mut Cursor<'_>,
     own: &mut usize,
@@ -273,7 +271,7 @@ fn empty_lines(
             cursor.skip();
         }
         deepest = deepest.max(cursor.column());
-        // Deep enough, it is the first line's text, though kubectl refuses it there.
+        // A tab after enough indentation is content of the first line, although kubectl rejects it.
         let is_text = *own == 0 && cursor.column() as isize > indent;
         if is_indent(cursor) && cursor.is(b'\t') && !is_text {
             return Err(error(cursor.position(), TAB));

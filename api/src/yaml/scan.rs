@@ -1,14 +1,14 @@
-//! From characters to tokens, as libyaml does it: what opens and closes blocks by indent alone
-//! becomes tokens here, and a `key:` is known for one only when its colon comes.
+//! Turns characters into tokens, as libyaml does. Indentation becomes block start and end tokens, and a key is
+//! recognized only when its colon is reached.
 
 use super::cursor::{Cursor, Mark};
 use super::{Position, YamlError, error, scalar};
 use std::collections::VecDeque;
 
-/// A key without `?` stands on one line and within so many characters.
+/// A key without `?` must be on one line and within this many characters.
 const MAX_KEY: usize = 1024;
 
-/// A token, without its place.
+/// A token, without its position.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Token {
     StreamEnd,
@@ -43,17 +43,17 @@ pub(super) enum Token {
     Anchor(String),
     /// `!`, `!name`, `!handle!name`, `!<uri>`: the handle (`!`, `!!`, or empty for a whole one), the rest.
     Tag(String, String),
-    /// The text, and whether it stood bare.
+    /// The text, and whether it is a plain scalar.
     Scalar(String, bool),
 }
 
-/// Where a key may have begun, on one level of brackets.
+/// The possible start of a simple key, on one flow level.
 #[derive(Clone, Copy)]
 struct Candidate {
     /// Its number among all tokens.
     token: usize,
     at: Mark,
-    /// Nothing but a key can stand here.
+    /// Only a key is valid here.
     required: bool,
 }
 
@@ -66,7 +66,7 @@ pub(super) struct Scanner<'t> {
     /// The column of the innermost block; -1 outside of all.
     indent: isize,
     outer_indents: Vec<isize>,
-    /// One place a level of brackets, the outermost first.
+    /// One entry per flow level, the outermost first.
     candidates: Vec<Option<Candidate>>,
     key_allowed: bool,
     ended: bool,
@@ -86,7 +86,7 @@ impl<'t> Scanner<'t> {
         }
     }
 
-    /// The next token; the stream's end again and again.
+    /// The next token. After the end, always `StreamEnd`.
     pub fn peek(&mut self) -> Result<&(Token, Position), YamlError> {
         while !self.ended && self.needs_more()? {
             self.fetch()?;
@@ -119,7 +119,7 @@ impl<'t> Scanner<'t> {
         self.candidates.len() > 1
     }
 
-    /// Whether what stands before may be a key of this level of brackets.
+    /// Whether the preceding tokens may be a key on this flow level.
     fn may_be_key(&self) -> bool {
         self.candidates.last().is_some_and(Option::is_some)
     }
@@ -137,7 +137,7 @@ impl<'t> Scanner<'t> {
         let Mark { index, line, .. } = self.cursor.at;
         for (level, place) in self.candidates.iter_mut().enumerate() {
             let Some(key) = place else { continue };
-            // Within brackets lines mean nothing, though kubectl minds them there.
+            // In flow context a key may span lines, although kubectl rejects that.
             if (level == 0 && key.at.line < line) || key.at.index + MAX_KEY < index {
                 if key.required {
                     return Err(no_colon(key));
@@ -193,8 +193,8 @@ impl<'t> Scanner<'t> {
     fn skip_to_token(&mut self) {
         loop {
             self.cursor.skip_byte_order_mark();
-            // A tab never indents. kubectl refuses it in empty lines and behind a dash too, where it
-            // does no harm.
+            // A tab is never indentation. kubectl also rejects it on empty lines and after a dash, where it is
+            // harmless.
             self.cursor.skip_blank_rest();
             let tabs = self.in_flow() || self.cursor.column() > 0;
             while self.cursor.is(b' ') || (tabs && self.cursor.is(b'\t')) {
@@ -282,7 +282,7 @@ impl<'t> Scanner<'t> {
         Ok(())
     }
 
-    /// A mark behind which a key may begin.
+    /// An indicator after which a key may begin.
     fn punctuation(&mut self, token: Token) -> Result<(), YamlError> {
         self.drop_candidate()?;
         self.key_allowed = true;
@@ -326,7 +326,7 @@ impl<'t> Scanner<'t> {
         Ok(())
     }
 
-    /// Notes the place of a node's part; nothing but its colon makes a key of what follows.
+    /// Starts a node and returns its position. It becomes a key only if a colon follows.
     fn begin_node(&mut self) -> Result<Mark, YamlError> {
         self.note_candidate()?;
         self.key_allowed = false;

@@ -1,4 +1,4 @@
-//! What is taken, what it means, and what is refused where.
+//! Tests of the YAML that is accepted, its values, and the positions of errors.
 
 use super::*;
 use proptest::prelude::*;
@@ -46,15 +46,15 @@ fn scalars_as_kubectl_reads_them() {
     }
 }
 
-/// What kubectl 1.33 makes of them.
+/// The expected values are those of kubectl 1.33.
 #[test]
 fn texts_are_taken_as_libyaml_takes_them() {
     for (text, want) in [
-        // Within brackets and quotes indent means nothing.
+        // Indentation is ignored within brackets and quotes.
         ("a: [\n  x,\nz\n]\nb: {\n}\n", json!({"a": ["x", "z"], "b": {}})),
         ("a: \"one\ntwo\"\nb: 'x\n\n  z'\n", json!({"a": "one two", "b": "x\nz"})),
         ("a: \"x \\\n   z\"\n", json!({"a": "x z"})),
-        // Tabs may stand wherever they indent nothing.
+        // Tabs are allowed except as indentation.
         ("a:\tx\t# c\nb: [\tx,\t z]\n-\n", json!(null)),
         (
             "a:\tx\t# c\nb: [\tx,\t z]\n\t\nc: x\tz\n \t # d\n",
@@ -79,7 +79,7 @@ fn texts_are_taken_as_libyaml_takes_them() {
             json!({"a": "x z", "b": "x#z", "c": 1, "d": 2}),
         ),
         ("a: [?x, z]\n", json!({"a": [{"x": null}, "z"]})),
-        // Refused by kubectl, and clear enough.
+        // kubectl rejects these, but they are unambiguous.
         ("a:\n-\tx\n-\tb: 1\n", json!({"a": ["x", {"b": 1}]})),
         ("a: |\n  \tx\n  z\n", json!({"a": "\tx\nz\n"})),
         (

@@ -1,25 +1,25 @@
-//! Whether the members' clocks agree: certificates and leases depend on it, Raft does not.
+//! Detects clock skew between members. Certificates and leases depend on synchronized clocks; Raft does not.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 use tracing::warn;
 
-/// Milliseconds that are nothing to speak of.
+/// The largest negligible skew, in milliseconds.
 const MOST: i64 = 5000;
 
-/// This machine's clock as it is sent.
+/// This machine's time as sent to peers, in Unix milliseconds.
 pub fn now() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
 }
 
-/// By how many seconds a clock that was just told is ahead of this one; None if it is nothing to speak
-/// of, or nothing was told.
+/// How many seconds a just-received peer time is ahead of this machine's. `None` if the skew is negligible or the peer
+/// sent no time.
 pub fn ahead(clock: i64) -> Option<i64> {
     let ahead = clock.saturating_sub(now());
     (clock != 0 && ahead.abs() > MOST).then_some(ahead / 1000)
 }
 
-/// Says so if another member's clock differs.
+/// Logs a warning if a peer's clock is skewed.
 pub(crate) fn compare(peer: u64, clock: i64) {
     if let Some(seconds) = ahead(clock) {
         let peer = format_args!("{peer:016x}");

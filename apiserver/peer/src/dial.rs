@@ -1,4 +1,4 @@
-//! Connections to other members: TCP, TLS to exactly the member that is wanted, HTTP/2.
+//! Connects to another member: TCP, TLS that verifies the expected member, and HTTP/2.
 
 use crate::inbox::Refusal;
 use crate::name::{identity_of, peer_name};
@@ -24,33 +24,32 @@ use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 
-/// A connection on which nothing came in for this long is asked for a sign of life.
+/// A keep-alive ping is sent when nothing was received for this long.
 pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(1);
-/// How long that sign may take.
+/// How long to wait for the ping's acknowledgement.
 pub(crate) const KEEP_ALIVE_MOST: Duration = Duration::from_millis(1500);
 
-/// Why a member could not be asked, or did not do what it was asked.
+/// Why a call to a member failed.
 #[derive(Debug, thiserror::Error)]
 pub enum PeerError {
-    /// There is no connection.
+    /// The connection could not be established.
     #[error("{address}: {action}: {why}")]
     Connect {
         /// Host and port.
         address: String,
         /// `connecting`, `TLS handshake`, `HTTP/2 handshake`
         action: &'static str,
-        /// Why not.
         why: String,
     },
-    /// It answered, or the connection broke before it did.
+    /// The member returned an error, or the connection failed during the call.
     #[error("{why}")]
     Call {
-        /// What it has against this member's membership, if that is it.
+        /// Set if the peer rejected this member's membership.
         refusal: Option<Refusal>,
-        /// What it said, or what broke.
+        /// The error message.
         why: String,
     },
-    /// It took too long.
+    /// The call timed out.
     #[error("no response within {0:?}")]
     Timeout(Duration),
 }
@@ -98,7 +97,7 @@ impl<F: Future<Output: Send> + Send + 'static> Executor<F> for Tasks {
     }
 }
 
-/// A connection to a member; it is cut when this is dropped.
+/// A connection to a member. Dropping it closes the connection.
 pub(crate) struct Connection {
     pub(crate) client: PeerClient<Caller>,
     tasks: Tasks,
@@ -110,7 +109,7 @@ impl Drop for Connection {
     }
 }
 
-/// Connects to a member at an address, and to nobody else there.
+/// Connects to an address and verifies that the expected member is there.
 pub(crate) async fn connect(
     tls: &PeerTls,
     to: Identity,
@@ -130,7 +129,7 @@ pub(crate) async fn connect(
     let stream =
         connector.connect(server, stream).await.map_err(|e| failed("TLS handshake", &e))?;
     let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
-    // The name alone is not enough: a certificate may have others beside it.
+    // Name verification is not enough, because a certificate may have other names too.
     match shown.first().map(|certificate| identity_of(certificate)) {
         Some(Ok(identity)) if identity == to => {}
         _ => {
@@ -149,7 +148,7 @@ pub(crate) async fn connect(
         .handshake(TokioIo::new(stream))
         .await
         .map_err(|e| failed("HTTP/2 handshake", &e))?;
-    // What breaks is told to whoever has a call under way.
+    // Connection errors are reported to the calls in flight.
     tasks.execute(connection);
     let origin = format!("https://{name}").parse().expect("a DNS name is a valid origin");
     let client = PeerClient::with_origin(Caller(sender), origin);

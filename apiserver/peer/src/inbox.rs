@@ -1,47 +1,43 @@
-//! What links need of the store, and no more.
+//! The interface that peer links need from the store.
 
 use crate::PeerStatus;
 use bytes::Bytes;
 use rkube_store::{Identity, Store};
 use std::future::Future;
 
-/// Why a member is not let in.
+/// Why a peer is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// It was removed from the cluster; its id never comes back.
+    /// The peer was removed from the cluster. Its ID is never reused.
     Removed,
-    /// It is not among the members as known here. It may have been added so lately that this is
-    /// not known yet: it should try again.
+    /// The peer is not in this member's member list. It may have been added very recently, so it should retry.
     Unknown,
 }
 
-/// Who takes what comes in over links. Nothing here but [`Inbox::receive`] may block or wait.
+/// The receiver of everything that arrives over links. Only [`Inbox::receive`] may block or wait.
 pub trait Inbox: Send + Sync + 'static {
-    /// Which member this is.
+    /// This member's identity.
     fn identity(&self) -> Identity;
 
-    /// Whether a member may send here.
-    ///
-    /// # Errors
-    /// Why not.
+    /// Checks whether a member may send frames to this one.
     fn admit(&self, id: u64) -> Result<(), Refusal>;
 
-    /// Takes a frame from a member, in the order in which that one sent them; the next one is
-    /// handed over when this future is done, which is how a slow store slows its peers. A dropped
-    /// future has either taken its frame or never will.
+    /// Delivers a frame from a member, in the order in which it was sent. The next frame is delivered once this future
+    /// completes, which gives backpressure. If the future is dropped, the frame is either delivered already or never
+    /// will be.
     fn receive(&self, from: u64, frame: Bytes) -> impl Future<Output = ()> + Send;
 
-    /// A link from or to a member broke. Links that break together are told once.
+    /// Reports that a link from or to a member failed. Links that fail together are reported once.
     fn link_lost(&self, peer: u64);
 
-    /// A member says that this one was removed from the cluster.
+    /// Called when a peer reports that this member was removed from the cluster.
     fn told_removed(&self, by: u64);
 
-    /// This member is about to be removed: takes no new writes for a while, and is done when those
-    /// under way are.
+    /// Prepares for this member's removal: accepts no new writes for a while, and completes when the in-flight ones
+    /// have finished.
     fn drain(&self) -> impl Future<Output = ()> + Send;
 
-    /// Where this member stands. Version and clock are filled in by the caller.
+    /// This member's status. The caller fills in the version and the clock.
     fn status(&self) -> PeerStatus;
 }
 

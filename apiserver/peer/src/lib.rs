@@ -1,13 +1,12 @@
-//! How the members of a control plane talk: ordered links that carry the store's frames, and the
-//! question where a member stands, over gRPC with mutual TLS.
+//! The transport between control plane members, over gRPC with mutual TLS: ordered links that carry the store's frames,
+//! and status requests.
 //!
-//! Each member dials each other one and sends over that link; what it receives comes over the
-//! links that the others dial. A frame is delivered at most once, in order, and never retried: who
-//! sends it must live with its loss. A member's certificate says which member of which cluster it
-//! is, and every connection is held against that at both ends.
+//! Each member dials every other member and sends over that link; it receives over the links that the others dial. A
+//! frame is delivered at most once, in order, and is never retried, so the sender must tolerate loss. A member's
+//! certificate identifies the member and its cluster, and both ends verify it on every connection.
 //!
-//! A link that breaks is told to the store at once, since the leader may have died with it; one
-//! that is let go, or replaced by a newer one of the same process, is not.
+//! A failed link is reported to the store at once, because the leader may have died. A link that is closed
+//! deliberately, or replaced by a newer one from the same process, is not reported.
 
 pub mod clock;
 mod dial;
@@ -32,12 +31,11 @@ pub use rkube_proto::peer::StatusReply as PeerStatus;
 pub use state::PeerMetrics;
 pub use tls::{PeerTls, TlsError};
 
-/// The version of frames that this program writes. Members speak with releases one older and one
-/// newer than their own.
+/// The frame version that this release writes. A member interoperates with the previous and the next release.
 pub const FRAME_VERSION: u32 = rkube_store::FRAME_VERSION as u32;
-/// The oldest version of frames that this program still reads and can write.
+/// The oldest frame version that this release can still read and write.
 pub const OLDEST_FRAME_VERSION: u32 = 1;
-/// Bytes of the largest frame.
+/// The maximum size of a frame.
 pub const FRAME_BYTES: usize = 64 << 20;
-/// Bytes of the largest message, which is a frame and little else.
+/// The maximum size of a message: one frame and a small overhead.
 const MESSAGE_BYTES: usize = FRAME_BYTES + (1 << 10);

@@ -1,5 +1,4 @@
-//! The sending end of links: one task for each peer, which dials, keeps the link while it holds,
-//! and dials again.
+//! The sending end of links: one task per peer dials, holds the link until it fails, and redials.
 
 use crate::dial::{PeerError, connect};
 use crate::inbox::{Inbox, Refusal};
@@ -17,28 +16,28 @@ use tokio::sync::watch;
 use tonic::{Status, Streaming};
 use tracing::{info, warn};
 
-/// How long a connection and the answer to the hello may take.
+/// The timeout for connecting and receiving the response to the hello.
 const DIAL_DEADLINE: Duration = Duration::from_secs(3);
-/// How a peer that did not answer is dialled again.
+/// The backoff for redialling a peer.
 const REDIAL: Exponential =
     Exponential { base: Duration::from_millis(50), max: Duration::from_secs(1) };
-/// How long the peer may take to confirm the end of a link that is let go.
+/// How long to wait for the peer to confirm a graceful close.
 const GOODBYE: Duration = Duration::from_millis(100);
 
 /// How an attempt or its link ended.
 enum End {
-    /// There was a link, and it broke.
+    /// An established link failed.
     Broke(PeerError),
-    /// There was none.
+    /// No link was established.
     Failed(PeerError),
-    /// The address has changed, or the peer is to be let go.
+    /// The address changed, or the peer is no longer a member.
     Changed,
 }
 
-/// Keeps a link to a peer until the sender of its address is dropped.
+/// Maintains a link to a peer until the sender of its address is dropped.
 ///
-/// A peer that has moved since it was listed can't have the list changed before a leader reaches it. So
-/// where an address fails, the one that the peer itself has told on its own link is tried in turn.
+/// A peer that has moved cannot update the member list until a leader reaches it. So after a failure, attempts
+/// alternate between the listed address and the one that the peer advertised on its own link.
 pub(crate) async fn run<I: Inbox>(
     shared: Arc<Shared<I>>,
     peer: Arc<PeerState>,
@@ -68,7 +67,7 @@ pub(crate) async fn run<I: Inbox>(
             }
             End::Failed(error) => {
                 as_listed = !as_listed;
-                // Each reason once, and not with each attempt.
+                // Log each distinct error once, not on every attempt.
                 let why = error.to_string();
                 if why != told {
                     info!(peer = name, address = target, %error, "cannot connect to peer, will retry");
@@ -84,7 +83,7 @@ pub(crate) async fn run<I: Inbox>(
         let pause = backoff.pause(rand::rng().random());
         let changed = tokio::select! {
             changed = address.changed() => changed,
-            // Ids don't come back: only another address could mean another answer.
+            // A removed ID is never readmitted, so retry only if the address changes.
             () = tokio::time::sleep(pause), if !removed => continue,
             () = peer.alive.notified(), if !removed => continue,
         };
@@ -95,7 +94,7 @@ pub(crate) async fn run<I: Inbox>(
     }
 }
 
-/// Dials and keeps the link while it holds and the address stays.
+/// Dials, and holds the link until it fails or the address changes.
 async fn attempt<I: Inbox>(
     shared: &Arc<Shared<I>>,
     peer: &Arc<PeerState>,
@@ -132,7 +131,7 @@ async fn attempt<I: Inbox>(
             )
         }
         None => {
-            // An end that the peer sees as one, so that it takes nobody for dead.
+            // Close gracefully, so that the peer does not treat this member as dead.
             peer.dropped.add(peer.queue.close());
             let _ = tokio::time::timeout(GOODBYE, link.replies.message()).await;
             End::Changed
@@ -140,10 +139,10 @@ async fn attempt<I: Inbox>(
     }
 }
 
-/// The sending end of a link; dropped, its connection ends.
+/// The sending end of a link. Dropping it closes the connection.
 struct Link {
     replies: Streaming<LinkReply>,
-    /// The version of the peer's program.
+    /// The peer's rkube version.
     version: String,
     _connection: crate::dial::Connection,
 }

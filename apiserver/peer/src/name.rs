@@ -1,4 +1,4 @@
-//! The names of members in certificates: which member of which cluster one belongs to.
+//! The DNS names in member certificates, which identify a member and its cluster.
 
 use rkube_store::Identity;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
@@ -12,22 +12,21 @@ pub fn peer_name(identity: Identity) -> String {
     format!("member-{member_id:016x}.cluster-{cluster_id:016x}.{DOMAIN}")
 }
 
-/// Whom a name made by [`peer_name`] stands for; None for every other name.
+/// Parses a name made by [`peer_name`]. Returns `None` for any other name.
 pub fn parse_peer_name(name: &str) -> Option<Identity> {
     let labels = name.strip_suffix(DOMAIN)?.strip_suffix('.')?;
     let (member, cluster) = labels.split_once('.')?;
     let member_id = u64::from_str_radix(member.strip_prefix("member-")?, 16).ok()?;
     let cluster_id = u64::from_str_radix(cluster.strip_prefix("cluster-")?, 16).ok()?;
     let identity = Identity { cluster_id, member_id };
-    // Each member has one spelling, so that names can be compared.
+    // Accept only the canonical spelling, so that names can be compared.
     (member_id != 0 && peer_name(identity) == name).then_some(identity)
 }
 
-/// Which member a certificate was issued to. That its issuer and its dates are good was checked in
-/// the handshake.
+/// The member that a certificate was issued to. The handshake has already verified its issuer and validity period.
 ///
-/// The CA also signs for nodes, which choose a name themselves: a certificate of a user of the API
-/// (`system:...`) or with more than one name in it is nobody's.
+/// The CA also signs for nodes, which choose their own names. So a certificate of an API user (`system:...`), or one
+/// with more than one name, is rejected.
 pub(crate) fn identity_of(certificate: &[u8]) -> Result<Identity, &'static str> {
     let (_, certificate) =
         X509Certificate::from_der(certificate).map_err(|_| "cannot parse the certificate")?;

@@ -1,4 +1,4 @@
-//! The whole of it: one member's links and its service.
+//! The entry point of the crate: one member's outgoing links and its gRPC service.
 
 use crate::dial::{PeerError, connect};
 use crate::inbox::Inbox;
@@ -24,31 +24,31 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-/// Connections of others: a member has one, and now and then another for a question.
+/// The maximum number of incoming connections. Each peer has one, and occasionally a second for a status request.
 const CONNECTIONS: usize = 256;
 
-/// Settings.
+/// The configuration of the peer transport.
 #[derive(Clone)]
 pub struct PeerConfig {
-    /// What is shown and believed.
+    /// This member's certificate and trusted CAs.
     pub tls: PeerTls,
-    /// The version of this program, for people.
+    /// The rkube version, for display.
     pub version: String,
-    /// Where this member serves its peer port, host and port; told to the others. Empty leaves them to
-    /// the members' list.
+    /// The host and port advertised to other members. If empty, they use only the member list.
     pub address: String,
-    /// Clusters that were given up for this one: their members are told to stop.
+    /// The IDs of the clusters that were abandoned by recovering this one. Their members are rejected as removed, so
+    /// that they stop.
     pub former_clusters: Vec<u64>,
-    /// Bytes of frames that may wait for one peer.
+    /// The maximum bytes queued for one peer.
     pub queue_bytes: usize,
-    /// Frames that may wait for one peer.
+    /// The maximum number of frames queued for one peer.
     pub queue_frames: usize,
-    /// The owner of what runs for long.
+    /// The supervisor of the long-running tasks.
     pub tasks: Tasks,
 }
 
 impl PeerConfig {
-    /// With the usual bounds.
+    /// A configuration with the default limits.
     pub fn new(tls: PeerTls, version: impl Into<String>) -> Self {
         let version = version.into();
         PeerConfig {
@@ -63,7 +63,7 @@ impl PeerConfig {
     }
 }
 
-/// What both directions and all peers share.
+/// The state shared by both directions and all peers.
 pub(crate) struct Shared<I> {
     pub(crate) inbox: I,
     pub(crate) identity: Identity,
@@ -71,13 +71,13 @@ pub(crate) struct Shared<I> {
     pub(crate) address: String,
     pub(crate) former_clusters: Vec<u64>,
     pub(crate) tls: PeerTls,
-    /// Of this process.
+    /// A random ID of this process.
     pub(crate) epoch: u64,
     links: AtomicU64,
     queue_bytes: usize,
     queue_frames: usize,
     tasks: Tasks,
-    /// Everyone who was a member or was let in since the start, by id.
+    /// Every peer that was a member or was admitted since the start, by ID.
     peers: RwLock<BTreeMap<u64, Arc<PeerState>>>,
     runtime: Handle,
 }
@@ -95,7 +95,7 @@ impl<I: Inbox> Shared<I> {
         self.links.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// A link with this peer broke.
+    /// Records that a link with this peer failed, and reports it unless it was just reported.
     pub(crate) fn broke(&self, peer: &PeerState) {
         if peer.broke(Instant::now()) {
             self.inbox.link_lost(peer.id);
@@ -107,7 +107,7 @@ impl<I: Inbox> Shared<I> {
     }
 }
 
-/// One member's links to and from the others. Copies are cheap and mean the same.
+/// One member's links to and from the others. Clones are cheap and share the state.
 pub struct Peers<I> {
     shared: Arc<Shared<I>>,
 }
@@ -119,10 +119,10 @@ impl<I> Clone for Peers<I> {
 }
 
 impl<I: Inbox> Peers<I> {
-    /// For the member whose inbox this is. Nothing happens before [`Peers::serve`] and
-    /// [`Peers::transport`]. Links run in this runtime.
+    /// Creates the transport of the member that owns `inbox`. Nothing runs until [`Peers::serve`] and
+    /// [`Peers::transport`] are called. Links run on `runtime`.
     ///
-    /// The inbox lives as long as any of this does, the transport among it.
+    /// The inbox is kept alive by every handle, including the transport.
     pub fn new(config: PeerConfig, inbox: I, runtime: Handle) -> Self {
         let shared = Shared {
             identity: inbox.identity(),
@@ -148,8 +148,7 @@ impl<I: Inbox> Peers<I> {
         Links { shared, outgoing: BTreeMap::new(), tasks: JoinSet::new() }
     }
 
-    /// Takes links of other members and answers them until `stop`, then ends the links; that takes
-    /// two seconds at most.
+    /// Accepts links and status requests from other members until `stop`, and then closes the links within two seconds.
     pub async fn serve(&self, listener: TcpListener, stop: CancellationToken) {
         let door = Arc::new(Door::new(listener, Room::part(8, CONNECTIONS)));
         let serve = || self.serve_once(Arc::clone(&door), stop.clone());
@@ -160,13 +159,13 @@ impl<I: Inbox> Peers<I> {
         let serving = serve::serve(Arc::clone(&self.shared), door, stop);
         match AbortOnDropHandle::new(self.shared.runtime.spawn(serving)).await {
             Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-            // With the runtime the links have ended too.
+            // If the runtime has shut down, the links have ended too.
             _ => {}
         }
     }
 
-    /// Asks members where they stand, all at the same time, each for at most `most`. The answers
-    /// are in the order of the members; this member's own is among them without a call.
+    /// Queries the status of the members concurrently, waiting at most `timeout` for each. The results are in the order
+    /// of `members`. This member's own status needs no call.
     pub async fn statuses(
         &self,
         members: &[Member],
@@ -183,10 +182,11 @@ impl<I: Inbox> Peers<I> {
         join_all(members.iter().map(ask)).await
     }
 
-    /// Tells a member that it is about to be removed, and waits until what it has under way is done.
+    /// Notifies a member that it is about to be removed, and waits until its in-flight writes have finished.
     ///
     /// # Errors
-    /// If it does not answer.
+    ///
+    /// If the member is unreachable.
     pub async fn drain(&self, member: &Member) -> Result<(), PeerError> {
         let request = StatusRequest { drain: true };
         self.status(member.id, &member.info.peer_address, request).await.map(drop)
@@ -207,7 +207,7 @@ impl<I: Inbox> Peers<I> {
         Ok(connection.client.status(request).await?.into_inner())
     }
 
-    /// What went over the links with each peer since the start, by id.
+    /// The link statistics of each peer since the start, by ID.
     pub fn metrics(&self) -> BTreeMap<u64, PeerMetrics> {
         let peers = self.shared.peers.read();
         peers.iter().map(|(id, peer)| (*id, peer.metrics())).collect()
@@ -217,7 +217,7 @@ impl<I: Inbox> Peers<I> {
 /// A peer that frames are sent to.
 struct Outgoing {
     peer: Arc<PeerState>,
-    /// Dropped, it ends the task that keeps the link.
+    /// Dropping it ends the task that maintains the link.
     address: watch::Sender<String>,
 }
 

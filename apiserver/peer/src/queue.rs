@@ -1,9 +1,8 @@
-//! Frames that wait for a link: bounded in bytes and number, never waited for.
+//! The queue of outgoing frames for one peer. It is bounded in bytes and frames, and never blocks the sender.
 //!
-//! A queue belongs to one link at a time. It takes frames from the start of an attempt to connect
-//! until that attempt or its link ends, when what is left is dropped: old frames serve nobody. None
-//! goes out before the peer has accepted the link, so that behind a hello that comes late there are
-//! no frames which could come after newer ones.
+//! A queue belongs to one link at a time. It accepts frames from the start of a connection attempt until that attempt
+//! or its link ends. The remaining frames are then dropped, because stale frames are useless. No frame is sent before
+//! the peer has accepted the link, so a delayed hello is never followed by frames that could arrive after newer ones.
 
 use bytes::Bytes;
 use futures::Stream;
@@ -31,7 +30,7 @@ enum Door {
     Closed,
     /// Frames wait for the link of this number.
     Opening(u64),
-    /// They go out over it.
+    /// Frames are sent over the link of this number.
     Open(u64),
 }
 
@@ -49,7 +48,7 @@ struct State {
     door: Door,
     frames: VecDeque<Bytes>,
     bytes: usize,
-    /// The link's, while it waits for frames.
+    /// The link's waker, while it waits for frames.
     waker: Option<Waker>,
 }
 
@@ -83,22 +82,22 @@ impl Queue {
         true
     }
 
-    /// Lets frames in that wait for the link of this number.
+    /// Starts queueing frames for the link of this number.
     pub(crate) fn prepare(&self, link: u64) {
         self.turn(Door::Opening(link));
     }
 
-    /// Lets them out over it.
+    /// Starts sending frames over the link of this number.
     pub(crate) fn open(&self, link: u64) {
         self.turn(Door::Open(link));
     }
 
-    /// Ends the link's stream and drops what waits: that much.
+    /// Ends the link's stream, drops the queued frames and returns their amount.
     pub(crate) fn close(&self) -> Amount {
         self.turn(Door::Closed)
     }
 
-    /// What waits is dropped unless it is for the same link.
+    /// Changes the link state. Queued frames are dropped unless the link is the same.
     fn turn(&self, door: Door) -> Amount {
         let mut state = self.state.lock();
         let mut dropped = Amount::default();
@@ -116,7 +115,7 @@ impl Queue {
         dropped
     }
 
-    /// The next frames for a link, as many as go into one message; None once it is over.
+    /// The next batch of frames for a link, or `None` once the link has ended.
     fn poll_batch(&self, link: u64, cx: &mut Context<'_>) -> Poll<Option<Vec<Bytes>>> {
         let mut state = self.state.lock();
         if state.door.link() != Some(link) {
@@ -143,12 +142,12 @@ fn batch(lengths: impl Iterator<Item = usize>) -> usize {
     lengths.enumerate().take_while(fits).count()
 }
 
-/// What goes out over one link: the hello, then frames as they come.
+/// The request stream of one link: the hello, and then batches of frames.
 pub(crate) struct Outbound<C> {
     queue: Arc<Queue>,
     link: u64,
     hello: Option<Hello>,
-    /// Told what leaves the queue.
+    /// Called with the amount of each batch that leaves the queue.
     sent: C,
 }
 
@@ -173,7 +172,7 @@ impl<C: Fn(Amount) + Unpin> Stream for Outbound<C> {
     }
 }
 
-/// How much some frames are.
+/// The count and total size of these frames.
 pub(crate) fn amount(frames: &[Bytes]) -> Amount {
     let bytes = frames.iter().map(|frame| frame.len() as u64).sum();
     Amount { frames: frames.len() as u64, bytes }

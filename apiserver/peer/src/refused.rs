@@ -1,5 +1,5 @@
-//! How one member tells another that it won't have it: gRPC statuses, with a word in the metadata
-//! where a program has to know which.
+//! Validates a peer's hello and encodes rejections as gRPC statuses. Membership rejections also carry a
+//! machine-readable value in the metadata.
 
 use crate::inbox::Refusal;
 use crate::name::peer_name;
@@ -14,7 +14,7 @@ const REMOVED: &str = "removed";
 const UNKNOWN: &str = "unknown";
 
 impl Refusal {
-    /// As the member that is refused gets to see it.
+    /// The status that the rejected member receives.
     pub(crate) fn status(self, member: u64) -> Status {
         let (code, word, message) = match self {
             Refusal::Removed => {
@@ -27,7 +27,7 @@ impl Refusal {
         Status::with_metadata(code, format!("member {member:016x} {message}"), metadata)
     }
 
-    /// What a status says, if it is about membership.
+    /// The membership rejection in a status, if there is one.
     pub(crate) fn of(status: &Status) -> Option<Self> {
         let word = status.metadata().get(KEY)?;
         match (status.code(), word.as_bytes()) {
@@ -40,7 +40,7 @@ impl Refusal {
     }
 }
 
-/// The versions of frames that a program speaks, and its own.
+/// A release's version and the range of frame versions that it supports.
 #[derive(Clone, Copy)]
 pub(crate) struct Versions<'a> {
     pub(crate) program: &'a str,
@@ -55,7 +55,7 @@ impl Display for Versions<'_> {
     }
 }
 
-/// That a caller belongs to this cluster.
+/// Checks that a caller belongs to this cluster.
 pub(crate) fn same_cluster(own: Identity, caller: Identity) -> Result<(), Status> {
     if caller.cluster_id == own.cluster_id {
         return Ok(());
@@ -67,8 +67,8 @@ pub(crate) fn same_cluster(own: Identity, caller: Identity) -> Result<(), Status
     )))
 }
 
-/// Whether a hello fits the member that says it and the one that hears it; answers with the
-/// version of frames that both speak.
+/// Checks a hello against the sender's certificate and the receiver's identity. Returns the newest frame version that
+/// both support.
 pub(crate) fn judge(
     own: Identity,
     speaks: Versions<'_>,

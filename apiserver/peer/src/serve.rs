@@ -1,8 +1,8 @@
-//! Connections of other members: accept, handshake, gRPC.
+//! Accepts connections from other members: the TLS handshake and gRPC.
 //!
-//! The [`Door`] bounds how many there are, and a flood pushes out its own, never a member. Whoever
-//! has no certificate of the CA costs a handshake that must be done within seconds; whoever has one
-//! that is not a member's is told so and let go.
+//! The [`LimitedListener`] bounds the number of connections, so a flood evicts its own connections and never a
+//! member's. A client without a certificate from the CA costs one handshake, which times out within seconds. A client
+//! whose certificate is not a member's gets an error and is disconnected.
 
 use crate::MESSAGE_BYTES;
 use crate::dial::{KEEP_ALIVE, KEEP_ALIVE_MOST};
@@ -25,20 +25,20 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(3);
-/// How long someone who is no member may take to read that.
+/// How long a client that is not a member may take to read its error.
 const LINGER: Duration = Duration::from_secs(2);
 /// How long links may take to end when the server stops.
 const GRACE: Duration = Duration::from_secs(2);
-/// A member has one link here, and a question about the status now and then.
+/// A member needs one stream for its link, and occasionally one for a status request.
 const STREAMS: u32 = 16;
-/// What a peer may send ahead on one link before the store has taken it.
+/// How much a peer may send on one link before the store has consumed it.
 const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 8 << 20;
 /// Larger than the usual 16 KiB, for less work per byte.
 const HTTP_FRAME: u32 = 256 << 10;
 const HEADER_BYTES: u32 = 16 << 10;
 
-/// Accepts until `stop`; then ends all links. Dropped, it cuts them.
+/// Accepts connections until `stop`, and then closes all links gracefully. Dropping the future aborts them.
 pub(crate) async fn serve<I: Inbox>(
     shared: Arc<Shared<I>>,
     door: Arc<Door>,

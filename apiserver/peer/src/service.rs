@@ -1,4 +1,4 @@
-//! The gRPC service: who may call, and the receiving end of a link.
+//! The gRPC service: authenticates callers and implements the receiving end of a link.
 
 use crate::inbox::{Inbox, Refusal};
 use crate::peers::Shared;
@@ -17,13 +17,13 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::info;
 
-/// How long the first word on a link may take.
+/// The timeout for the first message of a link.
 const HELLO_DEADLINE: Duration = Duration::from_secs(5);
 
-/// Answers the calls of one connection.
+/// Serves the calls of one connection.
 pub(crate) struct PeerService<I> {
     pub(crate) shared: Arc<Shared<I>>,
-    /// Whom the other end's certificate names, or what is wrong with it.
+    /// The member that the client's certificate identifies, or why it is rejected.
     pub(crate) caller: Result<Identity, &'static str>,
     /// Cancelled when the server stops.
     pub(crate) stop: CancellationToken,
@@ -63,7 +63,7 @@ impl<I: Inbox> Peer for PeerService<I> {
         shared.inbox.admit(caller.member_id).map_err(|r| r.status(caller.member_id))?;
         let link = IncomingLink::enter(shared, &self.stop, &hello).await?;
         let accepted = LinkReply { version: shared.version.clone(), frame_version };
-        // What the link carries is taken while the reply's end is waited for: no task of its own.
+        // Frames are received while the reply stream is polled, so the link needs no separate task.
         let end = stream::once(link.run(requests)).filter_map(|end| future::ready(end.err()));
         let replies = stream::once(future::ready(Ok(accepted))).chain(end.map(Err));
         Ok(Response::new(replies.boxed()))
@@ -92,16 +92,16 @@ async fn hello(requests: &mut Streaming<LinkRequest>) -> Result<Hello, Status> {
 struct IncomingLink<I: Inbox> {
     shared: Arc<Shared<I>>,
     peer: Arc<PeerState>,
-    /// A newer link took over, or the peer is no member any more.
+    /// Cancelled when a newer link takes over or the peer is no longer a member.
     end: CancellationToken,
     stop: CancellationToken,
-    /// If this is dropped now its link broke.
+    /// Whether dropping the link now counts as a failure.
     broken: bool,
     _turn: OwnedSemaphorePermit,
 }
 
 impl<I: Inbox> IncomingLink<I> {
-    /// Takes over from the peer's link before this one, once that has let go.
+    /// Takes over from the peer's previous link, once that link has stopped receiving.
     async fn enter(
         shared: &Arc<Shared<I>>,
         stop: &CancellationToken,
@@ -128,8 +128,8 @@ impl<I: Inbox> IncomingLink<I> {
         Ok(IncomingLink { shared, peer, end, stop, broken: true, _turn: turn })
     }
 
-    /// Hands on what comes until the link ends; what is then to be said, if anything. A link that
-    /// is dropped before that broke.
+    /// Delivers frames until the link ends, and returns the status for the peer. A link that is dropped before that
+    /// counts as failed.
     async fn run(mut self, requests: Streaming<LinkRequest>) -> Result<(), Status> {
         let (end, stop) = (self.end.clone(), self.stop.clone());
         let result = tokio::select! {
@@ -160,7 +160,7 @@ impl<I: Inbox> IncomingLink<I> {
                 return Err(Status::invalid_argument("unexpected second hello message"));
             }
             for frame in request.frames {
-                // A link with much to do would not see in time that it is to end.
+                // Check here too, because a busy link would otherwise not notice in time that it must end.
                 if self.end.is_cancelled() {
                     return Err(self.why_ended());
                 }

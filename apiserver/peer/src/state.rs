@@ -1,4 +1,4 @@
-//! What is known of each peer, for both directions.
+//! The state of each peer, for both directions.
 
 use crate::queue::{Amount, Queue};
 use parking_lot::Mutex;
@@ -8,35 +8,31 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Notify, Semaphore};
 use tokio_util::sync::CancellationToken;
 
-/// Links that break within this time of each other, with none made between, break for one reason:
-/// when a process dies the links from it and to it go together, when it falls silent as far apart
-/// as its keep-alives.
+/// Link failures within this time of each other, with no new link in between, count as one. When a process dies, the
+/// links from and to it fail together; when it goes silent, they fail as far apart as their keep-alives.
 const ONE_BREAK: Duration = Duration::from_secs(2);
 
-/// What went over the links with one peer since the start.
+/// The statistics of the links with one peer since the start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PeerMetrics {
-    /// Frames handed to the link to it.
+    /// Frames sent to the peer.
     pub frames_sent: u64,
-    /// Their bytes.
     pub bytes_sent: u64,
-    /// Frames taken from it.
+    /// Frames received from the peer.
     pub frames_received: u64,
-    /// Their bytes.
     pub bytes_received: u64,
-    /// Frames for it that were dropped: no link, or too many waiting.
+    /// Frames for the peer that were dropped, because there was no link or the queue was full.
     pub frames_dropped: u64,
-    /// Their bytes.
     pub bytes_dropped: u64,
-    /// Links to it that were made.
+    /// Outgoing links established.
     pub links_made: u64,
-    /// Links from it that were accepted.
+    /// Incoming links accepted.
     pub links_accepted: u64,
-    /// Times that links with it broke.
+    /// Link failures.
     pub breaks: u64,
-    /// There is a link to it now.
+    /// Whether an outgoing link is up.
     pub sending: bool,
-    /// There is a link from it now.
+    /// Whether an incoming link is up.
     pub receiving: bool,
 }
 
@@ -58,10 +54,10 @@ impl Count {
     }
 }
 
-/// Which link of a peer one is: the epoch of its process, and the link's number in that.
+/// Identifies a peer's link by the epoch of its process and the link's number within that process.
 pub(crate) type LinkId = (u64, u64);
 
-/// The links with a peer, as far as they are up, and the last break.
+/// Which links with a peer are up, and the last failure.
 #[derive(Default)]
 struct Up {
     sending: bool,
@@ -69,7 +65,7 @@ struct Up {
     made: u64,
     accepted: u64,
     breaks: u64,
-    /// When links broke, unless one was made since.
+    /// When the links last failed, unless a new one was established since.
     broke: Option<Instant>,
 }
 
@@ -77,22 +73,22 @@ struct Up {
 #[derive(Default)]
 struct Incoming {
     newest: Option<LinkId>,
-    /// Ends it.
+    /// Cancels that link.
     end: CancellationToken,
 }
 
-/// How the link came to its end that a new one takes the place of.
+/// How a new incoming link relates to the previous one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Newcomer {
-    /// It is not newer than the newest one so far.
+    /// It is not newer than the newest link so far.
     Stale,
     /// It is the first one, or the next one of the same process.
     Next,
-    /// The peer's process is another one: the one before is dead.
+    /// It comes from a new process, so the peer's previous process is dead.
     Restarted,
 }
 
-/// What a link is to the newest one before it.
+/// Compares a link with the newest one before it.
 fn newcomer(newest: Option<LinkId>, new: LinkId) -> Newcomer {
     match newest {
         Some((epoch, number)) if epoch == new.0 && number >= new.1 => Newcomer::Stale,
@@ -110,11 +106,11 @@ pub(crate) struct PeerState {
     pub(crate) dropped: Count,
     up: Mutex<Up>,
     incoming: Mutex<Incoming>,
-    /// Where it says that it is, if it has said so.
+    /// The address that the peer has advertised, if any.
     said: Mutex<Option<String>>,
-    /// Held by the link whose frames are taken.
+    /// Held by the incoming link that is delivering frames.
     pub(crate) turn: Arc<Semaphore>,
-    /// Told when a link from the peer is accepted: now is the time to dial it.
+    /// Notified when a link from the peer is accepted, which is a good time to dial it.
     pub(crate) alive: Notify,
 }
 
@@ -134,8 +130,7 @@ impl PeerState {
         }
     }
 
-    /// Ends the link from this peer, if there is one, in favour of a newer one, whose end the
-    /// token means.
+    /// Ends the current link from this peer in favour of a newer one, and returns the new link's cancellation token.
     pub(crate) fn replace_incoming(&self, new: LinkId) -> (Newcomer, CancellationToken) {
         let mut incoming = self.incoming.lock();
         let newcomer = newcomer(incoming.newest, new);
@@ -146,12 +141,12 @@ impl PeerState {
         (newcomer, incoming.end.clone())
     }
 
-    /// Notes where the peer says that it is.
+    /// Records the address that the peer advertises.
     pub(crate) fn says(&self, address: &str) {
         *self.said.lock() = (!address.is_empty()).then(|| address.to_owned());
     }
 
-    /// Where the peer says that it is.
+    /// The address that the peer has advertised.
     pub(crate) fn said(&self) -> Option<String> {
         self.said.lock().clone()
     }
@@ -183,7 +178,7 @@ impl PeerState {
         self.up.lock().receiving = false;
     }
 
-    /// A link broke at this time; whether that is news.
+    /// Records a link failure at `now`, and returns whether it is a new failure.
     pub(crate) fn broke(&self, now: Instant) -> bool {
         let mut up = self.up.lock();
         let known = up.broke.is_some_and(|before| now.duration_since(before) < ONE_BREAK);

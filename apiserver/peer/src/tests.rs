@@ -1,4 +1,4 @@
-//! Real TLS on loopback: members with a fake store behind them.
+//! Test helpers: members with real TLS on loopback and a fake store.
 
 mod links;
 mod refusals;
@@ -61,7 +61,7 @@ impl Ca {
         (certificate.der().clone(), PrivateKeyDer::try_from(key.serialize_der()).unwrap())
     }
 
-    /// Shows a certificate with these names.
+    /// A TLS configuration whose certificate has these names.
     fn named(&self, common_name: &str, sans: &[String]) -> PeerTls {
         let (certificate, key) = self.pair(common_name, sans);
         PeerTls::new(&self.certificate, vec![certificate], key).unwrap()
@@ -79,12 +79,12 @@ enum Event {
     ToldRemoved(u64),
 }
 
-/// A store that tells the test what it is told.
+/// A fake store that forwards every call to the test as an event.
 struct Fake {
     identity: Identity,
     refused: Mutex<HashMap<u64, Refusal>>,
     events: mpsc::UnboundedSender<Event>,
-    /// A permit for each frame that may still be taken.
+    /// One permit for each frame that may still be delivered.
     gate: Semaphore,
 }
 
@@ -118,7 +118,7 @@ impl Inbox for Arc<Fake> {
     }
 }
 
-/// A member that runs.
+/// A running member.
 struct Node {
     address: String,
     fake: Arc<Fake>,
@@ -151,7 +151,7 @@ impl Node {
         Node { address, fake, events, peers, links, stop, serving }
     }
 
-    /// Takes others for members, and nobody else.
+    /// Sets the member list to exactly these members.
     fn knows(&mut self, others: &[(u64, &str)]) {
         let members: Vec<_> = others.iter().map(|(id, address)| listed(*id, address)).collect();
         self.links.set_members(&members);
@@ -187,7 +187,7 @@ fn listed(id: u64, address: &str) -> Member {
     Member { id, role: Role::Voter, info: MemberInfo { peer_address, ..MemberInfo::default() } }
 }
 
-/// Waits for a condition that nothing tells about.
+/// Polls a condition that has no notification.
 async fn until(condition: impl Fn() -> bool) {
     let wait = async {
         while !condition() {
@@ -207,7 +207,7 @@ async fn pair(ca: &Ca) -> (Node, Node) {
     (one, two)
 }
 
-/// What a member says first to member 1.
+/// A hello from a member to member 1.
 fn hello(sender_id: u64, epoch: u64, link: u64) -> Hello {
     Hello {
         cluster_id: CLUSTER,
@@ -223,7 +223,7 @@ fn hello(sender_id: u64, epoch: u64, link: u64) -> Hello {
     }
 }
 
-/// A link made by hand.
+/// A link that the test drives directly.
 struct Raw {
     requests: mpsc::UnboundedSender<LinkRequest>,
     replies: Streaming<LinkReply>,

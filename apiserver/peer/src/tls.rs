@@ -1,4 +1,4 @@
-//! What members show each other and whom they believe: certificates of the cluster's CA only.
+//! The mutual TLS configuration between members, which trusts only the cluster's CAs.
 
 use parking_lot::Mutex;
 use rustls::client::{ResolvesClientCert, Resumption};
@@ -11,7 +11,7 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
-/// A CA, certificate or key that can't be used.
+/// An invalid CA, certificate or key.
 #[derive(Debug, thiserror::Error)]
 #[error("{what}: {why}")]
 pub struct TlsError {
@@ -23,26 +23,23 @@ fn bad<E: std::fmt::Display>(what: &'static str) -> impl FnOnce(E) -> TlsError {
     move |why| TlsError { what, why: why.to_string() }
 }
 
-/// A member's certificate and the CAs that it believes, for both ends of a connection. Clones share them.
+/// A member's certificate and trusted CAs, for both ends of a connection. Clones share them.
 #[derive(Clone)]
 pub struct PeerTls(pub(crate) Arc<Mutex<Ends>>);
 
-/// What a connection is made with.
+/// The server and client configurations for new connections.
 #[derive(Clone)]
 pub(crate) struct Ends {
     pub(crate) server: Arc<ServerConfig>,
     pub(crate) client: Arc<ClientConfig>,
     roots: Arc<RootCertStore>,
-    /// Cancelled once one of these CAs is no longer believed.
+    /// Cancelled once one of these CAs is retired.
     pub(crate) distrusted: CancellationToken,
 }
 
 impl PeerTls {
-    /// With the cluster's CA and the member's own chain, its certificate first, and key. The
-    /// certificate carries [`crate::peer_name`] and is good for client and server use.
-    ///
-    /// # Errors
-    /// If one of them is unusable.
+    /// Creates the configuration from the cluster's CA and the member's chain (leaf first) and key. The certificate
+    /// must contain [`crate::peer_name`] and be valid for client and server use.
     pub fn new(
         ca: &CertificateDer<'_>,
         chain: Vec<CertificateDer<'static>>,
@@ -53,10 +50,7 @@ impl PeerTls {
         Self::showing(std::slice::from_ref(ca), Arc::new(SingleCertAndKey::from(own)))
     }
 
-    /// The same with whichever certificate `own` has at each handshake.
-    ///
-    /// # Errors
-    /// If a CA is unusable.
+    /// Like [`PeerTls::new`], but resolves the certificate from `own` at each handshake.
     pub fn showing(
         cas: &[CertificateDer<'_>],
         own: Arc<impl ResolvesServerCert + ResolvesClientCert + 'static>,
@@ -81,7 +75,7 @@ impl PeerTls {
             .map_err(bad("failed to select TLS versions"))?
             .with_root_certificates(Arc::clone(&roots))
             .with_client_cert_resolver(own);
-        // Connections are few and live long, and each one is to be judged by its certificate.
+        // Disable session resumption. Connections are few and long-lived, and each must be verified by its certificate.
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
         client.resumption = Resumption::disabled();
@@ -96,7 +90,8 @@ impl PeerTls {
         self.0.lock().clone()
     }
 
-    /// Goes by `next` from now on. If that lacks a CA, all connections are cut, to be judged anew.
+    /// Switches to `next`. If it lacks one of the current CAs, all connections are closed, so that they are verified
+    /// again.
     pub fn replace(&self, next: &PeerTls) {
         let mut next = next.ends();
         let mut ends = self.0.lock();
@@ -107,7 +102,7 @@ impl PeerTls {
         *ends = next;
     }
 
-    /// Answers whoever calls it by this name ([`crate::peer_name`]) with this certificate, too.
+    /// Also serves this certificate to clients that request this name ([`crate::peer_name`]).
     pub fn answering_to(self, name: String, shown: Arc<dyn ResolvesServerCert>) -> Self {
         let otherwise = Arc::clone(&self.ends().server.cert_resolver);
         let resolver = OtherName { name, shown, otherwise };
@@ -116,7 +111,7 @@ impl PeerTls {
     }
 }
 
-/// The certificate for one name, and whatever else there is for all others.
+/// Resolves one server name to a specific certificate, and all others to the default.
 #[derive(Debug)]
 struct OtherName {
     name: String,

@@ -1,5 +1,6 @@
-//! Administrative access reaches devices that others have, so it is asked for and granted only in namespaces
-//! that are labelled for it. Upstream has this among the rules of the kinds; ours see no other objects.
+//! Admission of DRA admin access. Admin access reaches devices that are allocated to other claims, so it may be
+//! requested and granted only in namespaces that are labelled for it. Upstream checks this in the kinds' strategies;
+//! ours cannot read other objects.
 
 use super::PluginContext;
 use super::attributes::{Attributes, Operation};
@@ -10,14 +11,13 @@ use serde_json::Value;
 
 const LABEL: &str = "resource.kubernetes.io/admin-access";
 
-/// Lists of claims and their templates, and the field of an item that means such access.
+/// The lists in ResourceClaims and their templates, each with the field of an item that sets admin access.
 const PLACES: [(&str, &str); 3] = [
     ("spec.devices.requests", "exactly.adminAccess"),
     ("spec.spec.devices.requests", "exactly.adminAccess"),
     ("status.allocation.devices.results", "adminAccess"),
 ];
 
-/// See the module.
 pub struct DeviceAdminAccess;
 
 impl Plugin for DeviceAdminAccess {
@@ -48,7 +48,8 @@ impl Plugin for DeviceAdminAccess {
     }
 }
 
-/// The lists are immutable, and what was admitted once must stay writable when the label goes.
+/// The path of an `adminAccess` field that this write sets for the first time. The lists are immutable, and an admitted
+/// object must stay writable after the label is removed.
 fn newly_set(new: &Value, old: &Value) -> Option<String> {
     PLACES.into_iter().find_map(|(list, field)| {
         let first = |of| at(of, list).as_array()?.iter().position(|item| *at(item, field) == true);

@@ -1,4 +1,4 @@
-//! What a plugin knows of a request, and what it may change.
+//! The attributes of a request that admission plugins can read and mutate.
 
 use crate::context::Cx;
 use crate::identity::Identity;
@@ -14,16 +14,16 @@ use serde_json::{Value, json};
 pub enum Operation {
     /// A new object, or something posted to a subresource (a binding, an eviction).
     Create,
-    /// A changed one, by PUT or PATCH.
+    /// An update by PUT or PATCH.
     Update,
-    /// One that goes.
+    /// A deletion.
     Delete,
-    /// A stream to what the object stands for: exec, attach, port-forward, proxy.
+    /// A streaming connection: exec, attach, port-forward or proxy.
     Connect,
 }
 
 impl Operation {
-    /// The word in rules and reviews.
+    /// The name of the operation in webhook rules and AdmissionReviews.
     pub fn as_str(self) -> &'static str {
         match self {
             Operation::Create => "CREATE",
@@ -38,58 +38,57 @@ impl Operation {
 pub struct Attributes<'a> {
     /// The request: query, headers, time, warnings.
     pub cx: &'a Cx,
-    /// What is done.
     pub operation: Operation,
     /// The kind whose resource the request names.
     pub kind: &'a Kind,
-    /// The kind of [`Attributes::object`]: the resource's own but for some subresources.
+    /// The kind of [`Attributes::object`]. It differs from the resource's kind only for some subresources.
     pub object_kind: GroupVersionKind,
     /// The type of [`Attributes::object`] in the schema; None if it has none there.
     pub object_type: Option<TypeId>,
     /// `status`, `scale`, `binding`, …; empty for the object itself.
     pub subresource: &'a str,
-    /// Empty for cluster scope; of a Namespace its own name.
+    /// Empty for cluster-scoped objects. For a Namespace, its own name.
     pub namespace: String,
     /// Empty while it is still to be generated.
     pub name: String,
-    /// The object as it shall be; null on a deletion. Managed fields are packed: whoever shows it to
-    /// others takes [`Attributes::plain_object`].
+    /// The new object; null on delete. Its managed fields are packed, so use [`Attributes::plain_object`] to pass it to
+    /// webhooks and policies.
     pub object: Value,
-    /// The object as it stands; null on a creation. Managed fields are packed.
+    /// The stored object; null on create. Its managed fields are packed.
     pub old: &'a Value,
     /// `CreateOptions`, `UpdateOptions`, `PatchOptions` or `DeleteOptions` with its kind; null on a
     /// connect.
     pub options: Value,
-    /// Nothing will be kept.
+    /// Whether the result will not be persisted.
     pub dry_run: bool,
-    /// What mutating plugins have to tell each other about a second round.
+    /// The reinvocation state that mutating plugins share.
     pub rounds: Rounds,
 }
 
-/// The state of the rounds in which an object is mutated: a plugin whose change others may want to
-/// see asks for a second one, and there is no third.
+/// The reinvocation state of mutating admission. A plugin that changes the object can request a second pass, so that
+/// earlier plugins see the change. There is never a third pass.
 #[derive(Default)]
 pub struct Rounds {
-    /// This is the second one.
+    /// Whether this is the second pass.
     pub second: bool,
-    /// A second one is wanted.
+    /// Whether a second pass was requested.
     pub wanted: bool,
-    /// Webhooks and policies that would like to be called again, in the order of their calls.
+    /// The webhooks and policies with `reinvocationPolicy: IfNeeded`, in call order.
     pub reinvocable: Vec<String>,
-    /// Those of them that have to be, since the object has changed behind them.
+    /// The webhooks and policies that must be reinvoked, because the object changed after their call.
     pub again: Vec<String>,
-    /// The object as the last of them left it.
+    /// The object as the last webhook or policy returned it.
     pub left: Value,
 }
 
 impl Rounds {
-    /// Something outside has changed the object: all that were called before it are called again.
+    /// Records that a webhook or policy changed the object, so that all earlier ones are reinvoked.
     pub fn changed(&mut self) {
         self.wanted = true;
         self.require();
     }
 
-    /// Those that were called are to be called again.
+    /// Marks every reinvocable webhook and policy called so far for reinvocation.
     pub fn require(&mut self) {
         for id in std::mem::take(&mut self.reinvocable) {
             if !self.again.contains(&id) {
@@ -98,13 +97,12 @@ impl Rounds {
         }
     }
 
-    /// Whether a webhook or policy has its turn in this round.
+    /// Whether a webhook or policy is called in this pass.
     pub fn is_due(&self, id: &str) -> bool {
         !self.second || self.again.iter().any(|a| a == id)
     }
 }
 
-/// No object.
 static NONE: Value = Value::Null;
 
 impl<'a> Attributes<'a> {
@@ -146,17 +144,17 @@ impl<'a> Attributes<'a> {
         }
     }
 
-    /// With the object as it stands.
+    /// Sets the stored object.
     pub fn with_old(self, old: &'a Value) -> Self {
         Attributes { old, ..self }
     }
 
-    /// With an object of another kind, as some subresources have it.
+    /// Sets the kind of the object, for subresources that take a different kind.
     pub fn with_object_kind(self, object_kind: GroupVersionKind, id: Option<TypeId>) -> Self {
         Attributes { object_kind, object_type: id, ..self }
     }
 
-    /// Who asks.
+    /// The requesting user.
     pub fn identity(&self) -> &'a Identity {
         &self.cx.identity
     }

@@ -14,10 +14,11 @@ use serde_json::{Value, json};
 
 const BUNDLES: &str = "clustertrustbundles";
 
-/// Writes into a new request who asks.
+/// Records the requesting user in a new CertificateSigningRequest.
 ///
 /// # Errors
-/// 422 for a request that can't be read, 403 for one that nobody may make.
+///
+/// 422 if the request cannot be parsed, 403 if it is for a client certificate in `system:masters`.
 pub fn admit_create(cx: &Cx, csr: &mut Value) -> Result<(), ApiError> {
     let name = metadata_str(csr, "name").to_owned();
     let spec = &mut csr["spec"];
@@ -30,7 +31,7 @@ pub fn admit_create(cx: &Cx, csr: &mut Value) -> Result<(), ApiError> {
         spec["extra"] = json!(cx.identity.extra);
     }
     if csr["spec"]["request"].as_str().unwrap_or("").is_empty() {
-        // Validation says so.
+        // Validation reports the missing request.
         return Ok(());
     }
     let request = parse(csr).map_err(|why| {
@@ -45,10 +46,11 @@ pub fn admit_create(cx: &Cx, csr: &mut Value) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Holds a change of a request against what its writer may do to requests of its signer.
+/// Checks that the user may approve or sign requests of the signer.
 ///
 /// # Errors
-/// 403 in upstream's words.
+///
+/// 403 with upstream's message.
 pub fn admit_update(
     authorizer: &Authorizer,
     cx: &Cx,
@@ -73,7 +75,7 @@ pub fn admit_update(
     Err(ApiError::forbidden(CERTIFICATES, PLURAL, metadata_str(old, "name"), why))
 }
 
-/// Whether somebody may do something in a signer's name, or in that of all of its domain.
+/// Whether the user may perform `verb` on the signer, or on all signers of its domain.
 fn may(authorizer: &Authorizer, cx: &Cx, verb: &str, signer: &str) -> bool {
     let domain = format!("{}/*", signer.split('/').next().unwrap_or(""));
     let may = |name: &str| {
@@ -90,11 +92,12 @@ fn may(authorizer: &Authorizer, cx: &Cx, verb: &str, signer: &str) -> bool {
     may(signer) || may(&domain)
 }
 
-/// Holds a new or changed bundle against what its writer may say for its signer, and reads what is new
-/// in it.
+/// Checks that the user may attest for the signer of a ClusterTrustBundle, and validates the certificates if they have
+/// changed.
 ///
 /// # Errors
-/// 403 and 422 in upstream's words.
+///
+/// 403 or 422 with upstream's messages.
 pub fn admit_bundle(
     authorizer: &Authorizer,
     cx: &Cx,

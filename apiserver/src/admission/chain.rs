@@ -1,15 +1,14 @@
-//! The chain that every write goes through, in upstream's order.
+//! The admission chain that every write goes through, in upstream's order.
 //!
-//! 1. Mutating plugins, in the order of [`super::plugins`]: they complete the object or refuse it. The
-//!    policies in CEL and the webhooks are the last of them. If one of these has changed the object,
-//!    all plugins have a second round.
-//! 2. The kind's own rules (by the handler).
-//! 3. Validating plugins, in order, on the object as it will be kept.
-//! 4. The quota, which goes into the very command that writes the object (by the handler).
+//! 1. Mutating plugins, in the order of [`super::plugins`], ending with CEL policies and webhooks. If a policy or
+//!    webhook changes the object, all plugins run a second time.
+//! 2. The kind's own validation (run by the handler).
+//! 3. Validating plugins, in order, on the object as it will be stored.
+//! 4. The quota, which is charged in the same command that writes the object (by the handler).
 //!
-//! **To add a plugin**: implement [`Plugin`] in a module of its own and add one line to the list in
-//! [`super::plugins`], where upstream has it (`AllOrderedPlugins`). A plugin that only computes implements
-//! `admit_now` or `validate_now`; one that waits for somebody implements `admit` or `validate`.
+//! **To add a plugin**: implement [`Plugin`] in a new module and add one line to the list in [`super::plugins`], at
+//! upstream's position (`AllOrderedPlugins`). A synchronous plugin implements `admit_now` or `validate_now`; an
+//! asynchronous one implements `admit` or `validate`.
 
 use super::PluginContext;
 use super::attributes::Attributes;
@@ -17,21 +16,19 @@ use super::namespace_locks::NamespaceLocks;
 use futures::future::BoxFuture;
 use rkube_api::ApiError;
 
-/// What a plugin answers.
+/// The result of an asynchronous plugin.
 pub type Answer<'a> = BoxFuture<'a, Result<(), ApiError>>;
 
-/// One plugin of the chain. A plugin keeps nothing of a request.
+/// An admission plugin. Plugins keep no per-request state.
 pub trait Plugin: Send + Sync {
     /// Upstream's name.
     fn name(&self) -> &'static str;
 
-    /// Whether it has anything to do with such a request. Asked first and often, so it must be cheap.
+    /// Whether the plugin applies to the request. Called first and often, so it must be cheap.
     fn handles(&self, attributes: &Attributes<'_>) -> bool;
 
-    /// Completes or refuses the object; may be called twice for one request.
-    ///
-    /// # Errors
-    /// The refusal, as the client gets to see it.
+    /// Mutates the object, or rejects the request with the error that the client receives. May be called twice for one
+    /// request.
     fn admit<'a>(
         &'a self,
         context: &'a PluginContext,
@@ -40,10 +37,7 @@ pub trait Plugin: Send + Sync {
         Box::pin(std::future::ready(self.admit_now(context, attributes)))
     }
 
-    /// [`Plugin::admit`] for a plugin that never waits.
-    ///
-    /// # Errors
-    /// The refusal, as the client gets to see it.
+    /// [`Plugin::admit`] for a synchronous plugin.
     fn admit_now(
         &self,
         _context: &PluginContext,
@@ -52,10 +46,7 @@ pub trait Plugin: Send + Sync {
         Ok(())
     }
 
-    /// Refuses what may not be.
-    ///
-    /// # Errors
-    /// The refusal, as the client gets to see it.
+    /// Validates the request, or rejects it with the error that the client receives.
     fn validate<'a>(
         &'a self,
         context: &'a PluginContext,
@@ -64,10 +55,7 @@ pub trait Plugin: Send + Sync {
         Box::pin(std::future::ready(self.validate_now(context, attributes)))
     }
 
-    /// [`Plugin::validate`] for a plugin that never waits.
-    ///
-    /// # Errors
-    /// The refusal, as the client gets to see it.
+    /// [`Plugin::validate`] for a synchronous plugin.
     fn validate_now(
         &self,
         _context: &PluginContext,
@@ -77,25 +65,22 @@ pub trait Plugin: Send + Sync {
     }
 }
 
-/// All plugins.
+/// The ordered list of admission plugins.
 pub struct Chain {
     plugins: Vec<Box<dyn Plugin>>,
-    /// What the plugins work with.
+    /// The dependencies of the plugins.
     pub context: PluginContext,
     /// Held while a namespace's quotas are charged.
     pub quota_locks: NamespaceLocks,
 }
 
 impl Chain {
-    /// A chain of these, in this order. Each is asked in both phases.
+    /// Creates a chain that runs the plugins in the given order, in both phases.
     pub fn new(plugins: Vec<Box<dyn Plugin>>, context: PluginContext) -> Self {
         Chain { plugins, context, quota_locks: NamespaceLocks::default() }
     }
 
-    /// Completes the object.
-    ///
-    /// # Errors
-    /// The first refusal.
+    /// Runs the mutating phase, stopping at the first rejection.
     pub async fn mutate(&self, attributes: &mut Attributes<'_>) -> Result<(), ApiError> {
         self.mutate_round(attributes).await?;
         if attributes.rounds.wanted {
@@ -117,10 +102,7 @@ impl Chain {
         Ok(())
     }
 
-    /// Holds the completed object against all rules but the quota.
-    ///
-    /// # Errors
-    /// The first refusal.
+    /// Runs the validating phase, stopping at the first rejection. Does not check quotas.
     pub async fn validate(&self, attributes: &Attributes<'_>) -> Result<(), ApiError> {
         for plugin in &self.plugins {
             if plugin.handles(attributes) {

@@ -62,7 +62,7 @@ pub fn authorize(
     let is_local = own_node.is_some_and(|node| is_allocated_on(&now["allocation"], node));
     let scopes = is_local.then_some("associated-node").into_iter().chain(["arbitrary-node"]);
     let verbs: Vec<String> = scopes.map(|scope| format!("{scope}:{verb}")).collect();
-    // Whoever deallocates a claim also removes the status of its devices.
+    // A client that deallocates a claim also removes the status of its devices.
     let is_deallocation = now["allocation"].is_null() && now["devices"].is_null();
     for driver in changed_drivers(now, before).into_iter().filter(|_| !is_deallocation) {
         // One permitted verb is enough.

@@ -1,4 +1,4 @@
-//! Classes that an object is given or that it names: storage, ingress, runtime.
+//! The DefaultStorageClass, DefaultIngressClass and RuntimeClass admission plugins.
 
 use super::PluginContext;
 use super::attributes::{Attributes, Operation};
@@ -8,13 +8,13 @@ use rkube_api::{ApiError, ingress};
 use rkube_store::{Key, Scope, View};
 use serde_json::{Map, Value};
 
-/// Gives a claim without a class the default one.
+/// Sets the default StorageClass on a PersistentVolumeClaim that has none.
 pub struct DefaultStorageClass;
 
-/// Gives an Ingress without a class the default one.
+/// Sets the default IngressClass on an Ingress that has none.
 pub struct DefaultIngressClass;
 
-/// Gives a pod what its runtime class adds: overhead, and where it can run.
+/// Adds the overhead, node selector and tolerations of a pod's RuntimeClass to the pod.
 pub struct RuntimeClass;
 
 impl Plugin for DefaultStorageClass {
@@ -27,7 +27,7 @@ impl Plugin for DefaultStorageClass {
     }
 
     fn admit_now(&self, context: &PluginContext, a: &mut Attributes<'_>) -> Result<(), ApiError> {
-        // An empty class is a word too: no class at all.
+        // An empty class name counts as specified: it means no class.
         let said = a.object["spec"]["storageClassName"].is_string()
             || !a.object["metadata"]["annotations"][OLD_CLASS].is_null();
         if !said && let Some(class) = default_storage_class(&context.storage.view()) {
@@ -56,18 +56,17 @@ impl Plugin for DefaultIngressClass {
     }
 }
 
-/// The class that claims without one get.
+/// The name of the default StorageClass.
 pub fn default_storage_class(view: &View) -> Option<String> {
     default_class(view, "storageclasses.storage.k8s.io", &DEFAULT_CLASS)
 }
 
-/// The class that Ingresses without one get.
+/// The name of the default IngressClass.
 pub fn default_ingress_class(view: &View) -> Option<String> {
     default_class(view, "ingressclasses.networking.k8s.io", &[ingress::DEFAULT_CLASS])
 }
 
-/// The class that is marked as the default; of several the newest, and of those of one second the
-/// first by name.
+/// The class that is annotated as the default. If there are several, the newest wins, and then the first by name.
 fn default_class(view: &View, resource: &str, marks: &[&str]) -> Option<String> {
     let all = Scope::all(resource);
     let values =

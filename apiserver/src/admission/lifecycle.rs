@@ -1,6 +1,6 @@
-//! NamespaceLifecycle: nothing new in a namespace that is missing or going away, and the first
-//! namespaces stay. What this looks at may be out of date by the time of the write, so a creation
-//! carries the same condition as a precondition.
+//! The NamespaceLifecycle plugin: rejects creates in a missing or terminating namespace, and the deletion of system
+//! namespaces. The state that it reads may be stale by the time of the write, so a create also carries the same
+//! condition as a precondition.
 
 use super::PluginContext;
 use super::attributes::{Attributes, Operation};
@@ -14,7 +14,6 @@ use std::sync::Arc;
 pub const FIRST_NAMESPACES: [&str; 4] =
     ["default", "kube-system", "kube-public", "kube-node-lease"];
 
-/// See the module.
 pub struct NamespaceLifecycle;
 
 impl Plugin for NamespaceLifecycle {
@@ -26,7 +25,7 @@ impl Plugin for NamespaceLifecycle {
         match a.operation {
             Operation::Delete => a.is_main("", "namespaces"),
             Operation::Create => a.kind.namespaced,
-            // A namespace that is not there has no objects to update or to connect to.
+            // A missing namespace has no objects to update or connect to.
             Operation::Update | Operation::Connect => false,
         }
     }
@@ -43,7 +42,7 @@ impl Plugin for NamespaceLifecycle {
             if is_live(&context.storage.view().get(&key)) {
                 return Ok(());
             }
-            // A refusal needs a state that is as new as any that was ever answered.
+            // Do a linearizable read before rejecting, in case the local state is stale.
             let namespace = context.storage.fresh_view().await?.get(&key);
             if is_live(&namespace) {
                 return Ok(());
@@ -66,7 +65,7 @@ pub fn namespace_key(namespace: &str) -> Key {
     Key::new("namespaces", "", namespace)
 }
 
-/// Why nothing can be made in a namespace: it is missing, or going away.
+/// The error for a create in a missing or terminating namespace.
 pub fn namespace_fault(kind: &Kind, namespace: &str, name: &str, terminating: bool) -> ApiError {
     if !terminating {
         return ApiError::not_found("", "namespaces", namespace);

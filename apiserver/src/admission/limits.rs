@@ -1,4 +1,4 @@
-//! LimitRanger: containers get a namespace's defaults, and stay within its bounds.
+//! The LimitRanger plugin: applies the defaults of a namespace's LimitRanges and enforces their bounds.
 
 use super::PluginContext;
 use super::attributes::{Attributes, Operation};
@@ -12,7 +12,6 @@ use serde_json::{Map, Value};
 const RESOURCE: &str = "limitranges";
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
 
-/// See the module.
 pub struct LimitRanger;
 
 impl Plugin for LimitRanger {
@@ -63,7 +62,7 @@ fn ranges(view: &View, namespace: &str) -> Vec<Value> {
     view.range(&scope, None).filter_map(|o| serde_json::from_slice(&o.json()).ok()).collect()
 }
 
-/// Gives containers what they don't say and a range has a default for, and notes that.
+/// Sets the requests and limits that containers omit to the range's defaults, and records that in an annotation.
 fn fill(pod: &mut Value, range: &Value) {
     let items = range["spec"]["limits"].as_array().into_iter().flatten();
     let Some(item) = items.into_iter().find(|i| i["type"] == "Container") else { return };
@@ -92,7 +91,7 @@ fn fill(pod: &mut Value, range: &Value) {
     pod["metadata"]["annotations"][ANNOTATION] = note.into();
 }
 
-/// Fills a map of resources; the names that were set.
+/// Adds the missing defaults to a map of resources and returns the names that were set.
 fn fill_map(container: &mut Value, map: &str, defaults: &Value) -> Vec<String> {
     let missing: Vec<(String, Value)> = defaults
         .as_object()

@@ -1,8 +1,8 @@
-//! Admission: what the server adds to an object or refuses, beyond the rules of its kind.
+//! Admission control: mutates or rejects objects beyond the validation of their kind.
 //!
-//! [`plugins`] has all in upstream's order, [`chain`] says how to add one; [`Attributes`] is what a
-//! plugin gets. Addresses and ports of Services are given out here too ([`services`]), but as part of
-//! the write: they carry the condition that nobody else has them.
+//! [`plugins`] lists the plugins in upstream's order, [`chain`] explains how to add one, and [`Attributes`] is a
+//! plugin's input. Cluster IPs and node ports are allocated here too ([`services`]), but as part of the write, with the
+//! precondition that no other Service has them.
 
 mod admin_access;
 mod attributes;
@@ -51,11 +51,11 @@ use rkube_store::{Precondition, View};
 use serde_json::Value;
 use std::sync::Arc;
 
-/// Records who requests a certificate, and refuses roles and bindings that grant more than their writer
-/// may do.
+/// Records the requester of a certificate, and rejects roles and bindings that would escalate the user's privileges.
 ///
 /// # Errors
-/// 403 in upstream's words.
+///
+/// 403 with upstream's message.
 pub fn guard_create(
     authorizer: &Authorizer,
     cx: &Cx,
@@ -69,10 +69,11 @@ pub fn guard_create(
     check_escalation(authorizer, cx, kind, new, None)
 }
 
-/// The same for a changed object.
+/// Checks the permissions that an update needs beyond its verb: for signers, claim status and privilege escalation.
 ///
 /// # Errors
-/// 403 in upstream's words.
+///
+/// 403 or 422 with upstream's message.
 pub fn guard_update(
     authorizer: &Authorizer,
     cx: &Cx,
@@ -100,12 +101,8 @@ fn check_escalation(
     escalation::check(&cx.identity, &authorizer.roles(), &may, kind, (new, old))
 }
 
-/// Gives a new or changed object what is given out but once: addresses and ports of Services, pod
-/// ranges of nodes. The conditions under which that holds go into the write; `attempt` counts
-/// from 1.
-///
-/// # Errors
-/// Why the object is refused.
+/// Allocates the values that must be unique: cluster IPs and node ports of Services, and pod CIDRs of nodes. Returns
+/// the preconditions that the write must carry. `attempt` counts from 1.
 pub fn allocate(
     config: &ApiServerConfig,
     view: &View,
@@ -121,14 +118,14 @@ pub fn allocate(
     }
 }
 
-/// Whether [`allocate`] gives a new object something that somebody else may get first.
+/// Whether [`allocate`] gives a new object a value that a concurrent request may take first.
 pub fn allocates(kind: &Kind) -> bool {
     kind.group.is_empty() && kind.plural == "services"
 }
 
 /// All plugins, in upstream's order.
 pub fn plugins() -> Vec<Box<dyn Plugin>> {
-    // What evaluates the conditions of webhooks.
+    // Evaluates the match conditions of webhooks.
     let conditions: Arc<dyn Conditions> = Arc::new(CelConditions::default());
     vec![
         Box::new(lifecycle::NamespaceLifecycle),

@@ -1,4 +1,4 @@
-//! Locks by which what concerns one namespace is done one after the other.
+//! Locks that serialize work per namespace.
 
 use rkube_api::ApiError;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -17,10 +17,7 @@ impl Default for NamespaceLocks {
 }
 
 impl NamespaceLocks {
-    /// Waits for the lock of a namespace.
-    ///
-    /// # Errors
-    /// Never: the locks are not closed.
+    /// Acquires the lock of a namespace. Never fails, because the semaphores are never closed.
     pub async fn of(&self, namespace: &str) -> Result<SemaphorePermit<'_>, ApiError> {
         let mut hasher = DefaultHasher::new();
         namespace.hash(&mut hasher);

@@ -1,8 +1,7 @@
-//! What a node may write: upstream's NodeRestriction.
+//! The NodeRestriction and TaintNodesByCondition admission plugins.
 //!
-//! A node that was broken into must not be able to draw other nodes' work to itself or to hide:
-//! it can't write about others, and of its own Node it can't change taints or the labels that
-//! schedulers are meant to rely on.
+//! A compromised node must not be able to attract other nodes' workloads or to hide. It cannot modify other nodes'
+//! objects, and on its own Node it cannot change taints or the labels that schedulers rely on.
 
 use super::PluginContext;
 use super::attributes::{Attributes, Operation};
@@ -14,7 +13,7 @@ use rkube_api::registry::Kind;
 use rkube_store::Precondition;
 use serde_json::{Value, json};
 
-/// See the module.
+/// Limits what a node may write.
 pub struct NodeRestriction;
 
 impl Plugin for NodeRestriction {
@@ -33,7 +32,7 @@ impl Plugin for NodeRestriction {
     }
 }
 
-/// Keeps pods off a new node until somebody has seen that it is ready.
+/// Taints a new node, so that no pods are scheduled to it until a controller has seen it become ready.
 pub struct TaintNodesByCondition;
 
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
@@ -64,7 +63,7 @@ impl Plugin for TaintNodesByCondition {
     }
 }
 
-/// Labels below these domains that a kubelet may set.
+/// Labels in the reserved domains that a kubelet may set.
 const OWN_LABELS: [&str; 12] = [
     "kubernetes.io/hostname",
     "kubernetes.io/os",
@@ -83,10 +82,11 @@ const OWN_LABELS: [&str; 12] = [
 /// Fields of a pod's status that name its ResourceClaims.
 const CLAIM_STATUSES: [&str; 2] = ["resourceClaimStatuses", "extendedResourceClaimStatus"];
 
-/// Holds a write by a node against what a node may write; everybody else passes.
+/// Checks a write by a node against the node restrictions. Other users always pass.
 ///
 /// # Errors
-/// 403 with what is not allowed.
+///
+/// 403 naming the forbidden change.
 pub fn node_restriction(
     cx: &Cx,
     kind: &Kind,
@@ -110,7 +110,7 @@ pub fn node_restriction(
             None => Ok(()),
         },
         ("", "pods") => {
-            // Who selects and who owns a pod is not for its node to say.
+            // A node must not change which selectors match a pod or what owns it.
             let differs =
                 |old: &Value, field: &str| old["metadata"][field] != new["metadata"][field];
             match old {
@@ -119,7 +119,7 @@ pub fn node_restriction(
                         "node {node:?} is not allowed to change a pod's labels or owners"
                     ))
                 }
-                // By these it would get to read the claims of others.
+                // Changing these would let the node read other pods' claims.
                 Some(old)
                     if CLAIM_STATUSES.iter().any(|f| old["status"][f] != new["status"][f]) =>
                 {
@@ -142,7 +142,7 @@ pub fn node_restriction(
     }
 }
 
-/// Whether a claim has changed only in what nodes say of its growth.
+/// Whether a PersistentVolumeClaim has changed only in the status fields that nodes report during a resize.
 fn is_growth(new: &Value, old: &Value) -> bool {
     let rest = |claim: &Value| {
         let mut claim = claim.clone();
@@ -157,7 +157,7 @@ fn is_growth(new: &Value, old: &Value) -> bool {
     rest(new) == rest(old)
 }
 
-/// No two nodes may get the same range of pod addresses, whoever gives them out.
+/// The precondition that no other node has the pod CIDR, whichever client allocates it.
 pub fn range_conditions(new: &Value, old: &Value) -> Vec<Precondition> {
     let range = new["spec"]["podCIDR"].as_str().unwrap_or("");
     if range.is_empty() || old["spec"]["podCIDR"] == range {

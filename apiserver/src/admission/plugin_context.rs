@@ -7,13 +7,9 @@ use crate::outbound::webhook_client::WebhookClient;
 use crate::storage::Storage;
 use std::sync::Arc;
 
-/// The parts of the server that admission plugins may use.
 pub struct PluginContext {
-    /// The server's configuration.
     pub config: Arc<ApiServerConfig>,
-    /// The store.
     pub storage: Storage,
-    /// Decides what a user may do.
     pub authorizer: Authorizer,
     /// The kinds that are served, with those of CustomResourceDefinitions.
     pub served: Arc<Served>,

@@ -1,4 +1,4 @@
-//! What every pod gets.
+//! The ServiceAccount and DefaultTolerationSeconds admission plugins.
 
 use super::PluginContext;
 use super::attributes::{Attributes, Operation};
@@ -11,12 +11,12 @@ use serde_json::{Value, json};
 
 /// Where containers look for the token.
 const TOKEN_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-/// What the volume's name begins with.
+/// The name prefix of the token volume.
 const TOKEN_VOLUME: &str = "kube-api-access-";
-/// As upstream: an hour, and a bit by which such tokens are told from others.
+/// As in upstream: an hour plus seven seconds, which distinguishes injected tokens from others.
 const TOKEN_SECONDS: i64 = 3607;
 
-/// Gives a new pod its service account, which must exist, and what that says.
+/// Sets the service account of a new pod, checks that it exists, and applies its settings.
 pub struct ServiceAccount;
 
 impl Plugin for ServiceAccount {
@@ -34,7 +34,7 @@ impl Plugin for ServiceAccount {
     }
 }
 
-/// Tolerates for a while that a pod's node is gone.
+/// Adds the default time-limited tolerations for not-ready and unreachable nodes.
 pub struct DefaultTolerationSeconds;
 
 impl Plugin for DefaultTolerationSeconds {
@@ -52,13 +52,13 @@ impl Plugin for DefaultTolerationSeconds {
     }
 }
 
-/// Fills the service account of a new pod.
+/// Defaults the service account of a new pod.
 fn set_account(pod: &mut Value) {
     let Some(spec) = pod.get_mut("spec").and_then(Value::as_object_mut) else { return };
     if spec.get("serviceAccountName").and_then(Value::as_str).unwrap_or("").is_empty() {
         spec.insert("serviceAccountName".into(), "default".into());
     }
-    // The old name of the same field is kept in step, as upstream does.
+    // Keep the deprecated alias in sync, as upstream does.
     let account = spec["serviceAccountName"].clone();
     spec.insert("serviceAccount".into(), account);
 }
@@ -85,12 +85,12 @@ fn tolerate(spec: &mut serde_json::Map<String, Value>, key: &str, seconds: i64) 
     }
 }
 
-/// Gives a pod what its service account says: that a token is mounted, and with which secrets images
-/// are pulled. The account must exist; the default one is made with every namespace, so a pod that
-/// comes right behind its namespace is not refused for it.
+/// Applies a service account's token mount and image pull secrets to a pod. The account must exist, except for
+/// `default`: it is created with every namespace, and a pod created right after its namespace must not be rejected.
 ///
 /// # Errors
-/// 403 in upstream's words.
+///
+/// 403 with upstream's message.
 pub fn use_service_account(view: &View, namespace: &str, pod: &mut Value) -> Result<(), ApiError> {
     let account = pod["spec"]["serviceAccountName"].as_str().unwrap_or("");
     let found = view.get(&Key::new("serviceaccounts", namespace, account));
@@ -125,7 +125,7 @@ fn list<'a>(value: &'a Value, key: &str) -> impl Iterator<Item = &'a Value> {
     value[key].as_array().into_iter().flatten()
 }
 
-/// Mounts the token into every container that has nothing at its place.
+/// Mounts the token into every container that has no mount at that path.
 fn mount_token(spec: &mut Value, suffix: &str) {
     let had = list(spec, "volumes").filter_map(|v| v["name"].as_str());
     let had = had.filter(|n| n.starts_with(TOKEN_VOLUME)).map(str::to_owned).next();

@@ -1,4 +1,4 @@
-//! Priority: a pod's class becomes its number, and there is but one default class.
+//! The Priority plugin: resolves a pod's PriorityClass to its priority, and allows only one default class.
 
 use super::PluginContext;
 use super::attributes::{Attributes, Operation};
@@ -11,7 +11,6 @@ use serde_json::{Map, Value};
 const CLASSES: &str = "priorityclasses.scheduling.k8s.io";
 const GROUP: &str = "scheduling.k8s.io";
 
-/// See the module.
 pub struct Priority;
 
 impl Plugin for Priority {
@@ -68,7 +67,7 @@ impl Plugin for Priority {
     }
 }
 
-/// What a pod's class says.
+/// The values that a pod gets from its PriorityClass.
 struct Computed {
     class: String,
     priority: i64,
@@ -96,7 +95,7 @@ fn computed(view: &View, pod: &Value) -> Result<Computed, String> {
 /// The lowest of the classes that are marked as the default.
 fn default_class(view: &View) -> Option<Value> {
     let scope = Scope::all(CLASSES);
-    // Each pod asks, and most classes don't have the field at all.
+    // This runs for every pod, and most classes lack the field, so skip parsing them.
     view.range(&scope, None)
         .filter(|o| memchr::memmem::find(&o.json(), b"\"globalDefault\"").is_some())
         .filter_map(|o| serde_json::from_slice(&o.json()).ok())
@@ -130,7 +129,7 @@ fn number(spec: &Map<String, Value>, key: &str) -> Option<i64> {
     spec.get(key).and_then(Value::as_i64)
 }
 
-/// A client that does not know the fields sends a pod back without them.
+/// Keeps the old values if an update omits the fields, as a client that does not know them would.
 fn keep_priority(pod: &mut Value, old: &Value) {
     let Some(spec) = pod.get_mut("spec").and_then(Value::as_object_mut) else { return };
     for key in ["priority", "preemptionPolicy"] {

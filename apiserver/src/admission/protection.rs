@@ -1,7 +1,6 @@
-//! StorageObjectInUseProtection: claims and volumes that are in use outlive their deletion.
+//! The StorageObjectInUseProtection plugin: delays the deletion of claims and volumes that are in use.
 //!
-//! A new one gets a finalizer; the leader takes it away once nobody uses what is to go
-//! ([`crate::leader`]).
+//! It adds a finalizer to each new object. The finalizer is removed once the terminating object is no longer in use.
 
 use super::PluginContext;
 use super::attributes::{Attributes, Operation};
@@ -9,15 +8,14 @@ use super::chain::Plugin;
 use rkube_api::ApiError;
 use serde_json::json;
 
-/// Claims in the store's keys.
+/// The store resource of PersistentVolumeClaims.
 pub const CLAIMS: &str = "persistentvolumeclaims";
-/// Volumes.
+/// The store resource of PersistentVolumes.
 pub const VOLUMES: &str = "persistentvolumes";
 
-/// See the module.
 pub struct StorageObjectInUseProtection;
 
-/// What keeps such an object.
+/// The protection finalizer for the resource.
 pub fn finalizer(resource: &str) -> &'static str {
     match resource {
         CLAIMS => "kubernetes.io/pvc-protection",

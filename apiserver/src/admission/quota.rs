@@ -1,10 +1,9 @@
-//! ResourceQuota: what a namespace may use.
+//! ResourceQuota admission.
 //!
-//! The use of an object is written into the quota's status by the very command that writes the
-//! object, under the condition that the quota has not changed since it was read. So whatever is
-//! created at the same time, on whatever member, a quota is never exceeded. Writes of one namespace
-//! take turns on a member, so that they don't refuse each other. What a deletion gives back is
-//! written by the controller of quotas.
+//! An object's usage is added to the quota's status by the same command that writes the object, with the precondition
+//! that the quota has not changed since it was read. So concurrent creates on any members never exceed a quota. On one
+//! member, writes to a namespace are serialized so that they do not conflict with each other. The quota controller
+//! releases the usage of deleted objects.
 
 use super::attributes::{Attributes, Operation};
 use super::{Chain, PluginContext};
@@ -19,12 +18,12 @@ use rkube_store::{Precondition, Scope, View, Write};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// The quotas in the store's keys.
+/// The store resource of ResourceQuotas.
 pub const RESOURCE: &str = "resourcequotas";
-/// How often a write is tried again because a quota has changed.
+/// The maximum number of attempts of a write when quotas change concurrently.
 const ATTEMPTS: usize = 20;
 
-/// What a write has to carry to keep the quotas.
+/// The preconditions and quota updates to add to a write.
 #[derive(Default)]
 struct Charge {
     preconditions: Vec<Precondition>,
@@ -34,7 +33,8 @@ struct Charge {
 /// Proposes a write of an object together with its charge to the quotas of its namespace.
 ///
 /// # Errors
-/// 403 if a quota would be exceeded; what the store says.
+///
+/// 403 if a quota would be exceeded, or the store's error.
 pub async fn propose(
     chain: &Chain,
     a: &Attributes<'_>,
@@ -47,7 +47,7 @@ pub async fn propose(
     let mut fresh = false;
     for _ in 0..ATTEMPTS {
         let charge = match charge(context, &context.storage.view(), a) {
-            // A refusal needs a state that is as new as any that was ever answered.
+            // Do a linearizable read before rejecting, in case the local state is stale.
             Err(_) if !fresh => {
                 context.storage.fresh_view().await?;
                 fresh = true;
@@ -61,7 +61,7 @@ pub async fn propose(
         writes.extend(charge.writes);
         match context.storage.propose(term, all, writes).await? {
             Settled::Refused { precondition, .. } if precondition >= own => {
-                // Another member was faster: what it has written must be seen.
+                // Another member updated the quota first. Catch up with its write.
                 context.storage.fresh_view().await?;
             }
             settled => return Ok(settled),
@@ -71,7 +71,7 @@ pub async fn propose(
     Err(ApiError::new(rkube_api::Reason::Conflict, why))
 }
 
-/// Whether a change of an object of the kind may change what it uses.
+/// Whether an update of an object of this kind may change its quota usage.
 pub fn measures(context: &PluginContext, kind: &Kind, subresource: &str, namespace: &str) -> bool {
     let measured = ["pods", "services", "persistentvolumeclaims"];
     kind.group.is_empty()
@@ -84,16 +84,17 @@ fn has_quota(view: &View, namespace: &str) -> bool {
     view.range(&Scope::namespace(RESOURCE, namespace), None).next().is_some()
 }
 
-/// Holds a write that is not kept against the quotas.
+/// Checks a dry-run write against the quotas.
 ///
 /// # Errors
+///
 /// 403 if a quota would be exceeded.
 pub fn check(context: &PluginContext, a: &Attributes<'_>) -> Result<(), ApiError> {
     let view = context.storage.view();
     if concerns(&view, a) { charge(context, &view, a).map(|_| ()) } else { Ok(()) }
 }
 
-/// Whether there may be a quota for such a write at all.
+/// Whether any quota may apply to the write.
 pub fn concerns(view: &View, a: &Attributes<'_>) -> bool {
     let handled = match a.operation {
         Operation::Create => a.subresource.is_empty(),
@@ -120,7 +121,7 @@ fn charge(context: &PluginContext, view: &View, a: &Attributes<'_>) -> Result<Ch
     Ok(charge)
 }
 
-/// What is used of a quota once the write is done; None if that makes no difference.
+/// The quota's usage after the write, or `None` if the write does not change it.
 fn charged(
     view: &View,
     resource: &str,
@@ -161,7 +162,7 @@ fn charged(
     )))
 }
 
-/// What a write adds to the use, where a quota limits it and it is above nothing.
+/// The positive increases in usage that a write causes, for the resources that the quota limits.
 fn delta(resource: &str, a: &Attributes<'_>, spec: &Value, names: &BTreeSet<String>) -> Usage {
     let counted_before = a.operation == Operation::Update && usage::in_scope(spec, resource, a.old);
     let before = if counted_before { usage::of(resource, a.old) } else { Usage::new() };
@@ -182,8 +183,8 @@ fn hard(spec: &Value, name: &str) -> Quantity {
     Quantity::from_value(&spec["hard"][name]).unwrap_or(Quantity::ZERO)
 }
 
-/// What is used of a quota: what its status says once the controller has counted everything, before that
-/// a count of our own.
+/// The current usage of a quota: its status once the controller has computed it, and until then a count of the stored
+/// objects.
 fn used(view: &View, namespace: &str, quota: &Value) -> Usage {
     let (spec, status) = (&quota["spec"], &quota["status"]);
     let said = status["used"].as_object();
@@ -195,7 +196,7 @@ fn used(view: &View, namespace: &str, quota: &Value) -> Usage {
     if complete && status["hard"] == spec["hard"] { known } else { measure(view, namespace, spec) }
 }
 
-/// Adds up what a namespace uses of what a quota limits.
+/// Sums a namespace's usage of the resources that a quota limits.
 fn measure(view: &View, namespace: &str, spec: &Value) -> Usage {
     usage::measure(spec, |resource| {
         let scope = Scope::namespace(resource, namespace);

@@ -1,5 +1,5 @@
-//! PersistentVolumeClaimResize: a claim grows only once it has a volume, and only if its class says that
-//! volumes can grow.
+//! The PersistentVolumeClaimResize plugin: a claim can be expanded only if it is bound and its StorageClass allows
+//! volume expansion.
 
 use super::PluginContext;
 use super::attributes::{Attributes, Operation};
@@ -11,7 +11,6 @@ use rkube_api::quantity::Quantity;
 use rkube_store::Key;
 use serde_json::Value;
 
-/// See the module.
 pub struct PersistentVolumeClaimResize;
 
 impl Plugin for PersistentVolumeClaimResize {
@@ -36,7 +35,7 @@ impl Plugin for PersistentVolumeClaimResize {
     }
 }
 
-/// Why a claim may not grow, in upstream's words.
+/// Why the claim may not be expanded, with upstream's message.
 fn refusal(
     new: &Value,
     old: &Value,

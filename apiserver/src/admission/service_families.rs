@@ -1,17 +1,18 @@
-//! Which families of addresses a Service is of: what it asks for, completed by what the cluster has. Pure.
+//! Chooses the IP families of a Service from its spec and the cluster's families. Pure.
 
 use rkube_api::FieldError;
 use rkube_api::family::{Dual, Family};
 use serde_json::Value;
 
-/// The lists with one entry a family, and what messages call one and several of them.
+/// The spec fields with one entry per IP family, each with its singular and plural name for messages.
 const LISTS: [(&str, &str, &str); 2] =
     [("clusterIPs", "cluster IP", "cluster IPs"), ("ipFamilies", "IP family", "IP families")];
 
-/// The families of a Service with this spec, which was `old` before; None if its lists contradict each other.
+/// The IP families of a Service whose spec changes from `old` to `spec`, or `None` if its lists contradict each other.
 ///
 /// # Errors
-/// What its policy or the cluster don't allow.
+///
+/// If `ipFamilyPolicy` or the cluster does not allow the requested families.
 pub fn choose(
     cluster: Dual<Family>,
     spec: &Value,
@@ -19,7 +20,7 @@ pub fn choose(
 ) -> Result<Option<Dual<Family>>, FieldError> {
     let Some(asked) = asked(spec) else { return Ok(None) };
     check_policy(spec, old)?;
-    // Its endpoints are somebody else's business, and may be anywhere.
+    // A headless Service without a selector has externally managed endpoints, which may be of any family.
     let is_unmanaged = spec["clusterIP"] == "None"
         && spec["selector"].as_object().is_none_or(|selector| selector.is_empty());
     if !is_unmanaged {
@@ -38,7 +39,7 @@ fn is_dual(spec: &Value) -> bool {
     matches!(spec["ipFamilyPolicy"].as_str(), Some("PreferDualStack" | "RequireDualStack"))
 }
 
-/// Those that it names, or that its addresses are of.
+/// The IP families that the spec names or that its cluster IPs imply.
 fn asked(spec: &Value) -> Option<Vec<Family>> {
     let named = list(spec, "ipFamilies").iter().map(|name| Family::named(name.as_str()?));
     let mut asked: Vec<Family> = named.collect::<Option<_>>()?;
@@ -63,7 +64,7 @@ fn policy_fault(spec: &Value, detail: String) -> FieldError {
     }
 }
 
-/// A second family comes and goes only with the policy's word.
+/// Adding or removing a second IP family requires a matching `ipFamilyPolicy`.
 fn check_policy(spec: &Value, old: &Value) -> Result<(), FieldError> {
     for (key, one, several) in LISTS {
         let detail = match (is_dual(spec), list(old, key).len(), list(spec, key).len()) {

@@ -1,8 +1,8 @@
-//! Addresses and ports of Services.
+//! Allocates the cluster IPs and node ports of Services.
 //!
-//! There is no table of what is taken: the Services themselves are it. A free one is chosen at
-//! random from the view, and the write carries the condition that nobody has it, so two writers
-//! can't both win; the loser chooses again.
+//! There is no allocation table: the stored Services are the record. A free value is chosen at random from the local
+//! view, and the write carries the precondition that no Service has it. So only one of two concurrent writers wins, and
+//! the other chooses again.
 
 use super::service_families;
 use crate::address_range::{Range, service_cidrs};
@@ -15,28 +15,29 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-/// IPAddresses in the store's keys.
+/// The store resource of IPAddresses.
 pub const ADDRESSES: &str = "ipaddresses.networking.k8s.io";
-/// The label of those that the leader keeps, and what it says.
+/// The label key and value of the IPAddresses that the leader manages.
 pub const MANAGED_BY: &str = "ipaddress.kubernetes.io/managed-by";
 pub const KEEPER: &str = "ipallocator.k8s.io";
 const RESOURCE: &str = "services";
-/// How often a free address is looked for by drawing before all are walked.
+/// The number of random picks before falling back to a scan of the range.
 const ATTEMPTS: usize = 32;
 
-/// Whether the leader keeps an IPAddress.
+/// Whether the leader manages this IPAddress.
 pub fn is_managed(object: &Object) -> bool {
     object.header.labels.iter().any(|(k, v)| &**k == MANAGED_BY && &**v == KEEPER)
 }
 
-/// Whether somebody has put the address aside with an IPAddress of his own.
+/// Whether a user has reserved the address with an IPAddress object.
 fn is_put_aside(view: &View, address: &str) -> bool {
     view.get(&Key::new(ADDRESSES, "", address)).is_some_and(|object| !is_managed(&object))
 }
 
-/// Gives a Service the addresses and ports that it needs and lacks, and checks those it asks for.
+/// Allocates the cluster IPs and node ports that a Service lacks, and checks those that it requests.
 ///
 /// # Errors
+///
 /// 422 for an address or port that is taken or out of range.
 pub fn allocate(
     config: &ApiServerConfig,
@@ -74,7 +75,7 @@ fn none_has(term: String) -> Precondition {
     Precondition::NoneIndexed { resource: RESOURCE.into(), term: term.into() }
 }
 
-/// One address for each of its families.
+/// Allocates one cluster IP for each IP family of the Service.
 fn addresses(
     config: &ApiServerConfig,
     view: &View,
@@ -90,7 +91,7 @@ fn addresses(
     if ["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"].iter().all(is_kept) {
         return Ok(());
     }
-    // What makes no sense is left as it is, for validation to tell.
+    // Leave a contradictory spec unchanged, for validation to report.
     let Some(families) = service_families::choose(config.service_cidr.families(), spec, old)?
     else {
         return Ok(());
@@ -126,7 +127,7 @@ fn addresses(
     Ok(())
 }
 
-/// Who has changed `clusterIP` alone, a webhook say, means the first of `clusterIPs` too.
+/// If only `clusterIP` was changed, for example by a webhook, copies it to `clusterIPs`.
 fn adopt_cluster_ip(spec: &mut Value, old: &Value) {
     let single = &spec["clusterIP"];
     let is_new = single.as_str().is_some_and(|ip| !ip.is_empty()) && *single != old["clusterIP"];
@@ -232,7 +233,7 @@ fn shared_node_port(ports: &[Value], port: &Value) -> Option<u64> {
     siblings.filter_map(|p| p["nodePort"].as_u64()).find(|&n| n != 0 && !is_taken(n))
 }
 
-/// The port at which a load balancer asks each node whether it has endpoints.
+/// Allocates `healthCheckNodePort`, on which a load balancer checks whether a node has local endpoints.
 fn health_port(
     config: &ApiServerConfig,
     view: &View,

@@ -1,8 +1,8 @@
-//! Discovery and OpenAPI with what other servers serve.
+//! Adds aggregated API servers to the discovery and OpenAPI documents.
 //!
-//! As long as there is no such server the documents are this server's own. Otherwise its groups are
-//! added to them; what it serves is asked of it and remembered for a while. Of one that does not answer
-//! aggregated discovery says so, since its objects may be there: nobody must take them for gone.
+//! Without such servers, the local documents are served unchanged. Otherwise their groups are added, with resources
+//! that are fetched from them and cached briefly. Aggregated discovery marks the version of an unreachable server as
+//! `Stale`, because its objects may still exist and clients must not treat them as deleted.
 
 use super::proxy::{fetch, hand_on};
 use super::remote::{Remote, available, behind, remotes};
@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 const SWAGGER: &str = "/openapi/v2";
 const DEADLINE: Duration = Duration::from_secs(5);
 
-/// The document of discovery at a path; None if there is none.
+/// The discovery document at a path, if there is one.
 pub async fn respond(api: &Arc<Core>, path: &str, headers: &HeaderMap) -> Option<Response<Body>> {
     let group = path.strip_prefix("/apis/");
     let mut others = remotes(&api.storage.view());
@@ -34,7 +34,7 @@ pub async fn respond(api: &Arc<Core>, path: &str, headers: &HeaderMap) -> Option
         return api.served.refresh(&api.storage).discovery.response(path, headers);
     }
     let mut asked = headers.clone();
-    // Whether the document has changed can be told only once it is whole.
+    // The ETag can be compared only after the document is merged.
     asked.remove(header::IF_NONE_MATCH);
     let Some(own) = api.served.refresh(&api.storage).discovery.response(path, &asked) else {
         return Some(document(headers, "application/json".into(), &group_of(&others)));
@@ -96,7 +96,7 @@ fn add_versions(group: &mut Value, others: &[Remote]) {
     }
 }
 
-/// Takes away the own version that gives way, if one of these others serves it instead.
+/// Removes the built-in metrics API version if one of `others` serves it instead.
 fn give_way(versions: &mut Vec<Value>, others: &[Remote]) {
     let is_replaced = |own: &Value, other: &Remote| {
         other.group == usage::GROUP && own["version"] == other.version.as_str()
@@ -138,7 +138,7 @@ async fn add_aggregated(api: &Arc<Core>, list: &mut Value, others: &[Remote]) {
     }
 }
 
-/// What a server serves, as an `APIResourceList`; None if it doesn't say.
+/// The `APIResourceList` of an aggregated server, or `None` if it is unavailable.
 async fn resources(api: &Arc<Core>, remote: &Remote) -> Option<Value> {
     if !remote.available {
         return None;
@@ -148,7 +148,7 @@ async fn resources(api: &Arc<Core>, remote: &Remote) -> Option<Value> {
     serde_json::from_slice(&body).ok()
 }
 
-/// What a server answers to a GET of a path, or what it answered a moment ago; None if it doesn't.
+/// GETs a path from an aggregated server, or returns a recently cached response. Returns `None` on failure.
 async fn recent(api: &Arc<Core>, answers: &Answers, remote: &Remote, path: &str) -> Option<Bytes> {
     if let Some((at, body)) = answers.lock().get(&remote.name)
         && at.elapsed() < GOOD_FOR
@@ -205,7 +205,8 @@ fn aggregated(remote: &Remote, list: &Value) -> Vec<Value> {
     .collect()
 }
 
-/// A document of OpenAPI v3 that others have a part in; None if it is this server's alone.
+/// Serves an OpenAPI v3 document that involves aggregated servers. Returns the request unchanged if the document is
+/// purely local.
 pub async fn openapi(
     api: &Arc<Core>,
     identity: &Identity,
@@ -240,8 +241,8 @@ async fn index(own: Response<Body>, others: &[Remote]) -> Option<Value> {
     Some(index)
 }
 
-/// The documents of all servers that answer. One that does not is left out: the others' users must
-/// not suffer from it.
+/// The OpenAPI v2 documents of all aggregated servers. A server that does not respond is skipped, so that it does not
+/// affect clients of the others.
 pub async fn swaggers(api: &Arc<Core>) -> Vec<Swagger> {
     let others = available(&api.storage.view());
     let asked = others.iter().map(|remote| swagger(api, remote));

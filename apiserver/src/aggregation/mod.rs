@@ -1,10 +1,9 @@
-//! API aggregation: versions of groups that another server serves, behind a Service.
+//! API aggregation: group versions that another server serves behind a Service.
 //!
-//! Each version of a group has an APIService. Those of this server are Local; one with a Service is
-//! somebody else's: requests for it are handed on to the Service's endpoints by HTTPS, with the user in
-//! headers and a certificate of the front proxy CA that says that these headers may be believed. The
-//! leader looks whether such a server answers and says so in the APIService's conditions; as long as it
-//! doesn't, its requests get 503.
+//! Each group version has an APIService. Those of this server are `Local`. Requests for an APIService that names a
+//! Service are proxied over HTTPS to the Service's endpoints, with the user in headers and a client certificate from
+//! the front proxy CA, which lets the server trust those headers. The leader probes each aggregated server and reports
+//! the result in the APIService's conditions. Requests for an unavailable server get 503.
 
 mod discovery;
 mod proxy;

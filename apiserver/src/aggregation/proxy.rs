@@ -1,4 +1,4 @@
-//! Handing a request on to the server behind an APIService.
+//! Proxies requests to the server behind an APIService.
 
 use super::remote::Remote;
 use crate::core::Core;
@@ -20,11 +20,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_rustls::TlsConnector;
 
-/// The largest document that is read from such a server.
+/// The maximum size of a document fetched from an aggregated server.
 const MOST_BYTES: usize = 16 * 1024 * 1024;
 const CONNECT_DEADLINE: Duration = Duration::from_secs(10);
 
-/// Hands a request on, upgrades too, and gives back what comes.
+/// Proxies a request, including connection upgrades, and returns the response.
 pub async fn hand_on(
     api: &Arc<Core>,
     identity: &Identity,
@@ -72,12 +72,12 @@ async fn try_hand_on(
     Ok(refused_redirect(&answer).unwrap_or_else(|| pass_back(answer, sender)))
 }
 
-/// A client's headers without what is its own business, and with who it is.
+/// The client's headers without hop-by-hop headers and credentials, and with the user's identity added.
 fn headers(mut headers: HeaderMap, identity: &Identity, remote: &Remote) -> HeaderMap {
     let upgrade = headers.get(header::UPGRADE).cloned();
     strip_hop_headers(&mut headers);
     headers.remove(header::AUTHORIZATION);
-    // Nobody but this server says who the user is.
+    // Only this server may set the identity headers.
     let forged: Vec<HeaderName> =
         headers.keys().filter(|name| name.as_str().starts_with("x-remote-")).cloned().collect();
     for name in forged {
@@ -113,10 +113,7 @@ fn headers(mut headers: HeaderMap, identity: &Identity, remote: &Remote) -> Head
     headers
 }
 
-/// A document of the server, asked for by this server itself.
-///
-/// # Errors
-/// Why nothing came.
+/// Fetches a document from an aggregated server as `system:kube-aggregator`.
 pub async fn fetch(
     api: &Core,
     remote: &Remote,

@@ -1,4 +1,4 @@
-//! The servers behind this one, as their APIServices name them.
+//! The aggregated API servers that APIServices define.
 
 use crate::core::Core;
 use base64::Engine;
@@ -8,11 +8,11 @@ use rkube_store::{Key, Object, Scope, View};
 use serde_json::Value;
 use std::sync::Arc;
 
-/// APIServices in the store's keys, and as a resource.
+/// The store resource of APIServices.
 pub const STORED: &str = "apiservices.apiregistration.k8s.io";
 pub const RESOURCE: (&str, &str, &str) = ("apiregistration.k8s.io", "v1", "apiservices");
 
-/// A version of a group that is served elsewhere.
+/// A group version that an aggregated server serves.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Remote {
     pub name: String,
@@ -27,7 +27,7 @@ pub struct Remote {
 }
 
 impl Remote {
-    /// From a stored APIService; None if it is Local.
+    /// Parses a stored APIService. Returns `None` if it is `Local`.
     pub fn read(object: &Object) -> Option<Self> {
         let value: Value = serde_json::from_slice(&object.json()).ok()?;
         let (spec, service) = (&value["spec"], &value["spec"]["service"]);
@@ -45,31 +45,31 @@ impl Remote {
         })
     }
 
-    /// The name that its certificate must have.
+    /// The DNS name that the server's certificate must be valid for.
     pub fn host(&self) -> String {
         format!("{}.{}.svc", self.service, self.namespace)
     }
 }
 
-/// Whether an APIService says that its server answers.
+/// Whether an APIService has the condition `Available=True`.
 pub fn is_available(service: &Value) -> bool {
     let conditions = service["status"]["conditions"].as_array().into_iter().flatten();
     conditions.into_iter().any(|c| c["type"] == "Available" && c["status"] == "True")
 }
 
-/// All versions that are served elsewhere.
+/// All aggregated group versions.
 pub fn remotes(view: &View) -> Vec<Remote> {
     let all = Scope::all(STORED);
     view.range(&all, None).filter_map(|o| Remote::read(&o)).collect()
 }
 
-/// Those of them that answer.
+/// The aggregated group versions that are available.
 pub fn available(view: &View) -> Vec<Remote> {
     remotes(view).into_iter().filter(|remote| remote.available).collect()
 }
 
-/// The server behind a path below `/apis`, if its version is not one of this server's, or one that gives
-/// way.
+/// The aggregated server for a path under `/apis`. Versions that this server serves take precedence, except for the
+/// metrics API.
 pub fn behind(api: &Core, path: &str) -> Option<Remote> {
     let (group, rest) = path.strip_prefix("/apis/")?.split_once('/')?;
     let version = rest.split('/').next().filter(|v| !v.is_empty())?;

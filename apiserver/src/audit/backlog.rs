@@ -1,19 +1,19 @@
-//! Events that wait for one outlet, measured in bytes and taken out in batches.
+//! The queue of audit events for one backend, limited by bytes and drained in batches.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// With so much it is full.
+/// The size at which the backlog counts as full.
 const FULL: usize = 16 << 20;
-/// The most events of a batch, as upstream, and the size from which it takes no further one.
+/// The maximum number of events in a batch, as in upstream, and the size at which a batch is closed.
 const BATCH_EVENTS: usize = 400;
 const BATCH_BYTES: usize = 1 << 20;
 
 /// An event as JSON, on one line.
 pub type Line = Arc<str>;
 
-/// See the module. What follows from its being full is the outlet's affair.
+/// A queue of events. It does not enforce its limit: the backend decides what to do when it is full.
 #[derive(Default)]
 pub struct Backlog(watch::Sender<State>);
 
@@ -36,7 +36,7 @@ impl Backlog {
         self.0.borrow().bytes >= FULL
     }
 
-    /// Ends all waiting.
+    /// Closes the backlog and wakes all waiters.
     pub fn close(&self) {
         self.0.send_modify(|state| state.closed = true);
     }
@@ -56,7 +56,7 @@ impl Backlog {
         self.until(|state| state.lines.len() >= BATCH_EVENTS || state.bytes >= BATCH_BYTES).await;
     }
 
-    /// The oldest events, as soon as there is one; None once it is closed and empty.
+    /// The oldest events, as soon as there is one. Returns `None` once the backlog is closed and empty.
     pub async fn next_batch(&self) -> Option<Vec<Line>> {
         self.until(|state| !state.lines.is_empty()).await;
         let (mut batch, mut bytes) = (Vec::new(), 0);
@@ -74,7 +74,7 @@ impl Backlog {
     }
 
     async fn until(&self, holds: impl Fn(&State) -> bool) {
-        // Fails only without a sender, and this is one.
+        // Fails only if the sender is dropped, and `self` is the sender.
         let _ = self.0.subscribe().wait_for(|state| state.closed || holds(state)).await;
     }
 }

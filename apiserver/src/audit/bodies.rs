@@ -1,4 +1,4 @@
-//! Copies of bodies, taken as they pass, and the objects in them as JSON.
+//! Captures request and response bodies as they stream, and decodes them for audit events.
 
 use crate::http::negotiate::{self, Encoding};
 use flate2::read::GzDecoder;
@@ -10,33 +10,31 @@ use std::io::Read;
 /// A larger body is left out of its event.
 const MOST_BYTES: usize = 4 << 20;
 
-/// What has passed of a body.
+/// A copy of the bytes of a body seen so far.
 pub struct BodyCopy {
-    /// None once it is too much.
+    /// `None` once the body exceeds the limit.
     bytes: Option<Vec<u8>>,
     encoding: Encoding,
     gzipped: bool,
 }
 
 impl BodyCopy {
-    /// For the body of a request.
     pub fn of_request(headers: &HeaderMap) -> Self {
         let content_type = headers.get(header::CONTENT_TYPE).and_then(|v| v.to_str().ok());
         let encoding = match negotiate::media_type(content_type) {
             patch if patch.ends_with("+yaml") => Encoding::Yaml,
             other => Encoding::of(other).unwrap_or(Encoding::Json),
         };
-        // The server unpacks no request, whatever that says of itself.
+        // The server never decompresses requests, whatever their `Content-Encoding`.
         BodyCopy { bytes: Some(Vec::new()), encoding, gzipped: false }
     }
 
-    /// For the body of an answer.
     pub fn of_response(headers: &HeaderMap) -> Self {
         let gzipped = headers.get(header::CONTENT_ENCODING).is_some_and(|v| v == "gzip");
         BodyCopy { gzipped, ..Self::of_request(headers) }
     }
 
-    /// Takes the next piece.
+    /// Appends the next chunk.
     pub fn add(&mut self, piece: &[u8]) {
         match &mut self.bytes {
             Some(bytes) if bytes.len() + piece.len() <= MOST_BYTES => {
@@ -46,7 +44,7 @@ impl BodyCopy {
         }
     }
 
-    /// The object or patch; null if nothing has passed, None if it is too large or can't be read.
+    /// The decoded object or patch: null for an empty body, `None` if it is too large or invalid.
     pub fn object(&self) -> Option<Value> {
         let mut bytes = self.bytes.as_ref()?;
         if bytes.is_empty() {

@@ -1,4 +1,5 @@
-//! The file of the audit log. A full `audit.log` becomes `audit-2026-01-31T23-59-59.000.log`, as upstream's.
+//! The audit log file and its rotation. As in upstream, a full `audit.log` is renamed to
+//! `audit-2026-01-31T23-59-59.000.log`.
 
 use crate::config::access::Rotation;
 use jiff::civil::DateTime;
@@ -11,24 +12,24 @@ use std::path::{Path, PathBuf};
 
 const STAMP: &str = "%Y-%m-%dT%H-%M-%S%.3f";
 
-/// It is opened for each write, so that others may move or remove it at any time.
+/// The audit log file. It is reopened for each write, so that other processes may move or remove it at any time.
 pub struct LogFile {
     /// None for standard output.
     path: Option<PathBuf>,
     rotation: Rotation,
-    /// When old files were last looked for.
+    /// When rotated files were last pruned.
     pruned: Timestamp,
 }
 
 impl LogFile {
-    /// Makes sure that it can be written.
+    /// Creates the file if necessary and checks that it is writable.
     pub fn open(path: &Path, rotation: Rotation) -> io::Result<Self> {
         let path = (path != "-").then(|| std::path::absolute(path)).transpose()?;
         if let Some(path) = &path {
             fs::create_dir_all(folder(path))?;
             open(path)?;
         }
-        // What is renamed is the file, never a link to it such as /dev/stdout.
+        // Resolve symlinks, so that rotation renames the file and never a link such as /dev/stdout.
         let path = path.map(|path| path.canonicalize().unwrap_or(path));
         Ok(LogFile { path, rotation, pruned: Timestamp::UNIX_EPOCH })
     }
@@ -50,7 +51,7 @@ impl LogFile {
                 tracing::warn!(%error, "failed to remove old audit logs");
             }
         }
-        // Half a line, as a full disk leaves it, would spoil the next one too.
+        // A partial line, as left by a full disk, would also corrupt the next line.
         file.write_all(lines.as_bytes()).inspect_err(|_| drop(file.set_len(length)))
     }
 }
@@ -63,7 +64,7 @@ fn folder(path: &Path) -> &Path {
     path.parent().unwrap_or(path)
 }
 
-/// What stands before and after the time in the name of a full file.
+/// The parts of a rotated file's name before and after the timestamp.
 fn around_stamp(path: &Path) -> (String, String) {
     let ending = path.extension().map(|ending| format!(".{}", ending.display()));
     (format!("{}-", path.file_stem().unwrap_or_default().display()), ending.unwrap_or_default())

@@ -1,7 +1,7 @@
-//! The audit log: who asked for what and what came of it, in the form of `audit.k8s.io/v1`.
+//! Audit logging in the `audit.k8s.io/v1` format.
 //!
-//! The [`policy`] says how much is told of a request. Its [`Record`] gathers that and makes an event at each
-//! stage; the [`outlets`] bring events to a file and to a webhook. Without a policy none of this exists.
+//! The [`policy`] sets the audit level of a request. Its [`Record`] collects the data and emits an event at each stage,
+//! and the [`backends`] deliver events to a file and a webhook. Without a policy, auditing is disabled.
 
 mod backlog;
 mod bodies;
@@ -30,7 +30,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The audit of one server.
+/// The audit policy and backends of one server.
 pub struct Audit {
     policy: Policy,
     outlets: Arc<Outlets>,
@@ -55,8 +55,8 @@ impl Audit {
         Ok(Audit { policy, outlets: Arc::new(Outlets::new(log, webhook)) })
     }
 
-    /// The record of a request, if the policy wants one. Waits while the log is far behind, so that
-    /// nobody hides a request in a flood of others.
+    /// Starts the record of a request, if the policy audits it. Waits while the log's backlog is full, so that a
+    /// request cannot be hidden in a flood of others.
     pub async fn begin(
         &self,
         (id, received): (&str, Instant),
@@ -70,13 +70,13 @@ impl Audit {
         Some(Box::new(Record::begin(Arc::clone(&self.outlets), treatment, event, info, request)))
     }
 
-    /// Delivers events until [`Audit::close`], and then those that are left.
+    /// Delivers events until [`Audit::close`] is called, and then flushes the remaining ones.
     pub async fn deliver(&self, client: &WebhookClient, diagnostics: &Diagnostics) {
         diagnostics.add_metrics(self.outlets.metrics());
         diagnostics.tasks().finish("audit", || self.outlets.deliver(client)).await;
     }
 
-    /// Says that the last request is answered.
+    /// Signals that the last request has completed.
     pub fn close(&self) {
         self.outlets.close();
     }

@@ -1,11 +1,11 @@
-//! What those who handle a request add to its audit events.
+//! The annotations and object name that handlers add to a request's audit events.
 
 use parking_lot::Mutex;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Among a request's extensions. The default is that of a request that is not audited, and keeps nothing.
+/// A request extension. The default value, for a request that is not audited, discards everything.
 #[derive(Clone, Default)]
 pub struct Notes(Option<Arc<Mutex<Noted>>>);
 
@@ -20,7 +20,7 @@ impl Notes {
         Notes(Some(Arc::default()))
     }
 
-    /// Whether it is worth working anything out.
+    /// Whether the request is audited, so that computing annotations is worthwhile.
     pub fn are_kept(&self) -> bool {
         self.0.is_some()
     }
@@ -32,7 +32,7 @@ impl Notes {
         }
     }
 
-    /// Says what the object is called, which the path of a create does not.
+    /// Records the object's name, which the path of a create does not contain.
     pub fn name(&self, name: &str) {
         if let Some(noted) = &self.0 {
             name.clone_into(&mut noted.lock().name);

@@ -1,5 +1,5 @@
-//! Where events go. A log that is behind holds new requests up; a webhook that is behind loses events,
-//! since it may well run in this cluster and need the API to come back.
+//! The audit backends. A log that falls behind blocks new requests. A webhook that falls behind drops events, because
+//! it may run in this cluster and need the API to recover.
 
 use super::backlog::{Backlog, Line};
 use super::log_file::LogFile;
@@ -14,13 +14,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long events gather after a call of the webhook, unless a batch is whole before.
+/// How long events accumulate after a webhook call, unless a batch fills up sooner.
 const GATHER: Duration = Duration::from_secs(1);
 const CALL_DEADLINE: Duration = Duration::from_secs(30);
-/// Seconds between the attempts at one batch.
+/// The delays in seconds between the attempts to send one batch.
 const PAUSES: [u64; 6] = [1, 2, 4, 8, 15, 30];
 
-/// The log and the webhook, each with what waits for it.
+/// The log and webhook backends, each with its backlog.
 pub struct Outlets {
     log: Option<(Arc<Mutex<LogFile>>, Backlog)>,
     webhook: Option<(Target, Backlog)>,
@@ -38,7 +38,7 @@ impl Outlets {
         }
     }
 
-    /// What is counted, under upstream's names.
+    /// The audit metrics, under upstream's names.
     pub fn metrics(&self) -> Registry {
         let mut registry = Registry::default();
         registry.register("apiserver_audit_event", "Audit events generated", self.events.clone());
@@ -76,7 +76,7 @@ impl Outlets {
         self.webhook.iter().for_each(|(_, backlog)| backlog.close());
     }
 
-    /// Ends once they are closed and nothing waits.
+    /// Delivers events until the backlogs are closed and empty.
     pub async fn deliver(&self, client: &WebhookClient) {
         tokio::join!(self.to_log(), self.to_webhook(client));
     }
@@ -121,7 +121,7 @@ impl Outlets {
     }
 }
 
-/// Whether the same call may go well later.
+/// Whether the same call may succeed later.
 fn may_pass(error: &CallError) -> bool {
     matches!(error, CallError::Failed { .. } | CallError::Status { code: 429 | 500.., .. })
 }

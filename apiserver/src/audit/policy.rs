@@ -1,4 +1,4 @@
-//! The audit policy: the first rule that fits a request says how much is told of it.
+//! The audit policy: the first rule that matches a request sets its audit level.
 
 use crate::config::file::{self, each, require};
 use crate::http::request_info::RequestInfo;
@@ -6,7 +6,7 @@ use crate::identity::Identity;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
-/// How much is told; each includes those before it.
+/// How much of a request is recorded. Each level includes the previous ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub enum Level {
     None,
@@ -15,17 +15,17 @@ pub enum Level {
     RequestResponse,
 }
 
-/// When it is told.
+/// The stage of a request at which an event is emitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum Stage {
     RequestReceived,
-    /// Only of watches and other streams.
+    /// Only for watches and other long-running requests.
     ResponseStarted,
     ResponseComplete,
     Panic,
 }
 
-/// What the policy says of one request.
+/// The audit settings that the policy selects for one request.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Treatment {
     pub level: Level,
@@ -33,7 +33,7 @@ pub struct Treatment {
     pub omit_managed_fields: bool,
 }
 
-/// The file. Unknown fields are refused: a rule with a misspelt condition would fit every request.
+/// The policy file. Unknown fields are rejected, because a rule with a misspelt condition would match every request.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct Policy {
@@ -69,7 +69,7 @@ struct Resources {
 }
 
 impl Policy {
-    /// Reads and checks one.
+    /// Parses and validates a policy.
     pub fn parse(text: &str) -> Result<Self, String> {
         let policy: Policy = file::of_kind(text, "Policy", &["audit.k8s.io/v1"])?;
         require(!policy.rules.is_empty(), "rules: at least one is required")?;
@@ -77,7 +77,7 @@ impl Policy {
         Ok(policy)
     }
 
-    /// None if nothing is told.
+    /// The audit settings for a request, or `None` if it is not audited.
     pub fn treatment(&self, user: &Identity, info: &RequestInfo) -> Option<Treatment> {
         let rule = self.rules.iter().find(|rule| rule.fits(user, info))?;
         let level = rule.level.filter(|level| *level != Level::None)?;
@@ -89,8 +89,8 @@ impl Policy {
     }
 }
 
-/// Whether credentials travel in such a request or its answer. No policy gets those into the log;
-/// Secrets count, since join tokens and those of service accounts are kept in them.
+/// Whether the request or its response carries credentials. No policy can put those in the log. This includes Secrets,
+/// which hold join tokens and service account tokens.
 pub fn is_confidential(info: &RequestInfo) -> bool {
     info.path.starts_with("/rkube/")
         || matches!(
@@ -101,7 +101,7 @@ pub fn is_confidential(info: &RequestInfo) -> bool {
         )
 }
 
-/// A list that is empty asks for nothing.
+/// Whether any entry matches. An empty list matches everything.
 fn admits<T>(list: &[T], fits: impl Fn(&T) -> bool) -> bool {
     list.is_empty() || list.iter().any(fits)
 }

@@ -1,4 +1,4 @@
-//! The record of one request, and the events that are made of it.
+//! The audit record of one request, and the events emitted from it.
 
 use super::bodies::{BodyCopy, omit_managed_fields};
 use super::notes::Notes;
@@ -17,18 +17,19 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Marks an event that lacks a body which its level asks for.
+/// Marks an event that lacks a body which its level requires.
 const TRUNCATED: &str = "audit.k8s.io/truncated";
 const LONGEST_AGENT: usize = 1024;
 
-/// Its last event is made when it is dropped: a client that hangs up does not escape the log.
+/// The audit record of one request. The last event is emitted on drop, so a client cannot avoid the log by
+/// disconnecting.
 pub struct Record {
     outlets: Arc<Outlets>,
     treatment: Treatment,
     event: Value,
     notes: Notes,
     is_long_running: bool,
-    /// Its bodies are objects of the API, and may be looked into.
+    /// Whether the bodies are API objects that may be recorded.
     is_readable: bool,
     request: Option<Arc<Mutex<BodyCopy>>>,
     response: Option<BodyCopy>,
@@ -36,7 +37,7 @@ pub struct Record {
 }
 
 impl Record {
-    /// Tells that the request has come, and has it carry the [`Notes`].
+    /// Emits the `RequestReceived` event and attaches an [`AuditContext`] to the request.
     pub(super) fn begin(
         outlets: Arc<Outlets>,
         treatment: Treatment,
@@ -63,17 +64,17 @@ impl Record {
         record
     }
 
-    /// The request goes on in somebody else's name.
+    /// Records the impersonated user.
     pub fn impersonates(&mut self, other: &Identity) {
         self.event["impersonatedUser"] = other.user_info();
     }
 
-    /// Its handler has fallen.
+    /// Records that the handler panicked.
     pub fn panicked(&mut self) {
         self.last_stage = Stage::Panic;
     }
 
-    /// Takes note of the answer. One that comes in pieces keeps the record until it ends.
+    /// Records the response. A streaming body keeps the record alive until it ends.
     pub fn answered(mut self: Box<Self>, response: Response<Body>) -> Response<Body> {
         let code = response.status();
         self.event["responseStatus"] = json!({"metadata": {}, "code": code.as_u16()});
@@ -157,7 +158,7 @@ impl Drop for Record {
     }
 }
 
-/// Copies what the handler reads: nothing, if the request is not authorized.
+/// Copies the body as the handler reads it. Nothing is read if the request is not authorized.
 fn copy_body(request: &mut Request<RequestBody>) -> Arc<Mutex<BodyCopy>> {
     let copy = Arc::new(Mutex::new(BodyCopy::of_request(request.headers())));
     let filled = Arc::clone(&copy);
@@ -171,7 +172,7 @@ fn copy_body(request: &mut Request<RequestBody>) -> Arc<Mutex<BodyCopy>> {
     copy
 }
 
-/// What is known of a request when it comes.
+/// The event fields that are known when a request arrives.
 pub fn first_event(
     id: &str,
     received: Instant,
@@ -206,7 +207,7 @@ pub fn first_event(
     event
 }
 
-/// The addresses that a request claims to have come by, and last the one that it did come from.
+/// The source IPs from the forwarding headers, followed by the actual peer address.
 fn sources(request: &Request<RequestBody>, peer: IpAddr) -> Vec<IpAddr> {
     let headers = ["x-forwarded-for", "x-real-ip"].into_iter();
     let lists = headers.filter_map(|name| request.headers().get(name)?.to_str().ok());

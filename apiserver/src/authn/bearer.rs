@@ -1,7 +1,7 @@
-//! Bearer tokens: whose they are.
+//! Bearer token authentication.
 //!
-//! A client certificate comes first. A token that is shown and not good is refused even where nobody
-//! would have to be known, as upstream.
+//! A client certificate takes precedence. As in upstream, an invalid token is rejected even on paths that allow
+//! anonymous requests.
 
 use crate::authn::join_token;
 use crate::authn::users::Users;
@@ -17,13 +17,14 @@ use jiff::Timestamp;
 use rkube_api::ApiError;
 use std::sync::Arc;
 
-/// How a browser shows a token when it opens a WebSocket: it can set no other header.
+/// The WebSocket subprotocol prefix in which a browser passes a token, because it cannot set other headers.
 const SUBPROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
 
-/// Takes the token out of a request's headers, so that nobody further on sees or logs it.
+/// Removes the token from a request's headers, so that no later handler sees or logs it.
 ///
 /// # Errors
-/// If what is shown can't be a token.
+///
+/// If the credential is malformed.
 pub fn take_token(headers: &mut HeaderMap) -> Result<Option<String>, ()> {
     if let Some(shown) = headers.get(header::AUTHORIZATION) {
         let text = shown.to_str().map_err(|_| ())?.trim();
@@ -32,7 +33,7 @@ pub fn take_token(headers: &mut HeaderMap) -> Result<Option<String>, ()> {
             let token = token.trim().to_owned();
             headers.remove(header::AUTHORIZATION);
             let _ = take_from_subprotocols(headers);
-            // As upstream: `Bearer` alone shows nothing.
+            // As in upstream, a bare `Bearer` counts as no token.
             return Ok(Some(token).filter(|t| !t.is_empty()));
         }
     }
@@ -46,7 +47,7 @@ fn take_from_subprotocols(headers: &mut HeaderMap) -> Result<Option<String>, ()>
     let Some(encoded) = tokens.first().and_then(|t| t.strip_prefix(SUBPROTOCOL)) else {
         return Ok(None);
     };
-    // One token, and a protocol to speak beside it.
+    // Require exactly one token and at least one real subprotocol.
     if tokens.len() > 1 || rest.is_empty() {
         return Err(());
     }
@@ -70,11 +71,12 @@ pub struct Authenticator {
 }
 
 impl Authenticator {
-    /// Who shows a token, and for which of the audiences it is good. `why` it is not goes to the log and
-    /// to who may review tokens, never to who showed it.
+    /// The user of a token, and the audiences for which it is valid. The reason for a failure goes to the log and to
+    /// TokenReview callers, never to the client that presented the token.
     ///
     /// # Errors
-    /// 503 if this member can't know; else the inner error says why the token is not believed.
+    ///
+    /// 503 if this member cannot do a linearizable read. The inner error is the reason why the token is invalid.
     pub async fn identify(
         &self,
         token: &str,
@@ -96,11 +98,11 @@ impl Authenticator {
             if known.is_ok() {
                 return Ok(known);
             }
-            // What it is bound to may have been made at another member a moment ago.
+            // The bound object may have just been created through another member.
             let view = self.storage.fresh_view().await?;
             return Ok(service_account::identify(token, &claims, &own[0], audiences, &view, now));
         }
-        // A token for joining is shown to no webhook, with the CA's hash behind it or without.
+        // Never send a join token to a webhook, with or without the CA hash suffix.
         if !token.split(':').next().is_some_and(join_token::looks_like_token) {
             return Ok(
                 Box::pin(self.users.identify(&self.webhooks, token, audiences, &own[0])).await

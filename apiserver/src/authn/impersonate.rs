@@ -1,4 +1,4 @@
-//! Acting as somebody else, for who has the verb `impersonate` on him.
+//! User impersonation, which requires the `impersonate` verb on the target identity.
 
 use crate::authz::Attributes;
 use crate::http::query::percent_decode;
@@ -15,7 +15,7 @@ const UID: &str = "impersonate-uid";
 const EXTRA: &str = "impersonate-extra-";
 const AUTHENTICATION: &str = "authentication.k8s.io";
 
-/// Whom a request asks to act as.
+/// The identity that a request wants to impersonate.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Wish {
     user: String,
@@ -25,10 +25,11 @@ pub struct Wish {
 }
 
 impl Wish {
-    /// Takes the wish out of a request's headers; None if there is none.
+    /// Removes the impersonation headers from a request and parses them. Returns `None` if there are none.
     ///
     /// # Errors
-    /// 500, as upstream, for groups and the like without a user.
+    ///
+    /// 500, as in upstream, for groups, a UID or extra fields without a user.
     pub fn take(headers: &mut HeaderMap) -> Result<Option<Self>, ApiError> {
         let all = |headers: &HeaderMap, name: &str| -> Vec<String> {
             let values = headers.get_all(name).into_iter();
@@ -63,7 +64,7 @@ impl Wish {
         ))
     }
 
-    /// All that must be allowed, with the verb `impersonate`.
+    /// The `impersonate` permissions that the caller needs.
     pub fn asked(&self) -> Vec<Attributes<'_>> {
         let of = |group, resource, name| Attributes {
             is_resource: true,
@@ -90,13 +91,14 @@ impl Wish {
         std::iter::once(user).chain(groups).chain(uid).chain(extra).collect()
     }
 
-    /// Who acts from now on.
+    /// The identity that the request continues with.
     pub fn granted(self) -> Identity {
         let mut groups = self.groups;
         if groups.is_empty() {
             groups = service_account_groups(&self.user);
         }
-        // As upstream: who asks for one of the two groups of everybody is in that one alone.
+        // As in upstream, add neither `system:authenticated` nor `system:unauthenticated` if the request names one of
+        // them.
         let always = if self.user == ANONYMOUS { UNAUTHENTICATED } else { AUTHENTICATED };
         if !groups.iter().any(|g| g == AUTHENTICATED || g == UNAUTHENTICATED) {
             groups.push(always.into());

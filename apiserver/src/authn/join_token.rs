@@ -1,8 +1,8 @@
-//! The tokens with which nodes and members join, as their Secrets have them.
+//! Validates the join tokens of nodes and members against their Secrets.
 //!
-//! A token is `<id>.<secret>`, kept as a Secret of type `bootstrap.kubernetes.io/token` in
-//! kube-system, mostly with an end. One whose Secret has the role `any` also buys membership in the
-//! control plane; a Secret that says nothing is for nodes.
+//! A token has the form `<id>.<secret>` and is stored as a Secret of type `bootstrap.kubernetes.io/token` in
+//! kube-system, usually with an expiration. A token with the role `any` also allows joining the control plane. A token
+//! without a role is for nodes only.
 
 use crate::identity::{AUTHENTICATED, Identity, unauthorized};
 use crate::storage::Storage;
@@ -20,14 +20,14 @@ use std::collections::BTreeMap;
 pub const ID: usize = 6;
 /// Length of a token's secret: 165 bits.
 pub const SECRET: usize = 32;
-/// Where the Secrets lie.
+/// The namespace of the token Secrets.
 pub const NAMESPACE: &str = "kube-system";
-/// The entry of a token's Secret that names the one node that it is for.
+/// The key in a token's Secret that restricts it to one node name.
 pub const NODE: &str = "node-name";
 /// The type of the Secrets that hold tokens.
 pub const TOKEN_TYPE: &str = "bootstrap.kubernetes.io/token";
 
-/// What a token is good for.
+/// What may join with a token.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum TokenRole {
@@ -39,7 +39,7 @@ pub enum TokenRole {
 }
 
 impl TokenRole {
-    /// As the Secret says it.
+    /// The value stored in the Secret.
     pub fn name(self) -> &'static str {
         match self {
             TokenRole::Any => "any",
@@ -58,7 +58,7 @@ pub fn token_id(token: &str) -> &str {
     token.split('.').next().filter(|id| id.len() == ID).unwrap_or("")
 }
 
-/// Whether a text has the form of a token: id, point, secret.
+/// Whether a string has the form `<id>.<secret>`.
 pub fn looks_like_token(token: &str) -> bool {
     let fits = |part: &str| part.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
     let parts = token.split_once('.');
@@ -67,9 +67,9 @@ pub fn looks_like_token(token: &str) -> bool {
     })
 }
 
-/// The Secret that a token names by its id, and the token's own secret.
+/// The Secret that a token's ID refers to, and the secret part of the token.
 fn secret_of<'a>(view: &View, token: &'a str) -> Option<(Value, &'a str)> {
-    // What follows a colon is the hash that the node has checked already.
+    // The part after a colon is the CA hash, which the node has already checked.
     let token = token.split(':').next().unwrap_or("");
     let (id, secret) = token.split_once('.').filter(|_| looks_like_token(token))?;
     let object = view.get(&Key::new("secrets", NAMESPACE, &secret_name(id)))?;
@@ -84,26 +84,24 @@ pub struct Grant {
     pub node: String,
 }
 
-/// What a token allows that is known, meant for joining and not at its end.
+/// What a token allows, if it exists, may be used for joining and has not expired.
 pub fn grant_of(view: &View, token: &str, now: Timestamp) -> Option<Grant> {
     let (object, secret) = secret_of(view, token)?;
     let role = role_in(&object, secret, now)?;
     Some(Grant { role, node: data(&object, NODE).unwrap_or_default() })
 }
 
-/// What the token of a request is good for. It may have been made at another member a moment ago,
-/// so everything acknowledged is looked at.
+/// The role of the request's token. Does a linearizable read, because the token may have just been created through
+/// another member.
 ///
 /// # Errors
-/// 401 if it is good for nothing, 503 without a leader.
+///
+/// 401 if the token is invalid, 503 without a leader.
 pub async fn check_token(storage: &Storage, headers: &HeaderMap) -> Result<TokenRole, ApiError> {
     Ok(check_grant(storage, headers).await?.role)
 }
 
-/// What the token of a request allows, as [`check_token`].
-///
-/// # Errors
-/// 401 if it is good for nothing, 503 without a leader.
+/// Like [`check_token`], but returns the whole grant.
 pub async fn check_grant(storage: &Storage, headers: &HeaderMap) -> Result<Grant, ApiError> {
     let shown = headers.get(header::AUTHORIZATION).and_then(|v| v.to_str().ok());
     let token = shown.and_then(|v| v.strip_prefix("Bearer ")).unwrap_or("");
@@ -117,7 +115,7 @@ pub async fn check_grant(storage: &Storage, headers: &HeaderMap) -> Result<Grant
     })
 }
 
-/// Who shows a token that is good for authentication.
+/// The identity of a bootstrap token, if it is valid for authentication.
 pub fn bearer_of(view: &View, token: &str, now: Timestamp) -> Option<Identity> {
     let (object, secret) = secret_of(view, token)?;
     role_in(&object, secret, now)?;
@@ -130,7 +128,7 @@ pub fn bearer_of(view: &View, token: &str, now: Timestamp) -> Option<Identity> {
     Some(bootstrap_identity(token_id(token), groups))
 }
 
-/// Who shows a bootstrap token with this id, in these groups beside his own.
+/// The identity of the bootstrap token with this ID and these extra groups.
 fn bootstrap_identity(id: &str, groups: Vec<String>) -> Identity {
     let own = ["system:bootstrappers".to_owned()].into_iter();
     let groups = own.chain(groups).chain([AUTHENTICATED.to_owned()]).collect();
@@ -138,7 +136,7 @@ fn bootstrap_identity(id: &str, groups: Vec<String>) -> Identity {
     Identity { user, groups, uid: String::new(), extra: BTreeMap::new() }
 }
 
-/// No token may put anybody into a group that means something else.
+/// A token's extra groups must have the `system:bootstrappers:` prefix, so that it cannot claim a privileged group.
 fn is_bootstrap_group(group: &str) -> bool {
     group.strip_prefix("system:bootstrappers:").is_some_and(|rest| {
         let known =
@@ -149,7 +147,7 @@ fn is_bootstrap_group(group: &str) -> bool {
     })
 }
 
-/// The role that a Secret gives to who shows the token's secret at a time.
+/// The token's role, if `secret` matches the Secret and the token is valid at `now`.
 fn role_in(object: &Value, secret: &str, now: Timestamp) -> Option<TokenRole> {
     let data = |key: &str| data(object, key);
     let alive = data("expiration")
@@ -164,19 +162,19 @@ fn role_in(object: &Value, secret: &str, now: Timestamp) -> Option<TokenRole> {
     })
 }
 
-/// The text in a Secret's entry.
+/// The decoded value of a key in a Secret.
 fn data(secret: &Value, key: &str) -> Option<String> {
     let bytes = STANDARD.decode(secret["data"][key].as_str()?).ok()?;
     String::from_utf8(bytes).ok()
 }
 
-/// When a token ends, in seconds since 1970; None if it does not or can't be read.
+/// When a token expires, in Unix seconds. `None` if it never expires or the expiration is invalid.
 pub fn end_of_token(secret: &Value) -> Option<i64> {
     let until: Timestamp = data(secret, "expiration")?.parse().ok()?;
     Some(until.as_second())
 }
 
-/// Compares in a time that depends on the lengths alone.
+/// Compares in constant time for inputs of a given length.
 fn same(a: &[u8], b: &[u8]) -> bool {
     a.len() == b.len() && a.iter().zip(b).fold(0u8, |d, (x, y)| d | (x ^ y)) == 0
 }

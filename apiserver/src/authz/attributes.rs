@@ -1,17 +1,14 @@
-//! What is asked of a request when somebody has to allow it.
+//! The attributes of a request that authorization is based on.
 
 use crate::http::request_info::RequestInfo;
 
-/// What is asked for; the parts of a request that rules look at.
+/// The parts of a request that authorization rules match on.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Attributes<'a> {
-    /// Names a resource; otherwise only `path` and `verb` mean something.
+    /// Whether this is a resource request. If not, only `path` and `verb` are set.
     pub is_resource: bool,
-    /// The path.
     pub path: &'a str,
-    /// The verb.
     pub verb: &'a str,
-    /// The group.
     pub group: &'a str,
     /// The plural.
     pub resource: &'a str,

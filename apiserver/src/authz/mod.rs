@@ -1,7 +1,7 @@
-//! Who may do what.
+//! Authorization: `system:masters`, the node authorizer, then RBAC.
 //!
-//! `system:masters` may do everything. A node may do what its kubelet and its proxy need, on its
-//! own objects only. What else anybody may do stands in roles and bindings ([`crate::authz::rbac`]).
+//! `system:masters` may do everything. A node may do what its kubelet and its proxy need, on its own objects only. All
+//! other permissions come from roles and bindings ([`crate::authz::rbac`]).
 
 mod attributes;
 mod authorizer;
@@ -18,15 +18,16 @@ use rkube_api::gateway::{self, Kind};
 use rkube_api::selector::FieldSelector;
 use rkube_api::{ApiError, Reason, balancer, coredns};
 
-/// Namespace and name of the ConfigMaps for what is on every node: whom cluster DNS asks, and where Ingresses are
-/// reached.
+/// The ConfigMaps that every node may read, as namespace and name. They configure cluster DNS and the load balancer
+/// addresses.
 const SETTINGS: [(&str, &str); 3] =
     [("kube-system", "kube-dns"), coredns::CONFIG_MAP, balancer::SETTINGS];
 
-/// Decides a request; says why it is allowed, if there is something to say.
+/// Authorizes a request and returns the reason for allowing it, which may be empty.
 ///
 /// # Errors
-/// Why not, to follow the `cannot …` of the refusal; empty if there is nothing more to say.
+///
+/// The reason for the denial, which follows the `cannot …` of the 403 message. It may be empty.
 pub fn authorize(
     identity: &Identity,
     asked: &Attributes<'_>,
@@ -63,7 +64,7 @@ fn authorize_node(node: &str, asked: &Attributes<'_>, graph: &dyn NodeGraph) -> 
         ("" | "events.k8s.io", "events") => matches!(asked.verb, "create" | "patch" | "update"),
         ("", "services") | ("discovery.k8s.io", "endpointslices") => reads,
         ("", "namespaces") | ("rkube.dev", "members") => reads,
-        // Of others' pods a node sees what policies ask of them.
+        // A node sees only the fields of other nodes' pods that NetworkPolicies need.
         ("networking.k8s.io", "networkpolicies") | ("rkube.dev", "pods") => reads,
         ("node.k8s.io", "runtimeclasses") | ("certificates.k8s.io", "clustertrustbundles") => reads,
         ("storage.k8s.io", "csidrivers") => reads,
@@ -71,14 +72,14 @@ fn authorize_node(node: &str, asked: &Attributes<'_>, graph: &dyn NodeGraph) -> 
             reads && asked.subresource.is_empty()
         }
         (gateway::GROUP, plural) => reads && Kind::ALL.iter().any(|kind| kind.plural() == plural),
-        // By these a node learns that the Gateway API is installed.
+        // A node uses these to detect that the Gateway API is installed.
         ("apiextensions.k8s.io", "customresourcedefinitions") => {
             reads && Kind::ALL.iter().any(|kind| kind.definition() == asked.name)
         }
         ("storage.k8s.io", "csinodes") => return own_csi_node(node, asked),
         ("storage.k8s.io", "volumeattachments") => return mounted(node, asked, graph),
         ("resource.k8s.io", "resourceclaims") => return mounted(node, asked, graph),
-        // Drivers publish their devices themselves; a node takes back those of one that has left.
+        // Drivers publish their own slices. A node only deletes those of a driver that has gone.
         ("resource.k8s.io", "resourceslices") => {
             asked.verb == "deletecollection" && selects_own(node, asked)
         }
@@ -103,8 +104,8 @@ fn own_node(node: &str, asked: &Attributes<'_>) -> Result<(), String> {
     if !verb_fits {
         return Err(String::new());
     }
-    // Addresses and pod ranges of all nodes make a node's routes. The name of a create stands in
-    // the body; admission holds it against the node's own.
+    // A node builds its routes from the addresses and pod CIDRs of all nodes. The name of a create is in the body, so
+    // admission compares it with the node's name.
     let reads = asked.subresource.is_empty() && matches!(asked.verb, "get" | "list" | "watch");
     if asked.name == node || reads || asked.verb == "create" {
         Ok(())
@@ -113,7 +114,7 @@ fn own_node(node: &str, asked: &Attributes<'_>) -> Result<(), String> {
     }
 }
 
-/// Whether a request for a collection reaches only what is on the node.
+/// Whether a collection request selects only objects on the node.
 fn selects_own(node: &str, asked: &Attributes<'_>) -> bool {
     let selector = FieldSelector::parse(asked.field_selector);
     selector.is_ok_and(|selector| selector.exact("spec.nodeName") == Some(node))
@@ -142,7 +143,7 @@ fn own_pods(node: &str, asked: &Attributes<'_>, graph: &dyn NodeGraph) -> Result
 fn referenced(node: &str, asked: &Attributes<'_>, graph: &dyn NodeGraph) -> Result<(), String> {
     let token = (asked.resource, asked.subresource) == ("serviceaccounts", "token");
     if token && asked.verb == "create" && !asked.name.is_empty() {
-        // That the token is for a pod of the node is a matter of its body: admission looks.
+        // The handler checks that the body binds the token to a pod on this node.
         return match graph.is_referenced(node, asked.resource, asked.namespace, asked.name) {
             true => Ok(()),
             false => Err(format!("no relationship found between node {node:?} and this object")),
@@ -166,8 +167,8 @@ fn referenced(node: &str, asked: &Attributes<'_>, graph: &dyn NodeGraph) -> Resu
     }
 }
 
-/// A node reads the claims, volumes and attachments of its pods, and those alone. Claims for volumes it may
-/// watch one by one, and it says itself how they grow.
+/// A node may read only the claims, volumes and attachments of its pods. It may also watch a single
+/// PersistentVolumeClaim and update its status during a resize.
 fn mounted(node: &str, asked: &Attributes<'_>, graph: &dyn NodeGraph) -> Result<(), String> {
     let verb_fits = match (asked.resource, asked.subresource) {
         ("persistentvolumeclaims", "") if !asked.name.is_empty() => {
@@ -191,7 +192,7 @@ fn own_csi_node(node: &str, asked: &Attributes<'_>) -> Result<(), String> {
     if !verb_fits || !asked.subresource.is_empty() {
         return Err("can only get, create, update, patch, or delete a CSINode".into());
     }
-    // The name of a create stands in the body; admission holds it against the node's own.
+    // The name of a create is in the body, so admission compares it with the node's name.
     if asked.name == node || asked.verb == "create" {
         Ok(())
     } else {
@@ -205,7 +206,7 @@ fn own_lease(node: &str, asked: &Attributes<'_>) -> Result<(), String> {
     if !verb_fits || asked.namespace != "kube-node-lease" {
         return Err("can only access leases in the \"kube-node-lease\" system namespace".into());
     }
-    // The name of a create stands in the body; admission holds it against the node's own.
+    // The name of a create is in the body, so admission compares it with the node's name.
     if asked.name == node || asked.verb == "create" {
         Ok(())
     } else {
@@ -213,7 +214,7 @@ fn own_lease(node: &str, asked: &Attributes<'_>) -> Result<(), String> {
     }
 }
 
-/// 403, worded as upstream.
+/// The 403 error, with upstream's message.
 pub fn forbidden(identity: &Identity, asked: &Attributes<'_>, why: &str) -> ApiError {
     let tail = if why.is_empty() { String::new() } else { format!(": {why}") };
     if !asked.is_resource {
@@ -345,7 +346,7 @@ mod tests {
             (Method::POST, "/apis/apps/v1/namespaces/a/deployments"),
             (Method::PATCH, "/apis/networking.k8s.io/v1/namespaces/a/ingresses/x/status"),
             (Method::DELETE, "/apis/networking.k8s.io/v1/ingressclasses/rkube"),
-            // An escaped comma parts no terms.
+            // An escaped comma does not separate terms.
             (Method::GET, "/api/v1/pods?fieldSelector=metadata.name!%3Dx%5C,spec.nodeName%3Dn1"),
             (Method::POST, "/rkube/v1/tokens"),
             (Method::POST, "/rkube/v1/keys"),

@@ -1,11 +1,11 @@
-//! What a ClusterTrustBundle may hold: certificates of authorities, each of them once.
+//! Validates the contents of a ClusterTrustBundle: CA certificates only, without duplicates.
 
 use rkube_api::FieldError;
 use x509_parser::pem::Pem;
 
 const CERTIFICATE: &str = "CERTIFICATE";
 
-/// The faults of a bundle's text, in upstream's words. They don't repeat it, since it is long.
+/// The errors in a bundle's PEM text, with upstream's messages. They omit the value, because it is long.
 pub fn faults(text: &str) -> Vec<FieldError> {
     let fault = |detail: String| FieldError::Invalid {
         path: "spec.trustBundle".into(),
@@ -33,7 +33,7 @@ pub fn faults(text: &str) -> Vec<FieldError> {
     twice.map(|(_, places)| fault(format!("duplicate trust anchor (indices {places:?})"))).collect()
 }
 
-/// The certificate in a block, if it is one of an authority.
+/// The DER of a PEM block, if it is a CA certificate.
 fn authority(block: Pem) -> Result<Vec<u8>, String> {
     if block.label != CERTIFICATE {
         return Err(format!("has bad block type: {}", block.label));

@@ -1,4 +1,4 @@
-//! What has to be done about a request, and the certificate that it gets.
+//! Decides the next action for a CertificateSigningRequest, and issues its certificate.
 
 use super::state::has;
 use super::{parse, rules, sign, signer};
@@ -11,7 +11,7 @@ fn usages(csr: &Value) -> Vec<&str> {
     csr["spec"]["usages"].as_array().into_iter().flatten().filter_map(Value::as_str).collect()
 }
 
-/// What has to be done about a request.
+/// The next action for a request.
 pub fn look(csr: &Value) -> Due {
     let done = has(csr, "Denied") || has(csr, "Failed") || csr["status"]["certificate"].is_string();
     if done {
@@ -36,10 +36,11 @@ pub fn look(csr: &Value) -> Due {
     }
 }
 
-/// The certificate that a request asks for, PEM.
+/// Issues the requested certificate as PEM.
 ///
 /// # Errors
-/// If the request can't be read or the CA not be used.
+///
+/// If the request cannot be parsed or the CA cannot be used.
 pub fn certificate(pki: &Pki, csr: &Value, now: i64) -> Result<String, ApiError> {
     let request = parse(csr).map_err(ApiError::internal)?;
     let seconds = csr["spec"]["expirationSeconds"].as_i64();

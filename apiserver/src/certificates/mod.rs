@@ -15,7 +15,7 @@ use base64::engine::general_purpose::STANDARD;
 use request::Request;
 use serde_json::Value;
 
-/// The resource.
+/// The plural name of the resource.
 pub const PLURAL: &str = "certificatesigningrequests";
 /// The signer of client certificates for users.
 pub const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
@@ -24,16 +24,13 @@ pub const KUBELET_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
 const KUBELET_SERVING: &str = "kubernetes.io/kubelet-serving";
 const LEGACY: &str = "kubernetes.io/legacy-unknown";
 
-/// What a request asks for.
-///
-/// # Errors
-/// If it can't be read.
+/// Parses the PKCS #10 request in a CertificateSigningRequest.
 pub fn parse(csr: &Value) -> Result<Request, String> {
     let text = csr["spec"]["request"].as_str().unwrap_or("");
     Request::parse(&STANDARD.decode(text).map_err(|e| e.to_string())?)
 }
 
-/// The signer that is asked.
+/// The request's `signerName`.
 pub fn signer(csr: &Value) -> &str {
     csr["spec"]["signerName"].as_str().unwrap_or("")
 }

@@ -1,4 +1,4 @@
-//! What a certificate request (PKCS #10) asks for.
+//! Parses certificate requests (PKCS #10).
 
 use rkube_transport::crypto::is_signed_by;
 use rustls::pki_types::CertificateSigningRequestDer;
@@ -7,7 +7,7 @@ use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::extensions::ParsedExtension;
 use x509_parser::prelude::{FromDer, GeneralName};
 
-/// A request whose signature is right.
+/// A certificate request with a verified signature.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Request {
     /// The user's name.
@@ -29,10 +29,7 @@ pub struct Request {
 }
 
 impl Request {
-    /// From PEM.
-    ///
-    /// # Errors
-    /// What is wrong with it.
+    /// Parses a PEM request and verifies its signature.
     pub fn parse(pem: &[u8]) -> Result<Self, String> {
         let broken = "PEM block type must be CERTIFICATE REQUEST";
         let der = CertificateSigningRequestDer::from_pem_slice(pem).map_err(|_| broken)?;
@@ -52,7 +49,7 @@ impl Request {
         let common_name = match (names.next(), names.next()) {
             (Some(name), None) => name.as_str().map_err(unreadable)?.to_owned(),
             (None, _) => String::new(),
-            // Readers of the certificate might differ about which one counts.
+            // Consumers of the certificate might disagree about which one counts.
             _ => return Err("more than one common name".into()),
         };
         let organizations = info.subject.iter_organization();

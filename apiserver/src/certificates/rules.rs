@@ -1,4 +1,4 @@
-//! What each signer signs: upstream's rules.
+//! Upstream's rules for what each built-in signer may sign.
 
 use super::request::Request;
 use super::{CLIENT, KUBELET_CLIENT, KUBELET_SERVING, LEGACY};
@@ -17,7 +17,7 @@ pub fn check(signer: &str, request: &Request, usages: &[&str]) -> Option<Result<
     })
 }
 
-/// The usages must be among these, and one of them must be there.
+/// Checks that `usages` contains `needed` and otherwise only entries of `others`.
 fn usages_within(usages: &[&str], needed: &str, others: &[&str]) -> Result<(), String> {
     if let Some(strange) = usages.iter().find(|u| **u != needed && !others.contains(u)) {
         return Err(format!("usages did not match: {strange:?} is not allowed"));
@@ -76,8 +76,8 @@ fn must_sign(usages: &[&str]) -> Result<(), String> {
     }
 }
 
-/// The subresource by which somebody is allowed to have a node's client certificate without a person
-/// who approves; None for anything but such a certificate.
+/// The subresource whose permission allows automatic approval of a kubelet client certificate. `None` for any other
+/// request.
 pub fn approved_by(
     signer: &str,
     request: &Request,

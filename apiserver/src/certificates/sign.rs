@@ -1,6 +1,7 @@
-//! Certificates for requests: the subject and the key are taken over byte for byte, all else is ours.
+//! Issues certificates for requests. The subject and the public key are copied byte for byte; the signer sets
+//! everything else.
 //!
-//! Written as DER here, since rcgen keeps one organization of a subject only, and each is a group.
+//! The DER is written by hand, because rcgen keeps only one organization per subject, and each organization is a group.
 
 use super::request::Request;
 use crate::pki::{Pki, PkiError};
@@ -20,13 +21,13 @@ const OCTETS: u8 = 0x04;
 const BITS: u8 = 0x03;
 const OID: u8 = 0x06;
 const TRUE: &[u8] = &[0x01, 0x01, 0xff];
-/// Seconds for clocks that are behind (as upstream).
+/// Seconds by which `notBefore` is backdated to allow for clock skew, as in upstream.
 const BACKDATE: i64 = 5 * 60;
-/// The longest life, in seconds.
+/// The maximum lifetime in seconds.
 const LONGEST: i64 = 365 * 24 * 3600;
 
-/// How the key of a CA signs, as an AlgorithmIdentifier; an administrator may have put one of an
-/// own there.
+/// The signature AlgorithmIdentifier for the CA's key. An administrator may have installed a custom CA with any of
+/// these key types.
 fn algorithm(key: &KeyPair) -> Result<Vec<u8>, PkiError> {
     let known: [(&SignatureAlgorithm, &[u8], &[u8]); 4] = [
         (&PKCS_ECDSA_P256_SHA256, &[0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04, 0x03, 0x02], &[]),
@@ -39,7 +40,7 @@ fn algorithm(key: &KeyPair) -> Result<Vec<u8>, PkiError> {
     Ok(sequence(&[&tlv(OID, id), parameters]))
 }
 
-/// A usage's bit in `keyUsage`; a CA's are not given to anybody.
+/// A usage's bit in `keyUsage`. CA usages are never granted.
 fn key_usage_bit(usage: &str) -> Option<u32> {
     Some(match usage {
         "digital signature" | "signing" => 0,
@@ -110,10 +111,11 @@ fn failed(why: &dyn std::fmt::Display) -> PkiError {
     PkiError::Crypto { what: "failed to sign the certificate request".into(), why: why.to_string() }
 }
 
-/// Signs a request for these usages, for at most `seconds`; PEM.
+/// Signs a request for these usages, valid for at most `seconds`, and returns PEM.
 ///
 /// # Errors
-/// If the CA can't be used.
+///
+/// If the CA cannot be used.
 pub fn sign(
     pki: &Pki,
     request: &Request,
@@ -154,7 +156,7 @@ pub fn sign(
     Ok(to_pem(&sequence(&[&body, &algorithm, &signature])))
 }
 
-/// The extension that names the CA's key, if the CA says how it is called.
+/// The authority key identifier extension, if the CA has a subject key identifier.
 fn authority(ca: &X509Certificate<'_>) -> Option<Vec<u8>> {
     let own = ca.extensions().iter().find_map(|e| match e.parsed_extension() {
         ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0),

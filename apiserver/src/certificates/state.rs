@@ -1,10 +1,9 @@
-//! How far a request has come, and when it may go.
+//! The conditions and expiry of CertificateSigningRequests.
 
 use jiff::Timestamp;
 use serde_json::Value;
 
-/// How long a request is kept once it is settled, and while nobody has looked at it, in seconds (as
-/// upstream).
+/// How long a finished request and a pending one are kept, in seconds, as in upstream.
 const SETTLED: i64 = 3600;
 const PENDING: i64 = 24 * 3600;
 
@@ -14,7 +13,7 @@ pub fn has(csr: &Value, kind: &str) -> bool {
     conditions.into_iter().any(|c| c["type"] == kind)
 }
 
-/// When a request has served its time, in seconds since 1970.
+/// When a request expires and may be deleted, in Unix seconds.
 pub fn end_of(csr: &Value) -> Option<i64> {
     let seconds = |text: &Value| Some(text.as_str()?.parse::<Timestamp>().ok()?.as_second());
     let conditions = csr["status"]["conditions"].as_array().into_iter().flatten();

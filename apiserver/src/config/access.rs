@@ -1,63 +1,62 @@
-//! The settings for users, audit and limits.
+//! The settings for authentication, audit logging and request limits.
 
 use crate::http::body::MAX_REQUEST_BYTES;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Who vouches for users.
+/// The external authenticators.
 #[derive(Clone, Debug, Default)]
 pub struct UsersConfig {
     /// An `AuthenticationConfiguration` of `apiserver.config.k8s.io`.
     pub authentication_file: Option<PathBuf>,
-    /// Who is asked about all other tokens.
+    /// The webhook that reviews all other tokens.
     pub token_webhook: Option<TokenWebhookConfig>,
 }
 
-/// How a token webhook is asked.
+/// The settings of the token webhook.
 #[derive(Clone, Debug)]
 pub struct TokenWebhookConfig {
-    /// A kubeconfig that names it.
+    /// A kubeconfig that specifies the webhook's endpoint.
     pub file: PathBuf,
-    /// Of `authentication.k8s.io`: `v1` or `v1beta1`.
+    /// The TokenReview version: `v1` or `v1beta1`.
     pub version: String,
-    /// How long an answer is remembered.
+    /// How long a response is cached.
     pub cache_ttl: Duration,
 }
 
-/// What is audited, and where to.
+/// The audit policy and backends.
 #[derive(Clone, Debug)]
 pub struct AuditConfig {
     /// A `Policy` of `audit.k8s.io/v1`.
     pub policy_file: PathBuf,
     /// The log; `-` is standard output.
     pub log_path: Option<PathBuf>,
-    /// How much of it is kept.
     pub rotation: Rotation,
-    /// A kubeconfig that names a webhook for the events.
+    /// A kubeconfig that specifies the audit webhook.
     pub webhook_file: Option<PathBuf>,
 }
 
-/// How much of a log is kept; 0 sets no limit.
+/// The rotation limits of a log; 0 means no limit.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Rotation {
-    /// The size of one file.
+    /// The maximum size of one file.
     pub max_bytes: u64,
-    /// The number of full files.
+    /// The maximum number of rotated files.
     pub max_backups: usize,
-    /// Their age.
+    /// The maximum age of rotated files.
     pub max_days: u32,
 }
 
-/// What requests may take of one server.
+/// The request limits of one server.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// The size of a body.
+    /// The maximum size of a request body.
     pub body_bytes: usize,
-    /// Requests that are worked on at a time.
+    /// The maximum number of requests that execute concurrently.
     pub requests_in_flight: usize,
-    /// Requests of one user, whether they are worked on or wait.
+    /// The maximum number of executing and queued requests of one user.
     pub requests_per_user: usize,
-    /// Streams of one connection of HTTP/2.
+    /// The maximum number of concurrent streams on an HTTP/2 connection.
     pub streams: u32,
 }
 

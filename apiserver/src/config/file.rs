@@ -1,22 +1,20 @@
-//! Files of settings in upstream's formats, read once at the start.
+//! Reads configuration files in upstream's formats, once at startup.
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::path::{Path, PathBuf};
 
-/// A file that the server was told of can't be used.
+/// A configuration file cannot be read or is invalid.
 #[derive(Debug, thiserror::Error)]
 #[error("failed to load {what} {path}: {why}")]
 pub struct SettingsError {
     /// What the file is for.
     pub what: &'static str,
-    /// The file.
     pub path: PathBuf,
-    /// What is wrong.
     pub why: String,
 }
 
-/// Reads a file and makes something of its text.
+/// Reads a file and parses its text.
 pub fn read<T>(
     what: &'static str,
     path: &Path,
@@ -26,13 +24,14 @@ pub fn read<T>(
     parsed.map_err(|why| SettingsError { what, path: path.into(), why })
 }
 
-/// The text of a file, whichever editor wrote it.
+/// Reads a text file, decoding byte order marks and UTF-16.
 pub fn text(path: &Path) -> Result<String, String> {
     let bytes = std::fs::read(path).map_err(|e| e.to_string())?;
     rkube_api::text::decode(bytes).map_err(|e| e.to_string())
 }
 
-/// YAML or JSON of a kind. That is looked at first: of a wrong file it says more than an unknown field.
+/// Parses YAML or JSON of the given kind. The kind is checked first, because for a wrong file that error is clearer
+/// than an unknown field.
 pub fn of_kind<T: DeserializeOwned>(
     text: &str,
     kind: &str,
@@ -55,12 +54,12 @@ pub fn of_kind<T: DeserializeOwned>(
     serde_yaml::from_str(text).map_err(|e| e.to_string())
 }
 
-/// `why` as an error, unless something holds.
+/// Returns `why` as an error unless the condition is true.
 pub fn require(holds: bool, why: &str) -> Result<(), String> {
     if holds { Ok(()) } else { Err(why.into()) }
 }
 
-/// Makes something of each item of a list. An error begins with a field's name, and gets the item's path.
+/// Converts each item of a list. An error must begin with a field name, and is prefixed with the item's path.
 pub fn each<T, U>(
     path: &str,
     items: impl IntoIterator<Item = T>,

@@ -1,4 +1,4 @@
-//! What an API server is told at its start.
+//! The startup configuration of an API server.
 
 pub(crate) mod access;
 pub(crate) mod file;
@@ -21,27 +21,27 @@ pub struct ApiServerConfig {
     pub secure_port: u16,
     /// Where nodes and pods reach this server; also the address behind the Service `kubernetes`.
     pub advertise_address: IpAddr,
-    /// The name of this member of the control plane, for people.
+    /// The human-readable name of this control plane member.
     pub member_name: String,
     /// The port at which the other members reach this one.
     pub peer_port: u16,
-    /// How long a leader may be silent; None for what the cluster has stored.
+    /// The Raft election timeout; `None` uses the value stored in the cluster.
     pub election_timeout: Option<Duration>,
     /// The file of the key with which the store is encrypted; None for one in the data directory.
     pub encryption_key: Option<PathBuf>,
-    /// Where one member at a time serves the API, if there is such an address.
+    /// The virtual IP of the API, which one member at a time holds.
     pub api_address: Option<IpAddr>,
     /// More names and addresses for the server's certificate.
     pub extra_sans: Vec<String>,
-    /// Seconds a pod stays bound to a node that is not ready, unless it says so itself.
+    /// The default seconds for which a pod tolerates a node that is not ready.
     pub default_not_ready_toleration_seconds: i64,
-    /// The same for a node that can't be reached.
+    /// The default seconds for which a pod tolerates an unreachable node.
     pub default_unreachable_toleration_seconds: i64,
-    /// How long a node counts as alive that does not renew its lease.
+    /// How long a node counts as alive after its last lease renewal.
     pub node_grace: Duration,
-    /// Where pods' addresses come from.
+    /// The pod CIDR.
     pub cluster_cidr: Dual<IpNet>,
-    /// Where Services' addresses come from.
+    /// The Service CIDR.
     pub service_cidr: Dual<IpNet>,
     /// The cluster's DNS domain.
     pub cluster_domain: String,
@@ -59,11 +59,10 @@ pub struct ApiServerConfig {
     pub shutdown_grace: Duration,
     /// Connections served at a time; more wait in the listen queue.
     pub max_connections: usize,
-    /// What requests may take.
     pub limits: Limits,
-    /// Who else vouches for users.
+    /// The external authenticators.
     pub users: UsersConfig,
-    /// What is audited, if anything.
+    /// The audit settings; `None` disables auditing.
     pub audit: Option<AuditConfig>,
 }
 
@@ -105,7 +104,7 @@ impl ApiServerConfig {
         nth(self.service_cidr.primary(), 1)
     }
 
-    /// The cluster's DNS server. That of IPv4 is the same whatever the range: nodes and pods keep it.
+    /// The IP of cluster DNS. For IPv4 it is fixed whatever the Service CIDR, because nodes and pods retain it.
     pub fn cluster_dns(&self) -> IpAddr {
         match self.service_cidr.primary() {
             IpNet::V4(_) => [10, 43, 0, 10].into(),
@@ -113,12 +112,12 @@ impl ApiServerConfig {
         }
     }
 
-    /// The folder of the keys and certificates.
+    /// The directory of the keys and certificates.
     pub fn pki_dir(&self) -> PathBuf {
         self.data_dir.join("server").join("pki")
     }
 
-    /// The folder of the store.
+    /// The directory of the store.
     pub fn store_dir(&self) -> PathBuf {
         self.data_dir.join("server")
     }

@@ -1,4 +1,4 @@
-//! Conversion of custom objects by a webhook: what is asked, and what is taken of the answer.
+//! Calls conversion webhooks for custom objects and validates their responses.
 
 use crate::ids;
 use crate::outbound::webhook_client::{Target, WebhookClient};
@@ -13,10 +13,11 @@ use std::time::Duration;
 const DEADLINE: Duration = Duration::from_secs(30);
 const GROUP: &str = "apiextensions.k8s.io";
 
-/// Puts objects in another version, in one call of the webhook.
+/// Converts objects to another version in one webhook call.
 ///
 /// # Errors
-/// 500 with what the webhook did wrong.
+///
+/// 500 if the call fails or the response is invalid.
 pub async fn convert(
     webhooks: &WebhookClient,
     webhook: &Webhook,
@@ -59,7 +60,7 @@ fn gvk(object: &Value) -> String {
     format!("{group}/{version}, Kind={}", kind.unwrap_or(""))
 }
 
-/// The review that is sent.
+/// Builds the ConversionReview.
 fn review(
     webhook: &Webhook,
     uid: &str,
@@ -75,7 +76,7 @@ fn review(
     }))
 }
 
-/// The objects in an answer.
+/// Validates a response and returns its converted objects.
 fn taken(request: &Value, answer: &Value, uid: &str) -> Result<Vec<Value>, String> {
     let response = &answer["response"];
     if request["apiVersion"] == format!("{GROUP}/v1") {
@@ -101,7 +102,7 @@ fn taken(request: &Value, answer: &Value, uid: &str) -> Result<Vec<Value>, Strin
     }
 }
 
-/// A converted object, of whose metadata only labels and annotations count.
+/// Validates a converted object. Of its metadata, only the labels and annotations are used.
 fn checked(old: &Value, mut new: Value, wanted: &str) -> Result<Value, String> {
     let got = new["apiVersion"].as_str().unwrap_or("");
     if got != wanted {

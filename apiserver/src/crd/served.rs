@@ -1,9 +1,8 @@
-//! What is served besides the kinds that are compiled in: those that CustomResourceDefinitions make,
-//! and the documents that tell of all of them.
+//! The set of served kinds, built-in and custom, and their discovery documents.
 //!
-//! Every member keeps a snapshot that is swapped whenever a definition changes. A request takes it
-//! for as long as it lasts. Whether it is up to date follows from the definition's revision in the
-//! store, so nobody who has seen a definition established is told that its kind is unknown.
+//! Every member keeps a snapshot that is replaced whenever a CustomResourceDefinition changes. A request uses one
+//! snapshot for its whole duration. Lookups compare it with the definition's revision in the store, so a client that
+//! has seen a definition become `Established` never gets a 404 for its kind.
 
 use crate::discovery::Discovery;
 use crate::http::request_info::RequestInfo;
@@ -16,54 +15,53 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// The definitions' resource in the store.
+/// The store resource of CustomResourceDefinitions.
 pub const DEFINITIONS: &str = "customresourcedefinitions.apiextensions.k8s.io";
 
 /// All kinds at one moment.
 pub struct Snapshot {
-    /// The kinds.
     pub registry: Arc<Registry>,
-    /// What tells of them.
+    /// The discovery documents for these kinds.
     pub discovery: Arc<Discovery>,
     definitions: BTreeMap<Box<str>, Definition>,
 }
 
-/// A definition as it was read.
+/// A parsed CustomResourceDefinition.
 #[derive(Clone)]
 struct Definition {
     revision: u64,
     uid: Box<str>,
     generation: i64,
     since: u64,
-    /// Of all that the kinds follow from.
+    /// A digest of everything that the kinds are derived from.
     digest: u64,
     kinds: Vec<Arc<Kind>>,
 }
 
-/// The snapshot, and how the next one is made.
+/// Holds the current snapshot and rebuilds it when definitions change.
 pub struct Served {
     builtin: &'static Registry,
     address: String,
     current: RwLock<Arc<Snapshot>>,
-    /// Held while a snapshot is made, so that none is overtaken by an older one.
+    /// Held while a snapshot is built, so that an older one never replaces a newer one.
     making: Mutex<()>,
-    /// Turns with every snapshot.
+    /// Notified whenever the served kinds change.
     turned: watch::Sender<()>,
 }
 
-/// What became of a kind that was served.
+/// How a served kind has changed since it was looked up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// It is served as it was.
+    /// Unchanged.
     Same,
-    /// It is served, but what its definition says has changed.
+    /// Still served, but its definition has changed.
     Changed,
-    /// It is not served any more.
+    /// No longer served.
     Gone,
 }
 
 impl Served {
-    /// The kinds that are compiled in.
+    /// Starts with only the built-in kinds.
     pub fn new(builtin: &'static Registry, address: String) -> Self {
         let current = snapshot(builtin, &address, BTreeMap::new());
         Served {
@@ -75,12 +73,12 @@ impl Served {
         }
     }
 
-    /// Tells of every new snapshot.
+    /// Subscribes to changes of the served kinds.
     pub fn subscribe(&self) -> watch::Receiver<()> {
         self.turned.subscribe()
     }
 
-    /// What has become of a kind, by what this member has applied.
+    /// The state of a kind according to this member's applied state.
     pub fn fate(&self, storage: &Storage, kind: &Kind) -> Fate {
         let Some(custom) = &kind.custom else { return Fate::Same };
         let name = (kind.group.as_str(), kind.version.as_str(), kind.plural.as_str());
@@ -91,12 +89,12 @@ impl Served {
         }
     }
 
-    /// What is served now.
+    /// The current snapshot, without checking whether it is up to date.
     pub fn now(&self) -> Arc<Snapshot> {
         Arc::clone(&self.current.read())
     }
 
-    /// The kind behind a URL's group, version and plural, by what this member has applied.
+    /// The kind for a group, version and plural, according to this member's applied state.
     pub fn resource(
         &self,
         storage: &Storage,
@@ -119,7 +117,7 @@ impl Served {
         snapshot.registry.resource(group, version, plural).cloned()
     }
 
-    /// The same, asking for what other members may have answered already.
+    /// Like [`Served::resource`], but does a linearizable read before reporting a kind as unknown.
     pub async fn resource_anywhere(
         &self,
         storage: &Storage,
@@ -130,12 +128,12 @@ impl Served {
         if known.is_some() || !info.group.contains('.') {
             return known;
         }
-        // Without a leader what is known here must do.
+        // Without a leader, the local result stands.
         storage.fresh_view().await.ok()?;
         self.resource(storage, name)
     }
 
-    /// What is served by what this member has applied.
+    /// Brings the snapshot up to date with this member's applied state and returns it.
     pub fn refresh(&self, storage: &Storage) -> Arc<Snapshot> {
         let now = self.now();
         if now.is_of(&storage.view()) {
@@ -169,7 +167,7 @@ impl Served {
 }
 
 impl Snapshot {
-    /// Whether the definitions are those of a view.
+    /// Whether the snapshot has exactly the definitions of the view.
     fn is_of(&self, view: &View) -> bool {
         let mut known = self.definitions.iter();
         let same = view.range(&Scope::all(DEFINITIONS), None).all(|object| {
@@ -181,13 +179,12 @@ impl Snapshot {
     }
 }
 
-/// Most writes of a definition only tell how it is: its kinds are made anew only if it says anything
-/// else of them.
+/// Parses a definition. Most writes only change its status, so its kinds are rebuilt only if their digest has changed.
 fn read(object: &Object, old: Option<&Definition>) -> Definition {
     let value: Value = serde_json::from_slice(&object.json()).unwrap_or_default();
     let generation = value["metadata"]["generation"].as_i64().unwrap_or(0);
     let same = old.filter(|d| d.uid == object.header.uid && d.generation == generation);
-    // After a start nobody knows how old the schema is: it may have changed just now.
+    // After a restart the age of the schema is unknown, so assume that it changed at this revision.
     let since = same.map_or(object.revision, |d| d.since);
     let digest = custom::digest(&value);
     let kinds = same.filter(|d| d.digest == digest).map(|d| d.kinds.clone());
@@ -207,7 +204,7 @@ fn snapshot(
     definitions: BTreeMap<Box<str>, Definition>,
 ) -> Snapshot {
     let mut kinds = builtin.kinds.clone();
-    // What is compiled in can't be defined over.
+    // A definition cannot override a built-in group version.
     let free = |kind: &Arc<Kind>| {
         !builtin.kinds.iter().any(|k| k.group == kind.group && k.version == kind.version)
     };
@@ -225,7 +222,7 @@ fn same_kinds(a: &BTreeMap<Box<str>, Definition>, b: &BTreeMap<Box<str>, Definit
     kinds(a) == kinds(b)
 }
 
-/// Keeps the snapshot up to date for those who ask for documents.
+/// Keeps the snapshot up to date for discovery and OpenAPI requests.
 pub async fn follow(served: &Served, storage: &Storage) {
     loop {
         let view = storage.view();
@@ -241,5 +238,5 @@ pub async fn follow(served: &Served, storage: &Storage) {
     }
 }
 
-/// The group of definitions' own kind, for controllers.
+/// The group, version and plural of CustomResourceDefinitions.
 pub const KIND: (&str, &str, &str) = (crd::GROUP, "v1", crd::PLURAL);

@@ -1,4 +1,4 @@
-//! Custom objects between the version in which they are stored and the one that a client sees.
+//! Converts custom objects between their storage version and the requested version.
 
 use crate::crd::conversion;
 use crate::object;
@@ -12,12 +12,12 @@ use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Stored objects as a client of the kind gets to see them: in its version, with what the schema
-/// fills and without what it does not know. Objects of kinds that are compiled in come back as they
-/// are.
+/// Converts stored objects to the version of `kind`, with defaults applied and unknown fields pruned. Objects of
+/// built-in kinds are returned unchanged.
 ///
 /// # Errors
-/// 500 if an object can't be converted.
+///
+/// 500 if an object cannot be converted.
 pub async fn shown(
     webhooks: &WebhookClient,
     kind: &Kind,
@@ -58,10 +58,7 @@ fn as_seen(kind: &Kind, value: &Value, stored: &Object) -> Result<NewObject, Api
     NewObject::encode(value, header).map_err(ApiError::internal)
 }
 
-/// One object, as [`shown`].
-///
-/// # Errors
-/// 500 if it can't be converted.
+/// [`to_served`] for one object.
 pub async fn shown_one(
     webhooks: &WebhookClient,
     kind: &Kind,
@@ -74,10 +71,7 @@ pub async fn shown_one(
     list.pop().ok_or_else(|| ApiError::internal("conversion returned no object"))
 }
 
-/// Events with their objects as [`shown`].
-///
-/// # Errors
-/// 500 if one can't be converted.
+/// [`to_served`] for the objects of watch events.
 pub async fn shown_events(
     webhooks: &WebhookClient,
     kind: &Kind,
@@ -108,10 +102,7 @@ pub async fn shown_events(
     Ok(out)
 }
 
-/// An object of a custom kind in the form of another of its versions, as [`shown`].
-///
-/// # Errors
-/// 500 if it can't be converted.
+/// [`to_served`] for a decoded custom object in any version.
 pub async fn in_form(
     webhooks: &WebhookClient,
     kind: &Kind,
@@ -126,10 +117,11 @@ pub async fn in_form(
     Ok(value)
 }
 
-/// An object as it goes into the store; managed fields may be packed.
+/// Converts an object to its storage version and encodes it. Its managed fields may be packed.
 ///
 /// # Errors
-/// 500 if it can't be converted or encoded.
+///
+/// 500 if it cannot be converted or encoded.
 pub async fn for_store(
     webhooks: &WebhookClient,
     kind: &Kind,
@@ -144,7 +136,7 @@ pub async fn for_store(
     object::encode(kind, stored.first().unwrap_or(value), now, event_ttl)
 }
 
-/// Values in another version of their kind.
+/// Converts objects to the API version `wanted`.
 async fn converted(
     webhooks: &WebhookClient,
     kind: &Kind,

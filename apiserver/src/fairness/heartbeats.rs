@@ -1,6 +1,7 @@
-//! Nodes' renewals of their leases wait for each other. One that comes alone wakes three threads, has a sync
-//! to itself and finds the CPU's caches cold, which costs seven times what it does among others. Nobody
-//! is in a hurry for them: a lease is good for 40 seconds.
+//! Batches the renewals of node leases.
+//!
+//! A renewal that arrives alone wakes three threads, needs its own sync and runs on cold CPU caches, which costs seven
+//! times as much as in a batch. The delay is harmless, because a lease is valid for 40 seconds.
 
 use crate::http::request_info::RequestInfo;
 use jiff::{SignedDuration, Timestamp};
@@ -13,19 +14,19 @@ use tokio_util::sync::CancellationToken;
 
 /// The resource of leases in the store.
 pub const LEASES: &str = "leases.coordination.k8s.io";
-/// Where those of nodes are.
+/// The namespace of node leases.
 pub const LEASE_NAMESPACE: &str = "kube-node-lease";
 
-/// With fewer nodes there is nobody to wait for.
+/// With fewer nodes, renewals are too rare to batch.
 const CROWD: usize = 100;
-/// So many go on at once.
+/// The number of renewals that fills a batch.
 const BATCH: usize = 32;
 const WAIT_AT_MOST: Duration = Duration::from_millis(200);
-/// Leases are renewed every ten seconds. One of this age does not wait, so that a client which renews many
-/// of them one after another never falls behind by more.
+/// Leases are renewed every ten seconds. The renewal of a lease this old is not delayed, so that a client that renews
+/// many leases sequentially never falls further behind.
 const LATE: SignedDuration = SignedDuration::from_secs(12);
 
-/// The renewals that wait.
+/// The open batch of delayed renewals.
 #[derive(Default)]
 pub struct Heartbeats(Mutex<Option<Batch>>);
 
@@ -65,7 +66,7 @@ pub fn is_heartbeat(info: &RequestInfo) -> bool {
         && (info.group.as_str(), info.resource.as_str()) == ("coordination.k8s.io", "leases")
 }
 
-/// Whether the renewal of this node's lease has time to wait, and others to wait for.
+/// Whether this node's renewal may be delayed: the cluster is large enough and the lease is not overdue.
 pub fn may_wait(view: &View, node: &str, now: Timestamp) -> bool {
     let renewed = || renewed_at(&*view.get(&Key::new(LEASES, LEASE_NAMESPACE, node))?);
     view.count(&Scope::all("nodes")) >= CROWD

@@ -1,8 +1,8 @@
-//! Fairness between users: one's flood is his own trouble.
+//! Flow control between users, so that one user's flood of requests slows only that user.
 //!
-//! Two things are shared out. [`seats`] bound the requests in flight, and so the memory that they take.
-//! That alone would keep nobody's answers quick: most requests need microseconds and wait for a thread, not
-//! for a seat. So who presses on while others ask gets the threads only in [`turns`].
+//! Two resources are shared. [`seats`] limit the requests in flight, and so their memory. That alone does not keep
+//! latency low, because most requests take microseconds and wait for a thread, not for a seat. So [`throttle`] limits
+//! the threads that a heavy user occupies while other users are active.
 
 pub mod heartbeats;
 mod seats;
@@ -22,11 +22,11 @@ use std::time::{Duration, Instant};
 use turns::Turns;
 
 tokio::task_local! {
-    /// Of the request that is being answered.
+    /// The seat of the request that the current task serves.
     static PLACE: Arc<Place>;
 }
 
-/// See the module.
+/// Admits and throttles requests per user.
 pub struct Fairness {
     seats: Arc<Seats>,
     turns: Turns,
@@ -36,7 +36,6 @@ pub struct Fairness {
 }
 
 impl Fairness {
-    /// With nobody there.
     pub fn new(config: &ApiServerConfig) -> Self {
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
         Fairness {
@@ -47,7 +46,7 @@ impl Fairness {
         }
     }
 
-    /// What is counted, under upstream's name.
+    /// The flow control metrics, under upstream's name.
     pub fn metrics(&self) -> Registry {
         let mut registry = Registry::default();
         let name = "apiserver_flowcontrol_rejected_requests";
@@ -55,10 +54,11 @@ impl Fairness {
         registry
     }
 
-    /// Has a user's request answered when it is due.
+    /// Runs a request's handler once the user has a seat.
     ///
     /// # Errors
-    /// 429, and then nothing of it was done.
+    ///
+    /// 429, in which case the handler has not run.
     pub async fn serve(
         &self,
         user: &str,
@@ -73,7 +73,7 @@ impl Fairness {
         let place = Arc::new(arrival.place);
         let gate = self.turns.gate(user, arrival.present, Instant::now());
         let response = PLACE.scope(Arc::clone(&place), gate.pass(answer)).await;
-        // A long list is made while it is sent.
+        // A long list is encoded while it is sent, so its body is throttled too.
         Ok(response.map(|body| match body {
             Body::Stream(pieces) => {
                 let all =
@@ -95,15 +95,15 @@ impl Fairness {
     }
 }
 
-/// Frees the seat of the request that is being answered, before it waits for another server: that one may
-/// call back, even as the same user, and would wait for this very seat.
+/// Releases the current request's seat before it waits for another server. That server may call back, even as the same
+/// user, and would otherwise wait for this seat.
 pub fn give_up_seat() {
-    // Requests of this process have none.
+    // In-process requests have no seat.
     let _ = PLACE.try_with(|place| place.give_up_seat());
 }
 
-/// Adds the headers by which clients learn that they need not throttle themselves. Their UID is the nil
-/// one, since no FlowSchema or priority level has a say.
+/// Adds the API Priority and Fairness headers, which let clients disable client-side throttling. The UIDs are nil,
+/// because no FlowSchema or priority level is involved.
 pub fn announce(headers: &mut HeaderMap) {
     static NAMES: [HeaderName; 2] = [
         HeaderName::from_static("x-kubernetes-pf-flowschema-uid"),

@@ -1,26 +1,28 @@
-//! Who may be in flight. A user gets another seat only while more are free than he has: one alone gets half
-//! of them, two a third each, and there are some left for whoever comes next. His first he always gets, so
-//! that nobody is locked out.
+//! Shares the in-flight request limit (seats) between users.
+//!
+//! A user gets another seat only while more seats are free than that user holds. So a single user gets half of them,
+//! two users a third each, and some remain for the next user. A user's first seat is always granted, so that no user is
+//! locked out.
 
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// Numbers requests in the order in which they came.
+/// Numbers requests in order of arrival.
 type Ticket = u64;
 
 /// The seats of one server.
 pub struct Seats {
     all: usize,
-    /// The most requests of one user, with a seat or without.
+    /// The maximum number of seated and queued requests of one user.
     per_user: usize,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
-    /// Those who have a request here.
+    /// The users with at least one seated or queued request.
     users: HashMap<Arc<str>, User>,
     taken: usize,
     waiting: usize,
@@ -34,16 +36,16 @@ struct User {
     waiting: BTreeMap<Ticket, oneshot::Sender<()>>,
 }
 
-/// A request that was let in.
+/// A request that was seated or queued.
 pub struct Arrival {
     pub place: Place,
-    /// Tells when it has a seat, unless it has one at once.
+    /// Signals when a queued request gets a seat. `None` if it got one immediately.
     pub call: Option<oneshot::Receiver<()>>,
-    /// How many its user has here now.
+    /// The number of the user's requests that are now seated or queued.
     pub present: usize,
 }
 
-/// A request's seat or its place in the queue, until this is dropped.
+/// A request's seat or its position in the queue. Dropping the guard releases it.
 pub struct Place {
     seats: Arc<Seats>,
     user: Arc<str>,
@@ -55,7 +57,7 @@ impl Seats {
         Arc::new(Seats { all, per_user, state: Mutex::default() })
     }
 
-    /// None if the user has too many here already.
+    /// Seats or queues a request. Returns `None` if the user is at the per-user limit.
     pub fn arrive(self: &Arc<Self>, name: &str) -> Option<Arrival> {
         let name = Arc::<str>::from(name);
         let state = &mut *self.state.lock();
@@ -84,7 +86,7 @@ impl Seats {
         user.seated.is_empty() || user.seated.len() + taken < self.all
     }
 
-    /// Seats those who wait: first of the user who has the fewest, and his oldest.
+    /// Seats queued requests, starting with the oldest request of the user who holds the fewest seats.
     fn call_next(&self, state: &mut State) {
         while state.waiting > 0 {
             let users = state.users.values_mut();
@@ -97,14 +99,14 @@ impl Seats {
             user.seated.insert(ticket);
             state.taken += 1;
             state.waiting -= 1;
-            // One that no longer listens is about to drop its place.
+            // If the receiver is gone, its request is about to drop its guard.
             let _ = caller.send(());
         }
     }
 }
 
 impl Place {
-    /// The request goes on without a seat; it still counts as one of its user's.
+    /// Releases the seat while the request continues. It still counts towards its user's limit.
     pub fn give_up_seat(&self) {
         self.vacate(&mut self.seats.state.lock());
     }

@@ -1,8 +1,11 @@
-//! Who may compute. The runtime serves tasks in order, so a request would stand behind all of a flood's.
-//! Those wait at their user's [`Gate`] instead, and the runtime sees only a few of them at a time.
+//! Limits the CPU time of heavy users.
 //!
-//! A turn lasts one poll of the request's task. None is held while it waits for the disk, its client or a webhook,
-//! so writes still share their syncs, and turns can't deadlock. Who asks little, or alone, passes no gate.
+//! The runtime runs tasks in order, so a request would wait behind all requests of a flood. Instead, those requests
+//! wait at their user's [`Gate`], and the runtime sees only a few of them at a time.
+//!
+//! A turn lasts one poll of the request's task. No turn is held while the task waits for the disk, its client or a
+//! webhook, so writes still share their syncs and turns cannot deadlock. Light users, and a user who is the only active
+//! one, are not throttled.
 
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -11,16 +14,16 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 
-/// A user presses who has more requests here than his gate is wide, or who is by more than `BURST` ahead of
-/// one request every `PACE`.
+/// A user is heavy if they have more concurrent requests than the gate's width, or are more than `BURST` ahead of one
+/// request per `REQUEST_INTERVAL`.
 const PACE: Duration = Duration::from_millis(2);
 const BURST: Duration = Duration::from_millis(100);
-/// So long after a request its user counts as being around.
+/// How long a user counts as active after a request.
 const AROUND: Duration = Duration::from_secs(2);
 
-/// The users who are around, and their gates.
+/// The active users and their gates.
 pub struct Turns {
-    /// How many threads a gate lets compute.
+    /// How many threads a throttled user may occupy.
     width: usize,
     state: Mutex<State>,
 }
@@ -32,12 +35,12 @@ struct State {
 
 struct User {
     seen: Instant,
-    /// When he would have made all his requests at `PACE`.
+    /// When the user's requests would have ended at one per `REQUEST_INTERVAL`.
     due: Instant,
     turns: Arc<Semaphore>,
 }
 
-/// Where a request takes its turns, if it has to.
+/// Makes a throttled request acquire a turn for each poll. Does nothing for other requests.
 pub struct Gate(Option<Arc<Semaphore>>);
 
 impl Turns {
@@ -45,7 +48,7 @@ impl Turns {
         Turns { width, state: Mutex::new(State { users: HashMap::new(), swept: now }) }
     }
 
-    /// For a new request of a user who has so many here.
+    /// The gate for a new request of a user who has `present` concurrent requests.
     pub fn gate(&self, name: &str, present: usize, now: Instant) -> Gate {
         let mut state = self.state.lock();
         if now > state.swept + AROUND / 2 {
@@ -68,20 +71,21 @@ impl Turns {
 }
 
 impl Gate {
-    /// Does the work, each poll of it in a turn.
+    /// Runs a future, acquiring a turn for each poll.
     pub async fn pass<F: Future + Unpin>(&self, mut work: F) -> F::Output {
         let Some(turns) = &self.0 else { return work.await };
         loop {
             let turn = Arc::clone(turns).acquire_owned().await;
-            // With the turn in hand: others' requests go first, and the flood's own line up behind it.
+            // Yield while holding the turn, so that other users' requests run first and this user's queue behind it.
             tokio::task::yield_now().await;
             if let Poll::Ready(output) = futures::poll!(&mut work) {
-                // The caller goes on to encrypt and send it. A new task runs when this one has paused.
+                // The caller still has to encrypt and send the response. A spawned task releases the turn once this
+                // task yields.
                 tokio::spawn(async move { drop(turn) });
                 return output;
             }
             drop(turn);
-            // The work has the waker.
+            // The inner future has registered the waker.
             futures::pending!();
         }
     }
@@ -109,7 +113,7 @@ mod tests {
         assert!(!is_gated("flood", 64, 3000), "alone again");
     }
 
-    /// On one thread, where the order is certain.
+    /// Runs on one thread, where the order is deterministic.
     #[tokio::test]
     async fn a_request_overtakes_the_flood_that_came_before_it() {
         let (turns, order) = (Arc::new(Semaphore::new(1)), Arc::new(Mutex::new(Vec::new())));

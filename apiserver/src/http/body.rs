@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-/// The largest body of a request unless the server is told otherwise: 3 MiB, as upstream.
+/// The default maximum size of a request body: 3 MiB, as in upstream.
 pub const MAX_REQUEST_BYTES: usize = 3 * 1024 * 1024;
 
-/// How much of a body that is too large is read and thrown away.
+/// How much of an oversized body is read and discarded.
 const MAX_DRAINED_BYTES: usize = 64 * 1024 * 1024;
 
 /// Any failure of a body.
@@ -28,16 +28,15 @@ pub type ChunkStream = Pin<Box<dyn Stream<Item = Result<Bytes, BoxError>> + Send
 
 /// The body of a response.
 pub enum Body {
-    /// Nothing, or nothing more.
+    /// Empty, or fully sent.
     Empty,
-    /// One piece.
+    /// A single chunk.
     Full(Bytes),
-    /// Pieces as they come.
+    /// A stream of chunks.
     Stream(ChunkStream),
 }
 
 impl Body {
-    /// A body of pieces.
     pub fn stream(stream: impl Stream<Item = Result<Bytes, BoxError>> + Send + 'static) -> Self {
         Body::Stream(Box::pin(stream))
     }
@@ -83,18 +82,16 @@ impl HttpBody for Body {
     }
 }
 
-/// Reads the body of a request that is not about objects.
-///
-/// # Errors
-/// As [`read_up_to`] with [`MAX_REQUEST_BYTES`].
+/// Reads a request body of up to [`MAX_REQUEST_BYTES`], for endpoints that do not take API objects.
 pub async fn read(body: RequestBody) -> Result<Bytes, ApiError> {
     read_up_to(body, MAX_REQUEST_BYTES).await
 }
 
-/// Reads a request's body.
+/// Reads a request body.
 ///
 /// # Errors
-/// 413 above `most` bytes, 400 if the connection breaks.
+///
+/// 413 above `limit` bytes, 400 if the connection fails.
 pub async fn read_up_to(mut body: RequestBody, most: usize) -> Result<Bytes, ApiError> {
     if body.size_hint().lower() > most as u64 {
         return Err(refuse(body, most).await);
@@ -118,7 +115,7 @@ pub async fn read_up_to(mut body: RequestBody, most: usize) -> Result<Bytes, Api
     if bytes.len() > most { Err(too_large(most)) } else { Ok(bytes) }
 }
 
-/// The next piece of a body.
+/// The next chunk of a body.
 async fn next(body: &mut RequestBody) -> Result<Option<Bytes>, ApiError> {
     while let Some(frame) = body.frame().await {
         let frame = frame
@@ -130,10 +127,10 @@ async fn next(body: &mut RequestBody) -> Result<Option<Bytes>, ApiError> {
     Ok(None)
 }
 
-/// How long a client may take to finish what nobody reads.
+/// How long a client may take to finish sending a body that the handler did not read.
 const DRAIN_DEADLINE: Duration = Duration::from_secs(1);
 
-/// A body that two have: who answers the request, and who sees to it that it is read to its end.
+/// A body shared between the request's handler and the [`Remainder`] that drains it.
 struct Lent(Arc<Mutex<RequestBody>>);
 
 impl HttpBody for Lent {
@@ -156,28 +153,28 @@ impl HttpBody for Lent {
     }
 }
 
-/// What is left of a body that was lent.
+/// The unread rest of a shared body.
 pub struct Remainder(Arc<Mutex<RequestBody>>);
 
-/// Lends a body to who answers the request.
+/// Shares a body between the request's handler and a [`Remainder`].
 pub fn lend(body: RequestBody) -> (RequestBody, Remainder) {
     let body = Arc::new(Mutex::new(body));
     (Lent(Arc::clone(&body)).boxed_unsync(), Remainder(body))
 }
 
 impl Remainder {
-    /// Reads what is left and throws it away, before the answer goes out: HTTP/2 resets a stream whose
-    /// request was not read, and a client that still writes takes that for its end and loses the answer.
+    /// Reads and discards the rest of the body before the response is sent. HTTP/2 resets a stream whose request was
+    /// not read, and a client that is still writing then loses the response.
     pub async fn drain(self) {
-        // Who still reads, as a proxy does, goes on.
+        // A handler that is still reading, such as a proxy, keeps the body.
         let Some(body) = Arc::into_inner(self.0) else { return };
-        // A client that takes longer may lose it.
+        // A client that takes longer may lose the response.
         let rest = discard(body.into_inner(), MAX_REQUEST_BYTES);
         let _ = tokio::time::timeout(DRAIN_DEADLINE, rest).await;
     }
 }
 
-/// Reads a body and throws it away, to its end or a little more than `most` bytes.
+/// Reads and discards a body, up to its end or slightly more than `limit` bytes.
 async fn discard(mut body: RequestBody, most: usize) {
     let mut left = most;
     while let Ok(Some(data)) = next(&mut body).await {
@@ -186,8 +183,8 @@ async fn discard(mut body: RequestBody, most: usize) {
     }
 }
 
-/// Lets the client finish before it is refused: many lose the answer if the stream is reset while
-/// they still write.
+/// Drains an oversized body before rejecting it. Many clients lose the response if the stream is reset while they are
+/// writing.
 async fn refuse(body: RequestBody, most: usize) -> ApiError {
     discard(body, MAX_DRAINED_BYTES).await;
     too_large(most)
@@ -207,7 +204,7 @@ mod tests {
     use http_body_util::StreamBody;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    /// A body of three pieces that counts those that were taken.
+    /// A body of three chunks that counts how many were read.
     fn counted(taken: &Arc<AtomicUsize>) -> RequestBody {
         let taken = Arc::clone(taken);
         let pieces = futures::stream::iter(0..3).map(move |_| {

@@ -1,4 +1,4 @@
-//! Bodies between bytes and values: JSON, YAML, protobuf.
+//! Encodes and decodes bodies as JSON, YAML and protobuf.
 
 use crate::http::negotiate::Encoding;
 use bytes::Bytes;
@@ -25,10 +25,11 @@ pub fn type_named(schema: &Schema, name: &str) -> Result<TypeId, ApiError> {
     schema.id(name).ok_or_else(|| ApiError::internal(format!("the schema has no type {name}")))
 }
 
-/// Decodes a body under a type.
+/// Decodes a body as the given type.
 ///
 /// # Errors
-/// 400 in upstream's words.
+///
+/// 400 with upstream's message.
 pub fn decode(
     schema: &Schema,
     id: TypeId,
@@ -70,8 +71,8 @@ pub fn watch_frame(piece: &mut Vec<u8>, word: &str, object: &[u8]) {
     piece.extend_from_slice(&protobuf::watch_frame(word, object));
 }
 
-/// A built-in object with its envelope, by its own `apiVersion` and `kind`; None if it has no
-/// such form.
+/// Encodes a built-in object and its envelope, based on its `apiVersion` and `kind`. Returns `None` if it has no
+/// protobuf encoding.
 pub fn to_protobuf(value: &Value) -> Option<Bytes> {
     let schema = schema::builtin();
     let gvk = GroupVersionKind::new(value["apiVersion"].as_str()?, value["kind"].as_str()?);

@@ -1,4 +1,4 @@
-//! What all have in common that hand requests on to another server.
+//! Helpers shared by the handlers that proxy requests to another server.
 
 use crate::http::body::{Body, BoxError};
 use crate::http::pretty::AsItIs;
@@ -13,8 +13,8 @@ use hyper_util::rt::TokioIo;
 use rkube_api::ApiError;
 use tokio_util::sync::CancellationToken;
 
-/// 502 for a redirect, worded as upstream. What stands behind this server doesn't send its clients
-/// elsewhere: they would follow with whatever they show here (CVE-2022-3172).
+/// Returns 502 with upstream's message if the backend responds with a redirect. Clients would follow it with their
+/// credentials for this server (CVE-2022-3172).
 pub fn refused_redirect<B>(answer: &Response<B>) -> Option<Response<Body>> {
     let redirects =
         answer.status().is_redirection() && answer.headers().contains_key(header::LOCATION);
@@ -22,7 +22,7 @@ pub fn refused_redirect<B>(answer: &Response<B>) -> Option<Response<Body>> {
     redirects.then(|| response::text(StatusCode::BAD_GATEWAY, why))
 }
 
-/// An answer as it comes.
+/// Streams a backend's response to the client.
 pub fn pass_back<S: Send + 'static>(answer: Response<Incoming>, sender: S) -> Response<Body> {
     let (mut head, incoming) = answer.into_parts();
     strip_hop_headers(&mut head.headers);
@@ -30,7 +30,7 @@ pub fn pass_back<S: Send + 'static>(answer: Response<Incoming>, sender: S) -> Re
     Response::from_parts(head, Body::stream(pieces(incoming, sender)))
 }
 
-/// What a body consists of. The connection lives as long as the body: the sender goes with it.
+/// The chunks of a body. The stream owns `sender`, so the connection lives as long as the body.
 pub fn pieces<S: Send + 'static>(
     incoming: Incoming,
     sender: S,
@@ -50,7 +50,7 @@ pub fn pieces<S: Send + 'static>(
     })
 }
 
-/// Takes away what is meant for one connection only.
+/// Removes hop-by-hop headers.
 pub fn strip_hop_headers(headers: &mut HeaderMap) {
     const HOP: [HeaderName; 7] = [
         header::CONNECTION,
@@ -75,10 +75,11 @@ pub fn strip_hop_headers(headers: &mut HeaderMap) {
     headers.remove("proxy-connection");
 }
 
-/// Answers 101 and joins the two connections.
+/// Responds with 101 and joins the client's connection to the backend's.
 ///
 /// # Errors
-/// 400 if the client's connection can't be upgraded.
+///
+/// 400 if the client's connection cannot be upgraded.
 pub fn switch(
     stopping: &CancellationToken,
     on_upgrade: Option<OnUpgrade>,
@@ -92,10 +93,11 @@ pub fn switch(
 /// A connection after its upgrade.
 pub type Stream = TokioIo<Upgraded>;
 
-/// Has `joined` carry what both sides say, once both are upgraded, until it or the server ends.
+/// Once both connections are upgraded, runs `joined` to relay between them until it ends or the server stops.
 ///
 /// # Errors
-/// 400 if the client's connection can't be upgraded.
+///
+/// 400 if the client's connection cannot be upgraded.
 pub fn upgrade<F>(
     stopping: &CancellationToken,
     on_upgrade: Option<OnUpgrade>,

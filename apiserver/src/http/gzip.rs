@@ -1,4 +1,4 @@
-//! Compression of large answers, piece by piece.
+//! Streaming gzip compression of large responses.
 
 use crate::http::body::{Body, BoxError};
 use bytes::Bytes;
@@ -7,7 +7,7 @@ use flate2::write::GzEncoder;
 use http::{HeaderValue, Response, header};
 use std::io::Write;
 
-/// A smaller body is not worth it (upstream's figure).
+/// Smaller bodies are not compressed, as in upstream.
 pub const THRESHOLD: usize = 128 * 1024;
 
 /// Whether an `Accept-Encoding` names gzip.
@@ -18,7 +18,7 @@ pub fn is_accepted(accept_encoding: &str) -> bool {
     })
 }
 
-/// Compresses an answer that is one large piece, if the client likes it and nobody did already.
+/// Compresses a large single-chunk response, if the client accepts gzip and it is not encoded yet.
 pub fn compress(response: &mut Response<Body>, accept_encoding: &str) {
     let headers = response.headers();
     if !is_accepted(accept_encoding) || headers.contains_key(header::CONTENT_ENCODING) {
@@ -36,15 +36,14 @@ pub fn compress(response: &mut Response<Body>, accept_encoding: &str) {
     }
 }
 
-/// Compresses the pieces of an iterator at the fastest level.
+/// Compresses the chunks of an iterator at the fastest level.
 pub struct Gzipped<I> {
     pieces: I,
-    /// None once the trailer is out.
+    /// `None` once the trailer has been emitted.
     encoder: Option<GzEncoder<Vec<u8>>>,
 }
 
 impl<I> Gzipped<I> {
-    /// Over these pieces.
     pub fn new(pieces: I) -> Self {
         Gzipped { pieces, encoder: Some(GzEncoder::new(Vec::new(), Compression::fast())) }
     }

@@ -1,8 +1,8 @@
-//! Which representation the client asks for, and which it sends.
+//! Content negotiation: the `Accept` and `Content-Type` headers.
 
 use rkube_api::{ApiError, Reason};
 
-/// How bytes are written.
+/// A wire encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encoding {
     /// `application/json`
@@ -14,7 +14,6 @@ pub enum Encoding {
 }
 
 impl Encoding {
-    /// The media type.
     pub fn media_type(self) -> &'static str {
         match self {
             Encoding::Json => "application/json",
@@ -23,7 +22,7 @@ impl Encoding {
         }
     }
 
-    /// By its media type; None if it is not served.
+    /// Parses a media type. Returns `None` if it is not supported.
     pub fn of(media_type: &str) -> Option<Self> {
         match media_type {
             "application/json" | "application/*" | "*/*" | "" => Some(Encoding::Json),
@@ -34,7 +33,7 @@ impl Encoding {
     }
 }
 
-/// What an object is turned into before it is written.
+/// What an object is transformed into before it is encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shape {
     /// The object itself.
@@ -47,18 +46,16 @@ pub enum Shape {
     MetadataList,
 }
 
-/// A representation.
+/// A negotiated response format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Accepted {
-    /// How it is written.
     pub encoding: Encoding,
-    /// What is written.
     pub shape: Shape,
-    /// The version of `meta.k8s.io` that was asked for, `v1` or `v1beta1`.
+    /// The requested version of `meta.k8s.io`: `v1` or `v1beta1`.
     pub meta_version: &'static str,
 }
 
-/// JSON, as it is.
+/// The object itself, as JSON.
 pub const PLAIN: Accepted =
     Accepted { encoding: Encoding::Json, shape: Shape::Object, meta_version: "v1" };
 
@@ -106,10 +103,7 @@ pub fn accepted(accept: Option<&str>) -> Result<Accepted, ApiError> {
     clauses(accept).iter().find_map(served).ok_or_else(not_acceptable)
 }
 
-/// The same for custom objects, which have no protobuf form.
-///
-/// # Errors
-/// 406 if none of them is served.
+/// Like [`accepted`], for custom objects, which have no protobuf encoding.
 pub fn accepted_of_custom(accept: Option<&str>) -> Result<Accepted, ApiError> {
     let Some(accept) = accept.filter(|a| !a.trim().is_empty()) else { return Ok(PLAIN) };
     let fits = |a: &Accepted| !(a.encoding == Encoding::Protobuf && a.shape == Shape::Object);
@@ -142,7 +136,7 @@ fn served(clause: &Clause<'_>) -> Option<Accepted> {
     Some(Accepted { encoding, shape, meta_version })
 }
 
-/// 406, worded as upstream.
+/// 406 with upstream's message.
 pub fn not_acceptable() -> ApiError {
     none_of("application/json, application/yaml, application/vnd.kubernetes.protobuf")
 }
@@ -154,10 +148,11 @@ fn none_of(served: &str) -> ApiError {
     )
 }
 
-/// The representation of a watch's events.
+/// The format of a watch's events.
 ///
 /// # Errors
-/// 406 for what can't be a stream.
+///
+/// 406 if no accepted format can be streamed.
 pub fn accepted_stream(accept: &str) -> Result<Accepted, ApiError> {
     let streams = |accepted: &Accepted| accepted.encoding != Encoding::Yaml;
     match clauses(accept).iter().filter_map(served).find(streams) {
@@ -169,10 +164,11 @@ pub fn accepted_stream(accept: &str) -> Result<Accepted, ApiError> {
     }
 }
 
-/// The best representation of what is served as it is alone.
+/// The best format for a response that cannot be transformed into a table or metadata.
 ///
 /// # Errors
-/// 406 if only other shapes are asked for.
+///
+/// 406 if only such transformations are accepted.
 pub fn accepted_whole(accept: &str) -> Result<Accepted, ApiError> {
     let whole = |accepted: &Accepted| accepted.shape == Shape::Object;
     match clauses(accept).iter().filter_map(served).find(whole) {
@@ -182,7 +178,7 @@ pub fn accepted_whole(accept: &str) -> Result<Accepted, ApiError> {
     }
 }
 
-/// 406 for a form of a list that is asked of one object, or the other way round.
+/// 406 for a list format requested of a single object, or the reverse.
 pub fn misshapen(wanted: &str, kind: &str, is_list: bool) -> ApiError {
     let found = if is_list { "is a list" } else { "is not a list" };
     ApiError::new(
@@ -191,10 +187,11 @@ pub fn misshapen(wanted: &str, kind: &str, is_list: bool) -> ApiError {
     )
 }
 
-/// How the body of a write is encoded.
+/// The encoding of a request body.
 ///
 /// # Errors
-/// 415 for what is not understood.
+///
+/// 415 for an unsupported media type.
 pub fn content_encoding(content_type: Option<&str>) -> Result<Encoding, ApiError> {
     let media_type = media_type(content_type);
     match Encoding::of(media_type) {
@@ -210,7 +207,7 @@ pub fn media_type(content_type: Option<&str>) -> &str {
     content_type.unwrap_or("").split(';').next().unwrap_or("").trim()
 }
 
-/// 415 with what is understood.
+/// 415 with the list of supported media types.
 pub fn unsupported(known: &str) -> ApiError {
     ApiError::new(
         Reason::UnsupportedMediaType,

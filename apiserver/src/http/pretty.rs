@@ -1,4 +1,4 @@
-//! Indented JSON, for people: what `pretty` asks for, and what curl and browsers get unasked.
+//! Pretty-prints JSON responses: on request with `pretty`, and by default for curl, Wget and browsers.
 
 use crate::http::body::Body;
 use crate::http::query::Query;
@@ -6,11 +6,11 @@ use bytes::Bytes;
 use futures::StreamExt;
 use http::{HeaderMap, Response, header};
 
-/// Marks an answer that another server gave and that must not be touched.
+/// Marks a proxied response that must not be modified.
 #[derive(Clone, Copy, Debug)]
 pub struct AsItIs;
 
-/// Whether a request wants its answer indented (upstream's rule).
+/// Whether a response should be indented, by upstream's rule.
 pub fn is_wanted(query: &Query, headers: &HeaderMap) -> bool {
     match query.text("pretty") {
         Some(text) => matches!(text, "1" | "t" | "T" | "TRUE" | "true" | "True"),
@@ -22,7 +22,7 @@ pub fn is_wanted(query: &Query, headers: &HeaderMap) -> bool {
     }
 }
 
-/// Indents an answer of this server that is JSON and is not compressed.
+/// Indents a response if it is uncompressed JSON from this server.
 pub fn indent(response: &mut Response<Body>) {
     let headers = response.headers();
     let json = headers
@@ -44,13 +44,13 @@ pub fn indent(response: &mut Response<Body>) {
     *response.body_mut() = body;
 }
 
-/// Indents valid JSON by two blanks, piece by piece.
+/// Indents valid JSON by two spaces, chunk by chunk.
 #[derive(Default)]
 struct Indenter {
     depth: usize,
     in_string: bool,
     escaped: bool,
-    /// A bracket was opened and nothing stands in it yet.
+    /// A bracket was just opened and is still empty.
     opened: bool,
 }
 
@@ -75,7 +75,7 @@ impl Indenter {
             return;
         }
         if byte.is_ascii_whitespace() {
-            // What stands between values is ours; a line's end behind the last one stays.
+            // Drop whitespace between tokens, but keep a newline after a top-level value.
             if self.depth == 0 && byte == b'\n' {
                 out.push(byte);
             }

@@ -33,7 +33,7 @@ impl Query {
         self.0.iter().filter(move |(k, _)| k == key).map(|(_, v)| v.as_str())
     }
 
-    /// A flag. As upstream: `false` and `0` are no, everything else that is there is yes.
+    /// A boolean parameter. As in upstream, `false` and `0` are false and any other value is true.
     pub fn flag(&self, key: &str) -> Option<bool> {
         self.get(key).map(|text| text != "0" && !text.eq_ignore_ascii_case("false"))
     }

@@ -1,9 +1,8 @@
-//! What a request is about, from its method, path and query alone.
+//! Parses a request's method, path and query into its verb, resource and name.
 //!
-//! Authorization and storage both work on the result, so that no path can mean one thing to the
-//! one and another to the other: a path with empty, dotted or slash-bearing segments is refused
-//! before either sees it. What follows a `proxy` is another server's path: only dotted segments are
-//! refused there.
+//! Authorization and storage both use the result, so a path cannot mean different things to them. A path with empty,
+//! dot or slash-containing segments is rejected before either sees it. The path after a `proxy` subresource belongs to
+//! another server, and only dot segments are rejected there.
 
 use crate::http::query::Query;
 use http::Method;
@@ -17,8 +16,8 @@ pub struct RequestInfo {
     pub is_resource: bool,
     /// The decoded path.
     pub path: String,
-    /// `get`, `list`, `watch`, `create`, `update`, `patch`, `delete`, `deletecollection`; the
-    /// method in small letters for what is no resource.
+    /// `get`, `list`, `watch`, `create`, `update`, `patch`, `delete` or `deletecollection`. For a non-resource request,
+    /// the lowercase method.
     pub verb: &'static str,
     /// Empty for the core group.
     pub group: String,
@@ -30,18 +29,18 @@ pub struct RequestInfo {
     pub resource: String,
     /// `status`, `log`, …; empty for the object itself.
     pub subresource: String,
-    /// The object's name. For a list or watch the name that its field selector asks for.
+    /// The object's name. For a list or watch, the name that its field selector requires.
     pub name: String,
-    /// The name stands in the path.
+    /// Whether the name is in the path.
     pub named: bool,
     /// What follows a `proxy` subresource, without the leading slash.
     pub rest: String,
-    /// The same as it was sent, still encoded, from its slash on: `/a%2Fb/`.
+    /// The same path as it was sent, still encoded and with its leading slash: `/a%2Fb/`.
     pub tail: String,
 }
 
 impl RequestInfo {
-    /// A watch, or a subresource that streams for as long as the client likes.
+    /// Whether this is a watch, or a subresource that streams until the client disconnects.
     pub fn is_long_running(&self) -> bool {
         self.verb == "watch"
             || matches!(
@@ -92,12 +91,12 @@ pub fn parse(method: &Method, path: &str, query: &Query) -> Result<RequestInfo, 
         _ => return Ok(info),
     };
     info.is_resource = true;
-    // The old way to ask for a watch: `/api/v1/watch/pods`.
+    // The deprecated watch path: `/api/v1/watch/pods`.
     let (rest, watches) = match rest {
         ["watch", rest @ ..] if !rest.is_empty() && reads(method) => (rest, true),
         rest => (rest, false),
     };
-    // No namespace lies in another one, and the rules would not see the outer one.
+    // Namespaces are not nested, and authorization would not see the outer one.
     if info.group.is_empty() && matches!(rest, ["namespaces", _, "namespaces", _, ..]) {
         return Err(ApiError::no_route());
     }
@@ -143,7 +142,7 @@ fn resource_verb(method: &Method, info: &RequestInfo, query: &Query) -> &'static
     }
 }
 
-/// What follows the version.
+/// Parses the path segments after the version.
 fn fill_resource(info: &mut RequestInfo, words: &[&str]) {
     let in_namespace = |word: &str| word != "status" && word != "finalize";
     let rest = match words {
@@ -171,14 +170,14 @@ fn fill_resource(info: &mut RequestInfo, words: &[&str]) {
     }
 }
 
-/// The name that a field selector insists on, which RBAC counts as the request's name. It is read as
-/// storage reads it, so that both see the same one.
+/// The name that a field selector requires, which RBAC treats as the request's name. It is parsed the same way as in
+/// storage, so that both see the same name.
 fn name_in_selector(query: &Query) -> Option<String> {
     let selector = FieldSelector::parse(query.text("fieldSelector")?).ok()?;
     selector.exact("metadata.name").map(str::to_owned)
 }
 
-/// A path up to the `proxy` of an object that has one, and what follows it.
+/// Splits a path after its `proxy` subresource, if it has one.
 fn proxy_tail(path: &str) -> (&str, &str) {
     let words: Vec<&str> = path.splitn(9, '/').collect();
     let whole = match words.as_slice() {
@@ -190,8 +189,8 @@ fn proxy_tail(path: &str) -> (&str, &str) {
     path.split_at(length)
 }
 
-/// The segments of a proxied path, as they were sent and decoded; empty ones are left out, and an
-/// encoded slash makes two of one.
+/// The segments of a proxied path, each as sent and decoded. Empty segments are omitted, and an encoded slash splits
+/// the decoded segment.
 fn tail_segments(tail: &str) -> Result<Vec<(&str, Vec<String>)>, ApiError> {
     let mut list = Vec::new();
     for raw in tail.split('/').filter(|raw| !raw.is_empty()) {
@@ -304,7 +303,7 @@ mod tests {
         }
     }
 
-    /// Pieces of paths that mean something somewhere, and some that try to.
+    /// Path segments that have a special meaning, and malicious lookalikes.
     const PIECES: [&str; 30] = [
         "api",
         "apis",
@@ -364,7 +363,7 @@ mod tests {
     }
 
     proptest! {
-        /// What the rules are asked about is what storage then works on, for any URL.
+        /// For any URL, the authorizer checks the same object that storage then accesses.
         #[test]
         fn the_authorizers_input_is_the_storage_key(
             path in any_path(),
@@ -374,7 +373,7 @@ mod tests {
             let query = Query::parse(&format!("fieldSelector={}", selector.replace('=', "%3D")));
             let Ok(info) = parse(&method, &path, &query) else { return Ok(()) };
             let asked = crate::authz::Attributes::of(&info, "");
-            // Nothing is lost or hidden: the path is put together again from what the rules see.
+            // Nothing is lost or hidden: the path can be rebuilt from the authorizer's attributes.
             let whole: Vec<&str> = info.path.split('/').skip(1).collect();
             prop_assert!(whole == [""] || whole.iter().all(|s| !matches!(*s, "" | "." | "..")), "{whole:?}");
             if !info.is_resource {
@@ -393,7 +392,7 @@ mod tests {
                 parts.push(asked.name);
             }
             parts.extend([asked.subresource, &info.rest].into_iter().filter(|p| !p.is_empty()));
-            // The old form of a watch has one piece more, which the verb tells.
+            // The deprecated watch path has one more segment, which becomes the verb.
             let root = format!("/{}", parts[..if asked.group.is_empty() { 2 } else { 3 }].join("/"));
             let old = info.path.strip_prefix(&format!("{root}/watch/")).filter(|_| asked.verb == "watch");
             let plain = old.map_or(info.path.to_string(), |below| format!("{root}/{below}"));
@@ -407,7 +406,7 @@ mod tests {
             prop_assert_eq!(&*key.name, asked.name);
             let cluster = if is_namespace { asked.name } else { "" };
             prop_assert_eq!(if kind.namespaced { &*key.namespace } else { cluster }, asked.namespace);
-            // A list that names one object lists that one alone.
+            // A list that is authorized for one name selects only that object.
             if !info.named && let Ok(selector) = FieldSelector::parse(&selector) {
                 prop_assert_eq!(selector.exact("metadata.name").unwrap_or(""), asked.name);
             }
@@ -428,7 +427,7 @@ mod tests {
             let path = format!("{web}/{tail}");
             assert!(parse(&Method::GET, &path, &Query::parse("")).is_err(), "{path}");
         }
-        // What has no proxy is as strict as ever.
+        // Resources without a proxy subresource get the strict checks.
         let path = "/api/v1/namespaces/a/secrets/x/proxy//y";
         assert!(parse(&Method::GET, path, &Query::parse("")).is_err());
     }

@@ -1,4 +1,4 @@
-//! Responses.
+//! Builds HTTP responses.
 
 use crate::http::body::Body;
 use crate::http::negotiate::{Accepted, Encoding};
@@ -7,7 +7,7 @@ use http::{HeaderValue, Response, StatusCode, header};
 use rkube_api::{ApiError, Reason, json_text};
 use serde_json::{Value, json};
 
-/// 405, worded as upstream.
+/// 405 with upstream's message.
 pub fn method_not_allowed() -> ApiError {
     ApiError::generic(
         Reason::MethodNotAllowed,
@@ -39,7 +39,7 @@ pub fn text(code: StatusCode, body: impl Into<Bytes>) -> Response<Body> {
     bytes(code, "text/plain; charset=utf-8", body)
 }
 
-/// The response of a refusal or failure.
+/// The `Status` response for an error.
 pub fn error(error: &ApiError, accepted: Accepted) -> Response<Body> {
     let code = StatusCode::from_u16(error.code()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut response = encoded(code, &error.to_status(), accepted.encoding);
@@ -54,7 +54,7 @@ pub fn error(error: &ApiError, accepted: Accepted) -> Response<Body> {
     response
 }
 
-/// A response of an object in an encoding; JSON if the object has no other form.
+/// A response with an object in the given encoding, or in JSON if it does not support that encoding.
 pub fn encoded(code: StatusCode, object: &Value, encoding: Encoding) -> Response<Body> {
     match encode(object, encoding) {
         Some(body) => bytes(code, encoding.media_type(), body),
@@ -62,7 +62,7 @@ pub fn encoded(code: StatusCode, object: &Value, encoding: Encoding) -> Response
     }
 }
 
-/// An object in an encoding; None if it has none.
+/// Encodes an object. Returns `None` if it does not support the encoding.
 pub fn encode(object: &Value, encoding: Encoding) -> Option<Bytes> {
     match encoding {
         Encoding::Json => Some(json_text::to_string(object).into()),

@@ -1,8 +1,8 @@
-//! Logs and watches over WebSocket, for clients that can't read an answer while it comes (browsers).
+//! Serves logs and watches over WebSocket, for clients such as browsers that cannot read a streaming response.
 //!
-//! As upstream: a watch is a text for each event, in whatever one subprotocol the client names; a log is
-//! bytes (`binary.k8s.io`, or no subprotocol) or texts in base64 (`base64.binary.k8s.io`) behind an
-//! empty message. What is refused stays an answer over HTTP.
+//! As in upstream, a watch sends one text message per event, with whichever subprotocol the client offers first. A log
+//! sends an empty message and then binary messages (`binary.k8s.io`, or no subprotocol) or base64 text messages
+//! (`base64.binary.k8s.io`). Errors are returned as plain HTTP responses.
 
 use crate::http::body::{Body, BoxError};
 use crate::http::forward::Stream;
@@ -22,9 +22,9 @@ use tokio_util::sync::CancellationToken;
 
 const BINARY: &str = "binary.k8s.io";
 const BASE64: &str = "base64.binary.k8s.io";
-/// Of a browser's token, not of the stream.
+/// The subprotocol prefix that carries a browser's token and does not describe the stream.
 const BEARER: &str = "base64url.bearer.authorization.k8s.io.";
-/// What is meant for this connection and not for a kubelet.
+/// The handshake headers, which must not be forwarded to a kubelet.
 const OWN_HEADERS: [HeaderName; 6] = [
     header::UPGRADE,
     header::CONNECTION,
@@ -34,18 +34,18 @@ const OWN_HEADERS: [HeaderName; 6] = [
     header::SEC_WEBSOCKET_EXTENSIONS,
 ];
 
-/// How a stream is cut into messages.
+/// How a stream is split into messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cut {
-    /// A text for each line.
+    /// One text message per line.
     Lines,
-    /// Bytes as they come.
+    /// One binary message per chunk.
     Bytes,
-    /// Bytes as they come, written in base64.
+    /// One base64 text message per chunk.
     Base64,
 }
 
-/// The WebSocket that a client wants to read a stream by.
+/// A pending WebSocket upgrade for a log or watch.
 pub struct Socket {
     accept: HeaderValue,
     protocol: Option<HeaderValue>,
@@ -54,7 +54,7 @@ pub struct Socket {
 }
 
 impl Socket {
-    /// What a request for a log or a watch wants; the request itself is a plain one then.
+    /// Extracts the WebSocket handshake from a log or watch request, which then becomes a plain request.
     pub fn wanted(info: &RequestInfo, parts: &mut Parts) -> Option<Self> {
         let is_log = info.resource == "pods" && info.subresource == "log" && info.verb == "get";
         let is_watch = info.verb == "watch";
@@ -79,7 +79,7 @@ impl Socket {
         Some(socket)
     }
 
-    /// Answers 101 and sends what the response holds over the socket; a refusal stays one.
+    /// Responds with 101 and sends the response body over the socket. An error response is returned unchanged.
     pub fn carry(self, stopping: &CancellationToken, response: Response<Body>) -> Response<Body> {
         if response.status() != StatusCode::OK {
             return response;
@@ -121,7 +121,7 @@ fn offered(headers: &HeaderMap) -> impl Iterator<Item = &str> {
     all.map(str::trim).filter(|name| !name.is_empty() && !name.starts_with(BEARER))
 }
 
-/// The first of the offered subprotocols in which logs are spoken; None if there are only others.
+/// The first offered subprotocol that is supported for logs, or `None` if only others are offered.
 fn log_protocol(headers: &HeaderMap) -> Option<(Option<String>, Cut)> {
     let mut offered = offered(headers).peekable();
     if offered.peek().is_none() {
@@ -135,7 +135,7 @@ fn log_protocol(headers: &HeaderMap) -> Option<(Option<String>, Cut)> {
     known.map(|(name, cut)| (Some(name.to_owned()), cut))
 }
 
-/// The messages of a body. A body that breaks off ends them.
+/// Splits a body into messages, stopping at the first error.
 fn pieces(cut: Cut, body: Body) -> BoxStream<'static, Piece> {
     let data = body.into_data_stream();
     let data = data.take_while(|part: &Result<Bytes, BoxError>| {
@@ -152,7 +152,7 @@ fn pieces(cut: Cut, body: Body) -> BoxStream<'static, Piece> {
             let first = stream::iter([Piece::Text(String::new())]);
             first.chain(data.map(|bytes| Piece::Text(STANDARD.encode(bytes)))).boxed()
         }
-        // The server's own lines: a piece ends where an event does.
+        // The server produces these lines itself, so every chunk ends at an event boundary.
         Cut::Lines => data.flat_map(|bytes| stream::iter(lines(&bytes))).boxed(),
     }
 }

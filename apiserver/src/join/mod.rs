@@ -1,10 +1,10 @@
-//! Nodes that join: tokens, and certificates for those who show one.
+//! Node join: creates join tokens and issues certificates to nodes that present one.
 //!
-//! A token is `<id>.<secret>`, kept as a Secret of type `bootstrap.kubernetes.io/token` in
-//! kube-system, mostly with an end. It buys a certificate for a node's name and addresses, which must be its
-//! own ([`node_claims`]); a node that joins again under its name gets a new certificate. One whose Secret
-//! has the role `any` also buys membership in the control plane ([`crate::membership::requests`]), and with it
-//! the cluster's keys; a Secret that says nothing is for nodes.
+//! A token has the form `<id>.<secret>` and is stored as a Secret of type `bootstrap.kubernetes.io/token` in
+//! kube-system, usually with an expiration. It entitles a node to a certificate for its name and addresses, which must
+//! not belong to anything else ([`node_claims`]). A node that rejoins under its name gets a new certificate. A token
+//! with the role `any` also allows joining the control plane ([`crate::membership::requests`]), and so gives access to
+//! the cluster's keys. A token without a role is for nodes only.
 
 pub mod renewal;
 
@@ -34,11 +34,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-/// Where nodes join.
+/// The path of the node join endpoint.
 pub const PATH: &str = "/rkube/v1/join";
-/// In its place: whichever node, and whatever it is called. No request can ask for it.
+/// A token's node name that allows any node name. Only in-process callers can create such a token.
 const ANY_NODE: &str = "*";
-/// How long a token lives unless something else is said.
+/// The default lifetime of a token.
 const DEFAULT_LIFE: Duration = Duration::from_secs(24 * 3600);
 
 /// What a joining node sends.
@@ -51,15 +51,15 @@ struct JoinRequest {
     csr: String,
 }
 
-/// What is sent to make a token.
+/// The body of a request to create a token.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct TokenRequest {
-    /// 0 for a token without an end.
+    /// 0 for a token that never expires.
     ttl_seconds: Option<u64>,
     description: String,
     role: TokenRole,
-    /// The one node that may join, and have this name whoever has it.
+    /// Restricts the token to this node name. The node may then replace a live node of that name.
     node: String,
 }
 
@@ -79,18 +79,18 @@ impl TokenRequest {
     }
 }
 
-/// What a new token is to be.
+/// The validated properties of a new token.
 pub struct NewToken {
-    /// None for a token without an end.
+    /// `None` for a token that never expires.
     life: Option<Duration>,
     description: String,
     role: TokenRole,
-    /// The node that it is for; [`ANY_NODE`] or nothing.
+    /// The node name that the token is restricted to, [`ANY_NODE`], or empty.
     node: String,
 }
 
 impl NewToken {
-    /// For this process' own use.
+    /// A token for any node name, for use by this process.
     pub fn trusted(life: Duration) -> Self {
         let (role, node) = (TokenRole::Node, ANY_NODE.into());
         NewToken { life: Some(life), description: String::new(), role, node }
@@ -108,10 +108,7 @@ impl NewToken {
     }
 }
 
-/// Makes a token and gives its whole text, the hash of the CA in it.
-///
-/// # Errors
-/// If it can't be stored.
+/// Creates and stores a token, and returns its full text including the CA hash.
 pub async fn create_token(api: &Arc<Core>, new: &NewToken) -> Result<String, ApiError> {
     let now = Timestamp::now();
     let (id, secret) = (ids::token_part(ID), ids::token_part(SECRET));
@@ -147,7 +144,7 @@ pub async fn create_token(api: &Arc<Core>, new: &NewToken) -> Result<String, Api
     Ok(format!("{id}.{secret}:sha256:{hash}"))
 }
 
-/// Answers `POST /rkube/v1/tokens`; the caller was authorized.
+/// Handles `POST /rkube/v1/tokens`. The caller is already authorized.
 pub async fn create_join_token(api: &Arc<Core>, request: Request<RequestBody>) -> Response<Body> {
     let work = async {
         let body = body::read(request.into_body()).await?;
@@ -166,7 +163,7 @@ pub async fn create_join_token(api: &Arc<Core>, request: Request<RequestBody>) -
     }
 }
 
-/// Answers `POST /rkube/v1/join`.
+/// Handles `POST /rkube/v1/join`.
 pub async fn join_node(api: &Arc<Core>, request: Request<RequestBody>) -> Response<Body> {
     if request.method() != Method::POST {
         return response::error(&response::method_not_allowed(), PLAIN);
@@ -198,12 +195,12 @@ async fn join(api: &Arc<Core>, request: Request<RequestBody>) -> Result<Value, A
     }))
 }
 
-/// Refuses a node whose name or addresses are somebody else's.
+/// Rejects a node whose name or addresses belong to a Service, a member or another node.
 fn check_claim(api: &Core, grant: &Grant, claim: Claim<'_>) -> Result<(), ApiError> {
     api.settings.check_node(claim.name)?;
     node_claims::check_services(claim, &api.config)?;
     match grant.node.as_str() {
-        // Whoever has one for members may get the cluster's keys and sign for himself.
+        // The holder of a member token could obtain the cluster's keys and sign any certificate anyway.
         "" if grant.role == TokenRole::Any => Ok(()),
         "" => {
             node_claims::check_members(claim, &api.config, &api.storage.members())?;
@@ -218,7 +215,7 @@ fn check_claim(api: &Core, grant: &Grant, claim: Claim<'_>) -> Result<(), ApiErr
     }
 }
 
-/// The cluster is known by the uid of its first namespace.
+/// The cluster ID is the UID of the kube-system namespace.
 fn cluster_id(api: &Core) -> String {
     let object = api.storage.view().get(&Key::new("namespaces", "", NAMESPACE));
     object.map_or_else(String::new, |o| o.header.uid.to_string())

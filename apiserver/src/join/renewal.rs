@@ -1,8 +1,8 @@
-//! A node's next certificate, for the key of its last one.
+//! Renews a node's certificate for the key of its previous one.
 //!
-//! The request is its own proof, signed by that key, since a machine that was switched off for a year has no
-//! certificate to connect with. Its Node must name the key, which takes a valid certificate: so an expired one
-//! of a machine that was deleted or replaced is worth nothing.
+//! The request authenticates itself by being signed with that key, because a machine that was switched off for a year
+//! has no valid certificate to connect with. The Node object must list the key, and only a client with a valid
+//! certificate can write that. So the expired certificate of a deleted or replaced machine is useless.
 
 use crate::core::Core;
 use crate::http::body::{self, Body, RequestBody};
@@ -26,7 +26,7 @@ use std::net::IpAddr;
 use std::time::SystemTime;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// Where it is asked for.
+/// The path of the renewal endpoint.
 pub const PATH: &str = "/rkube/v1/renew";
 
 #[derive(Deserialize)]
@@ -36,14 +36,14 @@ struct Renewal {
     addresses: Vec<IpAddr>,
 }
 
-/// What a node's last certificate says.
+/// The identity in a node's previous certificate.
 struct Holder {
     name: String,
     names: Vec<String>,
     key: String,
 }
 
-/// Answers `POST /rkube/v1/renew`.
+/// Handles `POST /rkube/v1/renew`.
 pub async fn answer(api: &Core, request: Request<RequestBody>) -> Response<Body> {
     match renew(api, request).await {
         Ok(answer) => response::json(StatusCode::CREATED, &answer),
@@ -68,7 +68,8 @@ async fn renew(api: &Core, request: Request<RequestBody>) -> Result<Value, ApiEr
         );
         return Err(ApiError::new(Reason::Forbidden, why));
     }
-    // One for each family. Members call a node by its name, so it can do without one that may be another's.
+    // Keep at most one address per IP family, and drop any that may belong to another machine. Members verify a node by
+    // its name, so the node still works without them.
     asked.addresses.truncate(2);
     asked.addresses.retain(|address| {
         let claim = Claim { name: &name, addresses: &[*address] };
@@ -86,7 +87,8 @@ async fn renew(api: &Core, request: Request<RequestBody>) -> Result<Value, ApiEr
     Ok(json!({"certificate": certificate.map_err(ApiError::internal)?, "ca": pki.bundle()}))
 }
 
-/// Who asks, if the certificate is one that joining gives, valid or not, and the request is signed by its key.
+/// The requesting node, if the certificate was issued by a join (even if it has expired) and the request is signed by
+/// its key.
 fn holder(asked: &Renewal, bundle: &str) -> Option<Holder> {
     let last = CertificateDer::from_pem_slice(asked.certificate.as_bytes()).ok()?;
     let name = Identity::from_certificate(&last)?.node_name()?.to_owned();
@@ -95,7 +97,7 @@ fn holder(asked: &Renewal, bundle: &str) -> Option<Holder> {
         let ca = ca.ok()?;
         last.verify_signature(Some(X509Certificate::from_der(&ca).ok()?.1.public_key())).ok()
     })?;
-    // No signer of CertificateSigningRequests gives both.
+    // Only a join issues certificates with both usages; no CertificateSigningRequest signer does.
     let uses = last.extended_key_usage().ok()??.value;
     let request = CertificateSigningRequestParams::from_pem(&asked.csr).ok()?;
     let key = last.public_key().subject_public_key.as_ref();

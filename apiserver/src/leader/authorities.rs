@@ -1,4 +1,4 @@
-//! Tells nodes and extension servers of CAs that have changed.
+//! Publishes changes of the cluster's CAs to nodes and extension API servers.
 
 use crate::core::Core;
 use crate::leader::ensure::{amend, ensure};
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Follows the CAs as long as the term lasts.
+/// Republishes the CAs on every change, for the leader's term.
 pub async fn run(api: &Arc<Core>, term: u64) {
     let secret = Scope { name: Some(SECRET.into()), ..Scope::namespace("secrets", NAMESPACE) };
     loop {
@@ -35,7 +35,7 @@ async fn publish(api: &Arc<Core>, term: u64) -> Result<(), ApiError> {
     let services = ("", "v1", "services");
     ensure(api, term, services, "default", bootstrap::kubernetes_service(api)).await?;
     amend(api, term, services, ("default", "kubernetes"), &|service| {
-        // A restored snapshot may have brought those of other keys.
+        // A restored snapshot may contain the hashes of other CAs.
         if keys.generation > 0 || service["metadata"]["annotations"].get(CA_HASHES).is_some() {
             service["metadata"]["annotations"][CA_HASHES] = hashes.as_str().into();
         }

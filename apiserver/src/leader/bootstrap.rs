@@ -1,7 +1,7 @@
-//! What every cluster has.
+//! Creates the objects that every cluster has.
 //!
-//! The first objects are made at start, before the server says that it is ready; each is made only if it
-//! is missing, so a restart changes nothing.
+//! They are created at startup, before the server reports that it is ready. Each is created only if it is missing, so a
+//! restart changes nothing.
 
 use crate::admission::FIRST_NAMESPACES;
 use crate::core::Core;
@@ -15,11 +15,7 @@ use rkube_api::registry::SYSTEM_PRIORITY_CLASSES;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// Makes what every cluster has and lacks still; what does not need each other at once, so that
-/// one sync serves many.
-///
-/// # Errors
-/// What refused one of the objects.
+/// Creates the missing bootstrap objects. Independent objects are created concurrently, so that they share a sync.
 pub async fn make_first_objects(api: &Arc<Core>, term: u64) -> Result<(), ApiError> {
     let namespaces = FIRST_NAMESPACES.map(|name| {
         let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
@@ -53,7 +49,8 @@ pub async fn make_first_objects(api: &Arc<Core>, term: u64) -> Result<(), ApiErr
     Ok(())
 }
 
-/// Makes what controllers give every other namespace: pods may come at once.
+/// Creates the default ServiceAccount and the root CA ConfigMap, so that pods can be created immediately. Controllers
+/// do this for other namespaces.
 async fn furnish(api: &Arc<Core>, term: u64, namespace: &str) -> Result<(), ApiError> {
     let account =
         json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});

@@ -1,8 +1,7 @@
-//! What the leader does for CustomResourceDefinitions: it gives them their names, says that they
-//! are established, and empties those that are going away.
+//! The leader's controller for CustomResourceDefinitions: accepts their names, marks them `Established`, and deletes
+//! the custom objects of terminating ones.
 //!
-//! Every round looks at all definitions as they are. What is written wakes the next round, which
-//! ends the matter by finding nothing to do.
+//! Each pass reconciles all definitions. Its writes trigger another pass, until a pass finds nothing to do.
 
 use crate::context::Cx;
 use crate::core::Core;
@@ -18,10 +17,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const RETRY: Duration = Duration::from_secs(1);
-/// Objects that go in one command.
+/// The number of objects deleted per batch.
 const BATCH: usize = 200;
 
-/// Looks after definitions as long as the term lasts.
+/// Reconciles definitions for the leader's term.
 pub async fn run(api: &Arc<Core>, term: u64) {
     loop {
         let view = api.storage.view();
@@ -33,7 +32,7 @@ pub async fn run(api: &Arc<Core>, term: u64) {
         }
         let changes = watches.iter_mut().map(|watch| Box::pin(watch.next_batch()));
         tokio::select! {
-            // Whatever came, missed events too, the next round looks at everything.
+            // The next pass reconciles everything, so missed events do not matter.
             _ = futures::future::select_all(changes) => {}
             () = tokio::time::sleep(RETRY), if failed => {}
         }
@@ -47,8 +46,7 @@ struct Round<'a> {
 }
 
 impl Round<'_> {
-    /// The resources whose objects are still going away, and whether something has to be tried
-    /// again.
+    /// Returns the resources whose objects are still being deleted, and whether a retry is needed.
     async fn run(&self) -> (Vec<String>, bool) {
         let (mut draining, mut failed) = (Vec::new(), false);
         let all = definitions(self.view);
@@ -72,7 +70,7 @@ impl Round<'_> {
         (draining, failed)
     }
 
-    /// Gives a definition the names that are free.
+    /// Accepts those names of a definition that do not conflict with others.
     async fn name(&self, definition: &Value, all: &[Value]) -> Result<(), ApiError> {
         let taken = taken(self.api, definition, all);
         let now = metadata::time(Timestamp::now());
@@ -83,8 +81,8 @@ impl Round<'_> {
         rest::change_status(self.api, &cx, kind, |old| Ok(crd::accepted(old, &taken, &now))).await
     }
 
-    /// Deletes the objects of a definition that is going away, and lets go of it once they are
-    /// gone; says whether they are.
+    /// Deletes the objects of a terminating definition and removes its finalizer once they are gone. Returns whether
+    /// they are gone.
     async fn empty(&self, definition: &Value) -> Result<bool, ApiError> {
         let finalizers = metadata::finalizers(definition);
         if !finalizers.contains(&crd::CLEANUP) {
@@ -136,8 +134,8 @@ impl Round<'_> {
         .await
     }
 
-    /// Deletes objects, or marks them for those who hold them. What has changed in the meantime
-    /// comes again in the next round.
+    /// Deletes objects, or marks those with finalizers as terminating. An object that changed concurrently is handled
+    /// in the next pass.
     async fn delete(&self, objects: &[Arc<Object>]) -> Result<(), ApiError> {
         let now = metadata::time(Timestamp::now());
         for object in objects {
@@ -163,7 +161,7 @@ impl Round<'_> {
     }
 }
 
-/// An object with the mark of its deletion.
+/// The object with its deletion timestamp set.
 pub(crate) fn marked(object: &Object, mut value: Value, now: &str) -> Result<NewObject, ApiError> {
     let metadata = metadata::of(&mut value);
     metadata.insert("deletionTimestamp".into(), now.into());
@@ -178,7 +176,7 @@ fn definitions(view: &View) -> Vec<Value> {
     view.range(&scope, None).filter_map(|o| serde_json::from_slice(&o.json()).ok()).collect()
 }
 
-/// The names of a definition's group that others have.
+/// The names that other resources in the definition's group already use.
 fn taken(api: &Core, definition: &Value, all: &[Value]) -> crd::Names {
     let group = &definition["spec"]["group"];
     let mut taken = crd::Names::default();

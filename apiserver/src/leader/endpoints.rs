@@ -1,8 +1,7 @@
-//! The endpoints of the Service `kubernetes`: the API servers of all members, kept by the leader.
+//! Keeps the endpoints of the `kubernetes` Service in sync with the members' API servers. Runs on the leader.
 //!
-//! A slice has one family of addresses and one port, so members that differ in these stand in
-//! slices of their own. All of them carry the Service's label; that of the first member is the one
-//! named `kubernetes`.
+//! An EndpointSlice has one IP family and one port, so members that differ in these get separate slices. All slices
+//! carry the Service's label, and the slice of the first member is named `kubernetes`.
 
 use crate::context::Cx;
 use crate::core::Core;
@@ -20,14 +19,14 @@ const RETRY: Duration = Duration::from_secs(1);
 const NAMESPACE: &str = "default";
 const SERVICE: &str = "kubernetes";
 const RESOURCE: (&str, &str, &str) = ("discovery.k8s.io", "v1", "endpointslices");
-/// The old form of slices, which old clients read.
+/// The legacy Endpoints resource, which old clients read.
 const OLD_RESOURCE: (&str, &str, &str) = ("", "v1", "endpoints");
 const STORED: &str = "endpointslices.discovery.k8s.io";
-/// The label of who keeps a slice, and who keeps these.
+/// The label key and value that mark these slices as managed by the API server.
 const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 const KEEPER: &str = "rkube-apiserver";
 
-/// Follows the members as long as the term lasts.
+/// Updates the endpoints on every membership change, for the leader's term.
 pub async fn run(api: &Arc<Core>, term: u64) {
     loop {
         let members = api.storage.members();
@@ -41,10 +40,7 @@ pub async fn run(api: &Arc<Core>, term: u64) {
     }
 }
 
-/// Makes the slices what the members need.
-///
-/// # Errors
-/// What refused a write.
+/// Writes the EndpointSlices and Endpoints for these members.
 pub async fn publish(api: &Arc<Core>, term: u64, members: &[Member]) -> Result<(), ApiError> {
     let addresses = addresses(api, members);
     if addresses.is_empty() {
@@ -61,8 +57,8 @@ pub async fn publish(api: &Arc<Core>, term: u64, members: &[Member]) -> Result<(
     remove_others(api, term, &wanted).await
 }
 
-/// Where the members' API servers are. A member that has not said it yet and is this one is where
-/// this server was told.
+/// The addresses of the members' API servers. If this member has not recorded its URL yet, its configured address is
+/// used.
 fn addresses(api: &Core, members: &[Member]) -> Vec<SocketAddr> {
     let own = api.storage.identity().member_id;
     let config = &api.config;
@@ -70,7 +66,7 @@ fn addresses(api: &Core, members: &[Member]) -> Vec<SocketAddr> {
         let told = SocketAddr::new(config.advertise_address, config.secure_port);
         address_of(&member.info.api_url).or((member.id == own).then_some(told))
     });
-    // Nobody else could reach a loopback address, and Kubernetes takes no such endpoint.
+    // Other machines cannot reach a loopback address, and Kubernetes rejects such endpoints.
     found.filter(|a| !a.ip().is_loopback() && !a.ip().is_unspecified()).collect()
 }
 
@@ -114,8 +110,8 @@ fn slices(addresses: &[SocketAddr]) -> Vec<Value> {
     groups.iter().enumerate().map(slice).collect()
 }
 
-/// The same addresses as an Endpoints object: a subset for each port. Nothing needs to make slices
-/// of it, there are some.
+/// The same addresses as a legacy Endpoints object, with one subset per port. It is not mirrored, because the slices
+/// already exist.
 fn old_form(addresses: &[SocketAddr]) -> Value {
     let mut ports: Vec<(u16, BTreeSet<IpAddr>)> = Vec::new();
     for address in addresses {
@@ -142,13 +138,13 @@ async fn put(api: &Arc<Core>, term: u64, wanted: &Value) -> Result<(), ApiError>
     if let Some(old) = &old
         && old["addressType"] != wanted["addressType"]
     {
-        // The family can't be changed.
+        // `addressType` is immutable.
         delete(api, term, &name).await?;
     }
     put_as(api, term, RESOURCE, &["endpoints", "ports"], wanted).await
 }
 
-/// Makes an object have these fields and labels.
+/// Creates the object, or updates it to have these fields and labels.
 async fn put_as(
     api: &Arc<Core>,
     term: u64,

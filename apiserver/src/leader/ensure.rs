@@ -1,4 +1,4 @@
-//! Objects that have to be there.
+//! Idempotent helpers that create and update the objects that the leader maintains.
 
 use crate::context::Cx;
 use crate::core::Core;
@@ -7,10 +7,7 @@ use rkube_api::{ApiError, Reason};
 use serde_json::Value;
 use std::sync::Arc;
 
-/// Creates an object unless it is there.
-///
-/// # Errors
-/// What refused it.
+/// Creates an object unless it exists.
 pub async fn ensure(
     api: &Arc<Core>,
     term: u64,
@@ -24,17 +21,15 @@ pub async fn ensure(
         return Ok(());
     }
     let cx = Cx::own(resource, namespace)?.in_term(Some(term));
-    // Many are joined in one future, which would hold each with all that a create needs.
+    // Boxed, because many calls are joined in one future, which would otherwise hold the full state of each create
+    // inline.
     match Box::pin(rest::create_value(api, &cx, kind, object, false, false)).await {
         Err(error) if error.reason != Reason::AlreadyExists => Err(error),
         _ => Ok(()),
     }
 }
 
-/// Changes an object that is there.
-///
-/// # Errors
-/// What refused it.
+/// Updates an existing object.
 pub async fn amend(
     api: &Arc<Core>,
     term: u64,
@@ -50,7 +45,7 @@ pub async fn amend(
     };
     let stored = api.storage.view().get(&object::key_of(kind, namespace, name));
     let stored = stored.and_then(|object| serde_json::from_slice::<Value>(&object.json()).ok());
-    // What is right already asks no admission, so nothing of a user's can hold up a start.
+    // Skip no-op updates, so that a user's admission webhook or policy cannot block startup.
     if stored.is_some_and(|old| changed(&old) == old) {
         return Ok(());
     }

@@ -1,4 +1,4 @@
-//! The end of events, join tokens and certificate requests: what is past its time is deleted, in batches, one at a time.
+//! Deletes expired Events, join tokens and CertificateSigningRequests, one batch at a time.
 
 use crate::core::Core;
 use jiff::Timestamp;
@@ -6,13 +6,13 @@ use rkube_store::{Object, Precondition, Scope, View, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The longest pause between two rounds; shorter where events live shorter.
+/// The bounds of the interval between sweeps, which otherwise equals the event TTL.
 const EVERY: Duration = Duration::from_secs(60);
 const AT_LEAST: Duration = Duration::from_secs(1);
-/// Enough to keep up with a storm, few enough that a batch delays nobody.
+/// Large enough to keep up with an event storm, and small enough not to delay other writes.
 const BATCH: usize = 200;
 
-/// Deletes as long as the term lasts.
+/// Sweeps periodically for the leader's term.
 pub async fn run(api: &Core, term: u64) {
     let pause = api.config.event_ttl.clamp(AT_LEAST, EVERY);
     loop {
@@ -24,8 +24,8 @@ pub async fn run(api: &Core, term: u64) {
 async fn sweep(api: &Core, term: u64, now: i64) {
     let expired = expired(&api.storage.view(), now);
     for batch in expired.chunks(BATCH) {
-        // An event that was written anew meanwhile refuses the whole batch; the rest of it goes in the
-        // next round.
+        // An object that was updated concurrently fails the whole batch. The rest of the batch is deleted in the next
+        // sweep.
         let preconditions =
             batch.iter().map(|o| Precondition::RevisionIs(o.key.clone(), o.revision)).collect();
         let writes = batch.iter().map(|o| Write::Delete(o.key.clone())).collect();
@@ -39,7 +39,7 @@ async fn sweep(api: &Core, term: u64, now: i64) {
     }
 }
 
-/// What is past its time.
+/// The objects that have expired at `now`.
 fn expired(view: &View, now: i64) -> Vec<Arc<Object>> {
     let over = |o: &Arc<Object>| o.header.expires_at.is_some_and(|at| at <= now);
     let scopes = ["events", "secrets", "certificatesigningrequests.certificates.k8s.io"];

@@ -1,6 +1,5 @@
-//! Objects of the cluster's scope that every cluster has: the mandatory priority levels and flow
-//! schemas, the range of the Services' addresses, the class of volumes that are made on nodes, and that of
-//! Ingresses that nodes serve.
+//! The cluster-scoped default objects: the mandatory priority levels and flow schemas, the default ServiceCIDR, the
+//! StorageClass for local volumes, and the IngressClass of the built-in proxy.
 
 use crate::admission::{default_ingress_class, default_storage_class};
 use crate::core::Core;
@@ -19,10 +18,7 @@ const FLOW: &str = "flowcontrol.apiserver.k8s.io";
 const STORAGE: &str = "storage.k8s.io";
 const NETWORKING: &str = "networking.k8s.io";
 
-/// Makes those that are missing.
-///
-/// # Errors
-/// What refused one of them.
+/// Creates the objects that are missing.
 pub async fn make(api: &Arc<Core>, term: u64) -> Result<(), ApiError> {
     let levels = levels()
         .map(|level| ensure(api, term, (FLOW, "v1", "prioritylevelconfigurations"), "", level));
@@ -41,7 +37,7 @@ pub async fn make(api: &Arc<Core>, term: u64) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// The families of the Services' range that was made first.
+/// The IP families of the default ServiceCIDR.
 pub fn families(view: &View) -> Option<Dual<Family>> {
     let object = view.get(&Key::new("servicecidrs.networking.k8s.io", "", "kubernetes"))?;
     let mut object: Value = serde_json::from_slice(&object.json()).ok()?;
@@ -49,7 +45,7 @@ pub fn families(view: &View) -> Option<Dual<Family>> {
     Dual::first_of(ranges).map(Dual::families)
 }
 
-/// Ingresses that the nodes serve. Who has another default class keeps it.
+/// The IngressClass of the built-in proxy. It is marked as the default only if there is no other default.
 fn ingress_class(is_default: bool) -> Value {
     json!({"apiVersion": "networking.k8s.io/v1", "kind": "IngressClass",
         "metadata": {"name": ingress::CLASS,
@@ -57,7 +53,8 @@ fn ingress_class(is_default: bool) -> Value {
         "spec": {"controller": ingress::CONTROLLER}})
 }
 
-/// Volumes on the nodes' own disks: made where the first pod goes. Who has another default class keeps it.
+/// The StorageClass for volumes on a node's local disk, provisioned on the node of the first pod. It is marked as the
+/// default only if there is no other default.
 fn class(is_default: bool) -> Value {
     json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass",
         "metadata": {"name": LOCAL_CLASS, "annotations": {DEFAULT_CLASS[0]: is_default.to_string()}},
@@ -65,7 +62,7 @@ fn class(is_default: bool) -> Value {
         "reclaimPolicy": "Delete", "allowVolumeExpansion": true})
 }
 
-/// What the server keeps, so that nobody is locked out.
+/// A mandatory flow control object, which ensures that no user is locked out.
 fn mandatory(kind: &str, name: &str, spec: Value) -> Value {
     json!({"apiVersion": format!("{FLOW}/v1"), "kind": kind,
         "metadata": {"name": name, "annotations": {"apf.kubernetes.io/autoupdate-spec": "true"}},

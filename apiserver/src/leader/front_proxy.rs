@@ -1,4 +1,4 @@
-//! The front proxy's CA, and whom extension servers are to believe.
+//! Creates the front proxy CA and publishes the CAs that extension API servers must trust.
 
 use crate::core::Core;
 use crate::leader::ensure::{amend, ensure};
@@ -14,10 +14,7 @@ use std::time::SystemTime;
 
 const CONFIG_MAP: &str = "extension-apiserver-authentication";
 
-/// Makes the CA unless it is there, and says whom to believe.
-///
-/// # Errors
-/// What refused a write.
+/// Creates the CA if it is missing, and updates the `extension-apiserver-authentication` ConfigMap.
 pub async fn publish(api: &Arc<Core>, term: u64) -> Result<(), ApiError> {
     let key = Key::new("secrets", NAMESPACE, SECRET);
     if api.storage.view().get(&key).is_none() {

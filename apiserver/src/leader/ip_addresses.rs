@@ -1,8 +1,8 @@
-//! An IPAddress for every address that a Service has, as upstream's allocator writes it.
+//! Maintains an IPAddress object for every cluster IP, as upstream's allocator does.
 //!
-//! What is taken is what the Services themselves have (see [`crate::admission::services`]); these objects
-//! tell it to people. The leader makes and removes them as Services come and go. One that somebody
-//! else has made keeps its address from being given out.
+//! The Services themselves are the record of allocations (see [`crate::admission::services`]); these objects are
+//! informational. The leader creates and deletes them as Services come and go. An IPAddress that a user has created
+//! reserves its address.
 
 use crate::admission::services::{ADDRESSES, KEEPER, MANAGED_BY, is_managed};
 use crate::context::Cx;
@@ -19,10 +19,10 @@ use std::time::Duration;
 const RETRY: Duration = Duration::from_secs(1);
 const RESOURCE: (&str, &str, &str) = ("networking.k8s.io", "v1", "ipaddresses");
 const SERVICES: &str = "services";
-/// How a Service is found by its address.
+/// The prefix of the index term that finds a Service by its cluster IP.
 const TERM: &str = "clusterIP=";
 
-/// What is to be done about an address.
+/// The action for one address.
 #[derive(Debug, PartialEq)]
 enum Step {
     Create,
@@ -30,7 +30,7 @@ enum Step {
     Nothing,
 }
 
-/// Works as long as the term lasts.
+/// Runs for the leader's term.
 pub async fn run(api: &Arc<Core>, term: u64) {
     let mut dirty: BTreeSet<String> = BTreeSet::new();
     let mut sources: Option<[Watch; 2]> = None;
@@ -54,7 +54,7 @@ pub async fn run(api: &Arc<Core>, term: u64) {
         };
         match batch {
             Ok(events) => dirty.extend(events.iter().flat_map(|event| concerned(event))),
-            // Events were missed: look at everything again.
+            // The watch missed events, so resync everything.
             Err(_) => sources = None,
         }
     }
@@ -65,7 +65,7 @@ fn watches(api: &Core, view: &View) -> Option<[Watch; 2]> {
     Some([watch(SERVICES)?, watch(ADDRESSES)?])
 }
 
-/// The addresses that a Service has, or the one that an IPAddress is.
+/// The cluster IPs of a Service, or the address that an IPAddress names.
 fn addresses(object: &Object) -> Vec<String> {
     match &*object.key.resource {
         SERVICES => {
@@ -82,7 +82,7 @@ fn concerned(event: &Event) -> Vec<String> {
     all
 }
 
-/// Works through the addresses; says whether some are left to be tried again.
+/// Reconciles the dirty addresses and returns whether any need a retry.
 async fn settle(api: &Arc<Core>, term: u64, dirty: &mut BTreeSet<String>) -> bool {
     for address in std::mem::take(dirty) {
         if let Err(error) = settle_one(api, term, &address).await {
@@ -109,7 +109,7 @@ async fn settle_one(api: &Arc<Core>, term: u64, address: &str) -> Result<(), Api
                 let cx = Cx::own(RESOURCE, "")?.in_term(Some(term));
                 let key = object::key_of(kind, "", address);
                 rest::delete_plainly(api, &cx, kind, &key).await?;
-                // Another Service may have it by now; one that is held by a finalizer stays.
+                // Another Service may have the address by now, so loop. Stop if a finalizer keeps the object.
                 if api.storage.view().get(&key).is_some() {
                     return Ok(());
                 }
@@ -118,7 +118,7 @@ async fn settle_one(api: &Arc<Core>, term: u64, address: &str) -> Result<(), Api
     }
 }
 
-/// What is to be done about an address that this Service has, and that this object stands for.
+/// The action for an address, given the Service that has it and its existing IPAddress.
 fn step(holder: Option<&Object>, there: Option<&Object>) -> Step {
     match (holder, there) {
         (Some(_), None) => Step::Create,
@@ -134,7 +134,7 @@ fn parent(service: &Object) -> Value {
     json!({"resource": SERVICES, "namespace": &*key.namespace, "name": &*key.name})
 }
 
-/// What the object says it belongs to; the core group may be said or not.
+/// The object's `parentRef` without the group, which may be omitted for the core group.
 fn parent_of(object: &Object) -> Value {
     let object: Value = serde_json::from_slice(&object.json()).unwrap_or_default();
     let parent = &object["spec"]["parentRef"];

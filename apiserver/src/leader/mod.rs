@@ -1,7 +1,7 @@
-//! What one member of the cluster does for all, while it leads.
+//! The API server's leader-only tasks.
 //!
-//! Every write carries the term: what a former leader still had under way is refused. What is done
-//! here begins anew with each term and is dropped at its end; what falls is started again alone.
+//! Every write carries the leader term, so a former leader's in-flight writes are rejected. The tasks start with each
+//! term and are cancelled at its end. A task that fails is restarted without affecting the others.
 
 mod api_services;
 mod authorities;
@@ -25,12 +25,12 @@ use tokio::sync::watch;
 
 const RETRY: Duration = Duration::from_secs(1);
 
-/// The term in which writes of a leader may be made here.
+/// The current term, if this member is the leader.
 pub fn term_of(leadership: &Leadership) -> Option<u64> {
     leadership.leads.then_some(leadership.term)
 }
 
-/// Hands on the term whenever this member begins or ceases to lead.
+/// Publishes the term whenever this member gains or loses leadership.
 pub async fn tell(mut leadership: watch::Receiver<Leadership>, terms: watch::Sender<Option<u64>>) {
     loop {
         let term = term_of(&leadership.borrow_and_update());
@@ -43,7 +43,7 @@ pub async fn tell(mut leadership: watch::Receiver<Leadership>, terms: watch::Sen
     }
 }
 
-/// Leads whenever it is this member's turn, until the server stops.
+/// Runs the leader-only tasks whenever this member leads, until the server stops.
 pub async fn run(api: Arc<Core>, mut terms: watch::Receiver<Option<u64>>) {
     loop {
         let term = tokio::select! {
@@ -72,7 +72,7 @@ async fn work(api: &Arc<Core>, term: u64) {
 
 type Loop = for<'a> fn(&'a Arc<Core>, u64) -> BoxFuture<'a, ()>;
 
-/// Each thing that goes on for as long as the term.
+/// The tasks that run for the whole term.
 const LOOPS: [(&str, Loop); 7] = [
     ("authorities", |api, term| Box::pin(authorities::run(api, term))),
     ("expiry", |api, term| Box::pin(expiry::run(api, term))),
@@ -99,7 +99,7 @@ mod tests {
     use serde_json::json;
     use std::sync::atomic::{AtomicU32, Ordering};
 
-    /// What the server answers its administrator.
+    /// Sends a request as an administrator and returns the response body.
     async fn ask(api: &Arc<Core>, method: Method, path: &str, body: String) -> String {
         let admin = Identity::new("admin", [crate::identity::MASTERS.to_owned()]);
         let body = http_body_util::Full::from(body).map_err(|never| match never {});
@@ -116,7 +116,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let server = ApiServer::start(ApiServerConfig::new(dir.path())).await.unwrap();
         let api = Arc::clone(&server.core);
-        // The term's own loops are ours now.
+        // Run the term's loops from the test, with one replaced.
         let term = term_of(&api.storage.leadership().borrow()).unwrap();
         let mut loops = LOOPS;
         let expiry = loops.iter_mut().find(|(name, _)| *name == "expiry").unwrap();

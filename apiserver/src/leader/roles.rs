@@ -1,7 +1,7 @@
-//! The roles and bindings that every cluster has ([`crate::authz::rbac::defaults`]).
+//! Reconciles the default roles and bindings ([`crate::authz::rbac::defaults`]).
 //!
-//! They are made at the first start and brought up to date at every later one: what is missing is
-//! added, what was added by others stays. Who wants one as it is annotates it with
+//! They are created at the first start and updated at every later one: missing rules and subjects are added, and those
+//! that users added are kept. To prevent updates, annotate the object with
 //! `rbac.authorization.kubernetes.io/autoupdate: "false"`.
 
 use crate::authz::rbac::defaults::{AUTOUPDATE, objects, push};
@@ -17,7 +17,7 @@ use rkube_api::registry::rbac::RBAC;
 use serde_json::Value;
 use std::sync::Arc;
 
-/// What one of them should become; None if it is good as it is.
+/// The updated object, or `None` if it needs no change.
 fn reconciled(wanted: &Value, had: &Value) -> Option<Value> {
     if had["metadata"]["annotations"][AUTOUPDATE] == "false" {
         return None;
@@ -31,7 +31,7 @@ fn reconciled(wanted: &Value, had: &Value) -> Option<Value> {
         }
     }
     match wanted.get("aggregationRule") {
-        // Its rules are gathered.
+        // The rules of an aggregated role are filled in by aggregation.
         Some(rule) if had["aggregationRule"].is_null() => new["aggregationRule"] = rule.clone(),
         Some(_) => {}
         None => {
@@ -51,13 +51,10 @@ fn reconciled(wanted: &Value, had: &Value) -> Option<Value> {
     (new != *had).then_some(new)
 }
 
-/// Makes those that are missing and brings the others up to date.
-///
-/// # Errors
-/// What refused one of them.
+/// Creates the missing roles and bindings and updates the existing ones.
 pub async fn establish(api: &Arc<Core>, term: u64) -> Result<(), ApiError> {
     let objects = objects();
-    // Side by side, so that they share the store's writes.
+    // Run concurrently, so that the store batches the writes.
     try_join_all(objects.iter().map(|wanted| establish_one(api, term, wanted))).await?;
     Ok(())
 }
@@ -77,7 +74,7 @@ async fn establish_one(api: &Arc<Core>, term: u64, wanted: &Value) -> Result<(),
     cx.info.name = name.into();
     if had["roleRef"] != wanted["roleRef"] && had["metadata"]["annotations"][AUTOUPDATE] != "false"
     {
-        // What a binding gives can't be changed.
+        // `roleRef` is immutable, so recreate the binding.
         rest::delete_plainly(api, &cx, kind, &key).await?;
         return ensure(api, term, resource, namespace, wanted.clone()).await;
     }

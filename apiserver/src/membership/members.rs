@@ -1,5 +1,5 @@
-//! The resource `members`: who belongs to the control plane and how they are, computed from Raft's
-//! state on request. It needs no quorum: whoever is left tells what it knows.
+//! The `members` resource: the control plane members and their health, computed from Raft state on each request. It
+//! needs no quorum: any surviving member reports what it knows.
 
 use crate::core::Core;
 use crate::ids::HexId;
@@ -9,13 +9,13 @@ use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// How long the other members have to tell how they are.
+/// How long to wait for the status of other members.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// What is wrong with a member that can't write.
+/// The health of a member that cannot write.
 const DISK_FULL: &str = "DiskFull: no room for the log; it serves again once there is some";
 
-/// All that is known of the members at one time.
+/// A snapshot of what this member knows about all members.
 struct Known {
     own: u64,
     members: Vec<Member>,
@@ -49,7 +49,7 @@ pub async fn list(api: &Core) -> Vec<Value> {
     objects(&known, storage.identity().cluster_id)
 }
 
-/// Its name among the objects.
+/// The member's object name: its name in lowercase, or its ID if it has none.
 fn name_of(member: &Member) -> String {
     match member.info.name.as_str() {
         "" => HexId(member.id).to_string(),
@@ -68,7 +68,7 @@ fn objects(known: &Known, cluster_id: u64) -> Vec<Value> {
         .iter()
         .zip(&statuses)
         .map(|(member, status)| {
-            // A leader that is new has heard nothing of who is away.
+            // A new leader has no progress for an unreachable member.
             let progress = known.progress.iter().find(|p| p.id == member.id && p.matched > 0);
             let applied = status.as_ref().map(|s| s.applied_index);
             let applied = applied.or_else(|| progress.map(|p| p.matched));
@@ -108,7 +108,7 @@ fn objects(known: &Known, cluster_id: u64) -> Vec<Value> {
 }
 
 impl Known {
-    /// How a member is, by its own word.
+    /// The status that a member reports for itself.
     fn status_of(&self, member: &Member) -> Option<PeerStatus> {
         if member.id != self.own {
             return self.answers.get(&member.id)?.as_ref().ok().cloned();
@@ -127,13 +127,13 @@ impl Known {
         })
     }
 
-    /// Who leads: the word of the newest term counts.
+    /// The leader, according to the member with the highest term.
     fn leader(&self, statuses: &[Option<PeerStatus>]) -> u64 {
         let claims = statuses.iter().flatten().filter(|s| s.leader != 0);
         claims.max_by_key(|s| s.term).map_or(0, |s| s.leader)
     }
 
-    /// What is wrong with a member, if anything.
+    /// The health of a member: `Ok`, a description of its problem, or empty if unknown.
     fn health(&self, member: &Member) -> String {
         if member.id == self.own {
             let silence = self.silence.as_secs();
@@ -198,7 +198,7 @@ mod tests {
         Member { id, role, info }
     }
 
-    /// As member 1 sees it: 2 leads, 3 does not answer, 4 is on its way.
+    /// The view of member 1: 2 leads, 3 is unreachable and 4 is a learner.
     fn known() -> Known {
         let answer = |id, applied_index| PeerStatus {
             id,
@@ -273,7 +273,7 @@ mod tests {
         let list = objects(&known, 7);
         assert_eq!(list[0]["status"]["health"], "NoLeader: none heard of for 12 s");
         assert_eq!(list[1]["status"]["role"], "voter");
-        // Nobody was asked: nothing is claimed.
+        // The other members were not queried, so their health is empty.
         assert_eq!(list[1]["status"]["health"], "");
     }
 }

@@ -1,8 +1,9 @@
-//! Whether a node may be who it says: its certificate is good for serving under its name and addresses,
-//! so a token for nodes must not buy those of anybody else.
+//! Checks the name and addresses that a joining node claims. A node's certificate is also valid for serving under them,
+//! so a node token must not obtain a certificate for another machine's.
 //!
-//! Nobody gets those of Services. Those of members and of other nodes are for who may do as the control
-//! plane does anyway, and for whom an administrator has named in the token.
+//! The names and addresses of Services are never granted. Those of members and other nodes are granted only with a
+//! member token, which has the control plane's privileges anyway, or with a token that an administrator has restricted
+//! to that node.
 
 use crate::address_range::{Range, service_cidrs};
 use crate::config::ApiServerConfig;
@@ -15,16 +16,16 @@ use serde_json::Value;
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// The signs of life of all nodes.
+/// The scope of all node leases.
 pub fn heartbeats() -> Scope {
     Scope::namespace(LEASES, LEASE_NAMESPACE)
 }
 
-/// Refuses what can't be the name of a node or a member.
+/// Rejects an invalid node or member name.
 pub fn check_name(name: &str) -> Result<(), ApiError> {
     let good = !name.is_empty()
         && name.len() <= 253
-        // Names in members' certificates.
+        // Reserved for member certificates.
         && !name.ends_with(".rkube.internal")
         && name.split('.').all(|label| {
             !label.is_empty()
@@ -48,19 +49,14 @@ pub fn check_name(name: &str) -> Result<(), ApiError> {
     ))
 }
 
-/// Who a node says it is.
+/// The identity that a joining node claims.
 #[derive(Clone, Copy, Debug)]
 pub struct Claim<'a> {
-    /// Its name.
     pub name: &'a str,
-    /// Its addresses.
     pub addresses: &'a [IpAddr],
 }
 
-/// Refuses names and addresses of Services.
-///
-/// # Errors
-/// Which one.
+/// Rejects the names and addresses of Services with 403.
 pub fn check_services(claim: Claim<'_>, config: &ApiServerConfig) -> Result<(), ApiError> {
     let name = claim.name;
     let own = ["localhost", "kubernetes", "kubernetes.default"].contains(&name);
@@ -80,10 +76,7 @@ pub fn check_services(claim: Claim<'_>, config: &ApiServerConfig) -> Result<(), 
     }
 }
 
-/// Refuses names and addresses of members of the control plane.
-///
-/// # Errors
-/// Which one.
+/// Rejects the names and addresses of control plane members with 403.
 pub fn check_members(
     claim: Claim<'_>,
     config: &ApiServerConfig,
@@ -114,10 +107,7 @@ fn host(authority: &str) -> Option<String> {
     Some(host.trim_matches(['[', ']']).to_owned())
 }
 
-/// Refuses the addresses of other nodes.
-///
-/// # Errors
-/// What is whose.
+/// Rejects addresses in a ServiceCIDR and the addresses of other nodes with 403.
 pub fn check_addresses(claim: Claim<'_>, view: &View) -> Result<(), ApiError> {
     for (key, range) in service_cidrs(view) {
         if let Some(ip) = claim.addresses.iter().find(|ip| range.contains(ip.to_canonical())) {
@@ -142,10 +132,7 @@ pub fn check_addresses(claim: Claim<'_>, view: &View) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Refuses the addresses of other nodes, and the name of one that lives.
-///
-/// # Errors
-/// What is whose.
+/// Like [`check_addresses`], and also rejects the name of a live node with 409.
 pub fn check_nodes(
     claim: Claim<'_>,
     view: &View,
@@ -169,8 +156,8 @@ pub fn check_nodes(
     }
 }
 
-/// For how many seconds more a node counts as alive that was heard of then. A clock that is ahead
-/// does not make it live longer.
+/// The seconds for which a node whose lease was renewed at `renewed` still counts as alive. A renewal time in the
+/// future does not extend it.
 fn still_alive(renewed: Timestamp, grace: Duration, now: Timestamp) -> Option<i64> {
     let grace = SignedDuration::try_from(grace).unwrap_or(SignedDuration::MAX);
     let left = grace - now.duration_since(renewed).max(SignedDuration::ZERO);

@@ -1,8 +1,8 @@
-//! Members that join and members that are removed: `POST /rkube/v1/members` with a token,
-//! `DELETE /rkube/v1/members/<name or id>` as administrator.
+//! Adds and removes members: `POST /rkube/v1/members` with a join token, and `DELETE /rkube/v1/members/<name or id>` as
+//! an administrator.
 //!
-//! What is refused is decided by pure functions over the list of members. Any member may be asked,
-//! for the store forwards.
+//! Pure functions over the member list decide whether a request is rejected. Any member can handle a request, because
+//! the store forwards membership changes to the leader.
 
 use crate::authn::join_token::{TokenRole, check_token};
 use crate::config::ApiServerConfig;
@@ -24,19 +24,17 @@ use serde_json::json;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// How long the other members have to answer before one is removed.
+/// How long to wait for other members to report their status or drain before a removal.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Where members are added and, below it, removed.
+/// The path for adding members. Removal appends the member's name or ID.
 pub const PATH: &str = "/rkube/v1/members";
 
-/// What all members must have been told alike.
+/// The settings that must be the same on all members.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterSettings {
-    /// Pods' addresses.
     #[serde(rename = "clusterCIDR")]
     pub cluster_cidr: String,
-    /// Services' addresses.
     #[serde(rename = "serviceCIDR")]
     pub service_cidr: String,
     /// The cluster's DNS server.
@@ -47,7 +45,6 @@ pub struct ClusterSettings {
 }
 
 impl ClusterSettings {
-    /// Those of a member.
     pub fn of(config: &ApiServerConfig) -> Self {
         ClusterSettings {
             cluster_cidr: config.cluster_cidr.to_string(),
@@ -57,7 +54,7 @@ impl ClusterSettings {
         }
     }
 
-    /// Where a joiner's settings differ from these, in words; None if nowhere.
+    /// Describes how a joining member's settings differ from these, or returns `None` if they match.
     fn difference(&self, joiner: &Self) -> Option<String> {
         let pairs = [
             ("--cluster-cidr", &self.cluster_cidr, &joiner.cluster_cidr),
@@ -75,25 +72,24 @@ impl ClusterSettings {
     }
 }
 
-/// What a joining member sends.
+/// The request of a joining member.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MemberRequest {
-    /// Its name.
     pub name: String,
     /// Host and port of its peer service.
     pub peer_address: String,
     /// The URL of its API server.
     #[serde(rename = "apiURL")]
     pub api_url: String,
-    /// The version of its program.
+    /// Its rkube version.
     pub version: String,
-    /// What it was told.
+    /// Its cluster-wide settings.
     pub settings: ClusterSettings,
 }
 
 impl MemberRequest {
-    /// Of a server that is about to join.
+    /// The request for this server to join.
     pub fn of(config: &ApiServerConfig) -> Self {
         let MemberInfo { name, peer_address, api_url, version, .. } =
             crate::membership::store_setup::member_info(config);
@@ -103,35 +99,34 @@ impl MemberRequest {
 
     fn info(self) -> MemberInfo {
         let MemberRequest { name, peer_address, api_url, version, .. } = self;
-        // What it reads it says itself, once it runs.
+        // The member reports its format level itself once it is running.
         MemberInfo { name, peer_address, api_url, version, level: 0 }
     }
 }
 
-/// What a joining member is told.
+/// The response to a joining member.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MemberAnswer {
-    /// The cluster that it is in.
     #[serde(rename = "clusterID")]
     pub cluster_id: HexId,
-    /// Its id.
+    /// The ID assigned to the new member.
     #[serde(rename = "memberID")]
     pub member_id: HexId,
-    /// What all members share.
+    /// The keys that all members share.
     pub keys: SharedKeys,
-    /// All members, itself among them.
+    /// All members, including the new one.
     pub members: Vec<ListedMember>,
 }
 
 impl MemberAnswer {
-    /// Who the joining member is from now on.
+    /// The identity of the new member.
     pub fn identity(&self) -> Identity {
         Identity { cluster_id: self.cluster_id.0, member_id: self.member_id.0 }
     }
 }
 
-/// Answers `POST /rkube/v1/members`: who asks shows a token.
+/// Handles `POST /rkube/v1/members`, which requires a member token.
 pub async fn add_member(api: &Core, request: Request<RequestBody>) -> Response<Body> {
     if request.method() != Method::POST {
         return response::error(&response::method_not_allowed(), PLAIN);
@@ -185,7 +180,7 @@ fn conflict(why: String) -> ApiError {
     ApiError::new(Reason::Conflict, why)
 }
 
-/// Refuses a request that can't be of a member of this cluster.
+/// Rejects a request that is malformed or whose settings differ from the cluster's.
 fn check(asked: &MemberRequest, ours: &ClusterSettings) -> Result<(), String> {
     if check_name(&asked.name).is_err() {
         return Err(format!(
@@ -206,8 +201,8 @@ fn check(asked: &MemberRequest, ours: &ClusterSettings) -> Result<(), String> {
     }
 }
 
-/// The member that a joining one replaces: one of the same name and address that never voted, as
-/// after a crash between its answer and its first start.
+/// The member that a joining one replaces: a learner with the same name and address, as left by a crash between the
+/// join response and the first start.
 fn replaces(members: &[Member], asked: &MemberRequest) -> Result<Option<u64>, String> {
     let address = &asked.peer_address;
     let Some(same) = members.iter().find(|m| m.info.name == asked.name) else {
@@ -230,7 +225,7 @@ fn replaces(members: &[Member], asked: &MemberRequest) -> Result<Option<u64>, St
     }
 }
 
-/// An id that was never used, as far as chance goes: 63 bits, not 0.
+/// A random non-zero 63-bit ID that no current member has.
 fn fresh_id(members: &[Member]) -> u64 {
     let fits = |id: &u64| *id != 0 && members.iter().all(|m| m.id != *id);
     std::iter::repeat_with(|| rand::random::<u64>() >> 1).find(fits).unwrap_or(u64::MAX >> 1)
@@ -251,7 +246,7 @@ fn listed(
     others.map(|m| entry(m.id, &m.info)).chain([entry(id, info)]).collect()
 }
 
-/// Answers `DELETE /rkube/v1/members/<name or id>`; the caller was authorized.
+/// Handles `DELETE /rkube/v1/members/<name or id>`. The caller is already authorized.
 pub async fn remove_member(
     api: &Core,
     caller: &Caller,
@@ -267,10 +262,11 @@ pub async fn remove_member(
     }
 }
 
-/// Removes a member and says which.
+/// Removes a member and returns it.
 ///
 /// # Errors
-/// 404 for one that is not there, 409 if the cluster can't spare it, 503 without a leader.
+///
+/// 404 for an unknown member, 409 if the removal would lose the quorum, 503 without a leader.
 pub async fn remove(
     api: &Core,
     caller: &Caller,
@@ -286,7 +282,7 @@ pub async fn remove(
         drain(api, member).await;
     }
     match api.storage.store().change_members(MemberChange::Remove(member.id)).await {
-        // A member that removes itself stops with that.
+        // When a member removes itself, its store stops with a removal error, which means success.
         Err(error) if !(is_own && is_removal(&error)) => return Err(store_error(&error)),
         _ => {}
     }
@@ -294,8 +290,8 @@ pub async fn remove(
     Ok(member.clone())
 }
 
-/// Lets a member finish what it has under way: once it is removed it never learns what came of that,
-/// and could only tell its clients that nobody knows.
+/// Lets a member finish its in-flight writes. After its removal it never learns their outcome, and could only report an
+/// unknown result to its clients.
 async fn drain(api: &Core, member: &Member) {
     let own = member.id == api.storage.identity().member_id;
     let done = async {
@@ -318,8 +314,7 @@ async fn drain(api: &Core, member: &Member) {
     }
 }
 
-/// The members that answer: this one, those that say how they are, and those that the leader knows
-/// to follow.
+/// The reachable members: this one, those that respond to a status request, and those that the leader sees as active.
 async fn active(api: &Core, members: &[Member]) -> BTreeSet<u64> {
     let own = api.storage.identity().member_id;
     let progress = api.storage.store().progress();
@@ -333,11 +328,12 @@ async fn active(api: &Core, members: &[Member]) -> BTreeSet<u64> {
     active
 }
 
-/// The member to remove by its name or id.
+/// Finds the member to remove by name or ID.
 ///
 /// # Errors
-/// If there is none, if it is the last one that votes, or if those left that answer were no
-/// majority, unless forced. A member that does not answer may always go.
+///
+/// If there is no such member, if it is the last voter, or if the reachable remaining voters would not form a quorum
+/// and `force` is not set. An unreachable member is exempt from the quorum check.
 fn removable<'a>(
     members: &'a [Member],
     target: &str,
@@ -394,7 +390,7 @@ pub fn is_removal(error: &StoreError) -> bool {
     }
 }
 
-/// The word about a cluster that has grown no safer; None for other numbers of voters.
+/// A warning if the cluster has exactly two voters, which tolerates no failure.
 pub fn warning_of_two(voters: usize) -> Option<&'static str> {
     (voters == 2).then_some(
         "the cluster has two voting members: losing either one stops all writes; add a third",
@@ -516,11 +512,11 @@ mod tests {
         for id in ["2", "0000000000000002"] {
             assert_eq!(decide(&three, id, &[1, 2, 3], false), Ok(2));
         }
-        // Of the two left one is silent, and two are the majority of two.
+        // One of the two remaining voters is unreachable, and the quorum of two is two.
         let refused = decide(&three, "m2", &[1, 2], false).unwrap_err();
         assert!(refused.contains("no quorum") && refused.contains("(m3)"), "{refused}");
         assert_eq!(decide(&three, "m2", &[1, 2], true), Ok(2));
-        // The silent one itself is no loss.
+        // Removing the unreachable member itself is allowed.
         assert_eq!(decide(&three, "m3", &[1, 2], false), Ok(3));
         let unknown = decide(&three, "m4", &[1, 2, 3], false).unwrap_err();
         assert!(unknown.contains("the members are m1, m2, m3"), "{unknown}");

@@ -1,7 +1,7 @@
 //! `GET /rkube/v1/snapshot`: the whole state as one file, for administrators.
 //!
-//! It is written beside the store's files and hashed, and then goes out; its name is gone as soon as
-//! it is open, so an answer that breaks off leaves nothing.
+//! The snapshot is written next to the store's files, hashed, and then sent. The file is unlinked as soon as it is
+//! open, so an interrupted download leaves nothing behind.
 
 use crate::config::ApiServerConfig;
 use crate::core::Core;
@@ -22,21 +22,21 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use tokio_util::io::ReaderStream;
 
-/// Where it is asked for.
+/// The path of the snapshot endpoint.
 pub const PATH: &str = "/rkube/v1/snapshot";
 
-/// The folder in which snapshots are written before they go out.
+/// The directory in which snapshots are written before they are sent.
 fn folder(config: &ApiServerConfig) -> PathBuf {
     config.store_dir().join("outgoing")
 }
 
-/// Removes what a crash has left.
+/// Removes files left by a crash.
 pub fn remove_leftovers(config: &ApiServerConfig) {
-    // None may be there, and one that can't go now goes at the next start.
+    // Ignore errors: the directory may not exist, and the next start tries again.
     let _ = std::fs::remove_dir_all(folder(config));
 }
 
-/// Answers the request; the caller was authorized.
+/// Handles the request. The caller is already authorized.
 pub async fn download(api: &Core) -> Response<Body> {
     match save(api).await {
         Ok(response) => response,
@@ -48,7 +48,7 @@ pub async fn download(api: &Core) -> Response<Body> {
 }
 
 async fn save(api: &Core) -> Result<Response<Body>, ApiError> {
-    // This member may be behind: what was acknowledged is to be in it.
+    // This member may be behind, and the snapshot must include every acknowledged write.
     api.storage.fresh_view().await?;
     let snapshot = api.storage.store().snapshot().await.map_err(ApiError::internal)?;
     let (info, folder) = (snapshot.info, folder(&api.config));
@@ -81,8 +81,7 @@ fn failed(path: &Path, error: &std::io::Error) -> ApiError {
     ApiError::internal(format!("failed to write snapshot to {}: {error}", path.display()))
 }
 
-/// Writes the chunks to a file of which only the open end is left: that at its beginning, its
-/// length and its hash.
+/// Writes the chunks to an unlinked file. Returns the file, rewound to its start, with its length and hash.
 fn write(snapshot: SnapshotStream, folder: &Path) -> std::io::Result<(File, u64, String)> {
     std::fs::create_dir_all(folder)?;
     let path = folder.join(ids::uuid());

@@ -1,5 +1,4 @@
-//! The file that `rkube snapshot save` writes: two lines that say what it is, then the state as the
-//! store writes it.
+//! The file that `rkube snapshot save` writes: a two-line header, followed by the state in the store's format.
 //!
 //! ```text
 //! rkube-snapshot 1 <SHA-256 of "rkube-snapshot 1", a newline and the second line>
@@ -7,8 +6,8 @@
 //! <bytes of state>
 //! ```
 //!
-//! So it is checked to its last byte before anything is done with it. It is not encrypted: it holds
-//! Secrets in plain, and is written for its owner alone. It holds no keys of the cluster.
+//! The hashes let the whole file be verified before it is used. It is not encrypted and contains Secrets in plain text,
+//! so only its owner may read it. It contains none of the cluster's keys.
 
 use crate::ids::HexId;
 use serde::{Deserialize, Serialize};
@@ -18,53 +17,35 @@ use std::path::{Path, PathBuf};
 
 const MAGIC: &str = "rkube-snapshot";
 const FORMAT: u32 = 1;
-/// The two lines are shorter than this; what is longer is something else.
+/// The maximum length of a header line. A file with a longer line is not a snapshot.
 const LONGEST_LINE: u64 = 4096;
 
-/// Why a file is no good snapshot.
+/// Why a file is not a valid snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// It could not be read or written.
+    /// An I/O error.
     #[error("{action} {path}")]
     File {
-        /// `reading`, `writing`
+        /// The failed operation, such as `failed to read`.
         action: &'static str,
-        /// The file.
         path: PathBuf,
-        /// Why.
         source: std::io::Error,
     },
-    /// It is something else.
+    /// The file is not a snapshot.
     #[error("{path} is not a snapshot: {why}")]
-    Other {
-        /// The file.
-        path: PathBuf,
-        /// How that is known.
-        why: String,
-    },
-    /// It was a snapshot once.
+    Other { path: PathBuf, why: String },
+    /// The file is a corrupt snapshot.
     #[error("{path} is damaged: {why}")]
-    Damaged {
-        /// The file.
-        path: PathBuf,
-        /// How that is known.
-        why: String,
-    },
-    /// A newer program wrote it.
+    Damaged { path: PathBuf, why: String },
+    /// A newer version of rkube wrote the file.
     #[error("{path} has format {found}; this version of rkube supports formats up to {FORMAT}")]
-    Newer {
-        /// The file.
-        path: PathBuf,
-        /// Its format.
-        found: u32,
-    },
+    Newer { path: PathBuf, found: u32 },
 }
 
-/// What a snapshot says of itself.
+/// The metadata in a snapshot's header.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Summary {
-    /// The cluster that it is of.
     #[serde(rename = "clusterID")]
     pub cluster_id: HexId,
     /// The revision of its last change.
@@ -75,9 +56,9 @@ pub struct Summary {
     pub bytes: u64,
     /// SHA-256 of the state, in hexadecimal.
     pub sha256: String,
-    /// The version of the program that wrote it.
+    /// The rkube version that wrote the snapshot.
     pub version: String,
-    /// When, as RFC 3339.
+    /// The creation time, in RFC 3339 format.
     pub created: String,
 }
 
@@ -87,10 +68,7 @@ pub fn hex(bytes: &[u8]) -> String {
 }
 
 impl Summary {
-    /// The two lines before the state.
-    ///
-    /// # Errors
-    /// Never, but for the shape of the encoder.
+    /// The two header lines.
     pub fn head(&self) -> Result<String, serde_json::Error> {
         let line = serde_json::to_string(self)?;
         Ok(format!("{MAGIC} {FORMAT} {}\n{line}\n", hash_of_head(FORMAT, &line)))
@@ -101,7 +79,7 @@ fn hash_of_head(format: u32, line: &str) -> String {
     hex(&Sha256::digest(format!("{MAGIC} {format}\n{line}")))
 }
 
-/// Writes on, and knows the length and hash of what it wrote.
+/// A writer that tracks the length and SHA-256 of what passes through it.
 pub struct Hashed<W> {
     out: W,
     hash: Sha256,
@@ -109,7 +87,6 @@ pub struct Hashed<W> {
 }
 
 impl<W: Write> Hashed<W> {
-    /// Nothing written yet.
     pub fn new(out: W) -> Self {
         Hashed { out, hash: Sha256::new(), length: 0 }
     }
@@ -133,27 +110,22 @@ impl<W: Write> Write for Hashed<W> {
     }
 }
 
-/// Reads a snapshot to its end and checks it.
+/// Reads a whole snapshot and verifies it.
 ///
 /// # Errors
-/// If it is damaged, cut off, of a newer format, or no snapshot.
+///
+/// If the file is corrupt, truncated, of a newer format, or not a snapshot.
 pub fn check(path: &Path) -> Result<Summary, SnapshotError> {
     extract(path, &mut std::io::sink())
 }
 
-/// The same; the state goes to `out` while it is checked, so it counts only on success.
-///
-/// # Errors
-/// The same, and what `out` says.
+/// Like [`check`], but also writes the state to `out`. The output is valid only if this succeeds.
 pub fn extract(path: &Path, out: &mut dyn Write) -> Result<Summary, SnapshotError> {
     let io = |source| SnapshotError::File { action: "failed to read", path: path.into(), source };
     read(path, BufReader::new(std::fs::File::open(path).map_err(io)?), out)
 }
 
-/// The same of one that comes from elsewhere; `path` names it in errors.
-///
-/// # Errors
-/// The same.
+/// Like [`extract`], but reads from `file`. `path` names the source in errors.
 pub fn read(
     path: &Path,
     mut file: impl BufRead,

@@ -1,5 +1,5 @@
-//! How the store below a data directory is opened, and what is done to one that does not run: all
-//! that commands offline and the start of a server need of it, in one place.
+//! Opens the store in a data directory and operates on a stopped one. Server startup and the offline commands share
+//! this module.
 
 use crate::config::ApiServerConfig;
 use crate::pki::authority;
@@ -13,7 +13,7 @@ pub use rkube_store::{
     log_end, recover, restore,
 };
 
-/// What this member says of itself.
+/// The information that this member advertises to the others.
 pub fn member_info(config: &ApiServerConfig) -> MemberInfo {
     MemberInfo {
         name: config.member_name.clone(),
@@ -24,9 +24,10 @@ pub fn member_info(config: &ApiServerConfig) -> MemberInfo {
     }
 }
 
-/// The settings of the store, by what the data directory says of the member.
+/// The store's configuration, based on the member recorded in the data directory.
 ///
 /// # Errors
+///
 /// If the member was removed from its cluster.
 pub fn settings(config: &ApiServerConfig) -> Result<StoreConfig, StartError> {
     member_in(config)?;
@@ -47,10 +48,11 @@ fn seed(listed: ListedMember) -> Member {
     Member { id: id.0, role: Role::Voter, info }
 }
 
-/// The member in a data directory, be it one that was added and has not started yet.
+/// The member in a data directory, including one that has joined but never started.
 ///
 /// # Errors
-/// If the files can't be read, or the member was removed from its cluster.
+///
+/// If the files cannot be read, or the member was removed from its cluster.
 pub fn member_in(config: &ApiServerConfig) -> Result<Option<Identity>, StartError> {
     let dir = config.store_dir();
     if let Some(member) = MemberFile::load(&dir)? {

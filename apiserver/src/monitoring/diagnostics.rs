@@ -1,15 +1,15 @@
-//! Components that live in the same process and show through this server: their metrics stand
-//! under its `/metrics`, their faults in its `/readyz`.
+//! Exposes the other components of this process through the API server: their metrics in `/metrics` and their health
+//! checks in `/readyz`.
 
 use crate::monitoring::health::{COMPONENTS, Check, NODE};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use rkube_process::Tasks;
 
-/// What a component says is wrong with it; None if nothing.
+/// A component's health check. Returns the failure, or `None` if it is healthy.
 pub type Fault = Box<dyn Fn() -> Option<String> + Send + Sync>;
 
-/// The components that announced themselves, and the tasks of all.
+/// The registered metrics and health checks, and the supervised tasks of all components.
 pub struct Diagnostics {
     tasks: Tasks,
     registries: Mutex<Vec<Registry>>,
@@ -25,19 +25,19 @@ impl Default for Diagnostics {
 }
 
 impl Diagnostics {
-    /// The owner of everything that runs for long in this process. While one of its tasks is down,
-    /// the check `components` says which.
+    /// The supervisor of this process's long-running tasks. While one is down, the `components` check fails and names
+    /// it.
     pub fn tasks(&self) -> &Tasks {
         &self.tasks
     }
 
-    /// The owner of what the node beside this server does. The check `node` tells of it, and the
-    /// server is ready all the same.
+    /// The supervisor of the tasks of the node that runs in this process. The `node` check reports their failures, but
+    /// does not affect the server's readiness.
     pub fn node_tasks(&self) -> Tasks {
         self.tasks.group(NODE)
     }
 
-    /// Shows these metrics with the server's own.
+    /// Serves these metrics along with the server's own.
     pub fn add_metrics(&self, registry: Registry) {
         self.registries.lock().push(registry);
     }
@@ -47,7 +47,7 @@ impl Diagnostics {
         self.checks.lock().push((name, fault));
     }
 
-    /// Their metrics as text, without an end mark.
+    /// The components' metrics as text, without the EOF marker.
     pub(crate) fn metrics(&self) -> Result<String, std::fmt::Error> {
         let mut text = String::new();
         for registry in self.registries.lock().iter() {
@@ -56,7 +56,7 @@ impl Diagnostics {
         Ok(text)
     }
 
-    /// Their checks, made now.
+    /// Runs the components' checks.
     pub(crate) fn checks(&self) -> Vec<Check> {
         let own = [
             Check { name: COMPONENTS, fault: self.tasks.fault() },

@@ -1,4 +1,4 @@
-//! `/healthz`, `/livez`, `/readyz`.
+//! The health endpoints `/healthz`, `/livez` and `/readyz`.
 
 use crate::http::body::Body;
 use crate::http::query::Query;
@@ -9,19 +9,20 @@ use http::{Response, StatusCode};
 use parking_lot::Mutex;
 use std::time::Duration;
 
-/// A check that tells why it fails: whoever starts a member must see what it waits for.
+/// The check that fails until the member has caught up. It shows its reason, so that an operator can see what a
+/// starting member waits for.
 pub const CATCH_UP: &str = "bootstrap";
-/// Another: whoever looks after a machine must see that it needs room.
+/// The check that fails while the disk is full. It shows its reason too.
 pub const DISK: &str = "disk";
-/// The check that tells which tasks are down.
+/// The check that reports which tasks are down.
 pub const COMPONENTS: &str = "components";
-/// The check that tells the same of the node beside the server, which may be ready without it.
+/// The same for the tasks of the node in this process. It does not affect the server's readiness.
 pub const NODE: &str = "node";
 
-/// Between two attempts to hear of a leader; each waits for one by itself.
+/// The delay between catch-up attempts. Each attempt also waits for a leader.
 const RETRY: Duration = Duration::from_millis(200);
 
-/// Whether this member has once applied what the leader had committed.
+/// Whether this member has applied everything that the leader had committed, at least once since it started.
 pub struct CaughtUp(Mutex<Option<String>>);
 
 impl Default for CaughtUp {
@@ -31,18 +32,17 @@ impl Default for CaughtUp {
 }
 
 impl CaughtUp {
-    /// Whether it has.
     pub fn is_done(&self) -> bool {
         self.0.lock().is_none()
     }
 
-    /// Why it has not.
+    /// Why the member has not caught up yet.
     pub fn fault(&self) -> Option<String> {
         self.0.lock().clone()
     }
 
-    /// Waits until it has: a read that the leader confirms shows everything committed before. That read is
-    /// the first checkpoint, so a member that is ready can resume a watch from any list that it has served.
+    /// Waits until the member has caught up, by doing a linearizable read. That read is the first checkpoint, so a
+    /// member that is ready can resume a watch from any list that it has served.
     pub async fn catch_up(&self, storage: &Storage, retention: &Retention) {
         while let Err(error) = retention.checkpoint(storage).await {
             *self.0.lock() = Some(error.message);
@@ -52,15 +52,15 @@ impl CaughtUp {
     }
 }
 
-/// One check and what is wrong, if anything.
+/// The result of one health check.
 pub struct Check {
     /// `ping`, `store`, `bootstrap`, `disk`
     pub name: &'static str,
-    /// What is wrong.
+    /// Why the check failed; `None` if it passed.
     pub fault: Option<String>,
 }
 
-/// Answers for `root` (`healthz`, `livez`, `readyz`) or one check below it.
+/// The response for `root` (`healthz`, `livez` or `readyz`), or for a single check under it.
 pub fn report(root: &str, only: Option<&str>, query: &Query, checks: &[Check]) -> Response<Body> {
     if let Some(only) = only {
         return match checks.iter().find(|c| c.name == only) {
@@ -117,7 +117,7 @@ fn line(check: &Check, counted: bool) -> String {
         (Some(why), true) if [CATCH_UP, DISK, COMPONENTS, NODE].contains(&check.name) => {
             format!("[-]{} failed: {why}\n", check.name)
         }
-        // As upstream: the reason is in the log, not in an answer that everybody may read.
+        // As in upstream, withhold the reason, because anonymous clients can read the response.
         (Some(_), true) => format!("[-]{} failed: reason withheld\n", check.name),
     }
 }

@@ -16,13 +16,10 @@ use prometheus_client::registry::Registry;
 pub struct RequestLabels {
     /// `GET`, `LIST`, …
     pub verb: String,
-    /// The group.
     pub group: String,
-    /// The version.
     pub version: String,
     /// The plural.
     pub resource: String,
-    /// The subresource.
     pub subresource: String,
     /// The HTTP status.
     pub code: u16,
@@ -33,22 +30,19 @@ pub struct RequestLabels {
 pub struct LatencyLabels {
     /// `GET`, `LIST`, …
     pub verb: String,
-    /// The group.
     pub group: String,
     /// The plural.
     pub resource: String,
 }
 
-/// Labels of a latency that has an objective.
+/// Labels of a latency that has a service level objective.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 pub struct SliLabels {
     /// `GET`, `LIST`, …
     pub verb: String,
-    /// The group.
     pub group: String,
     /// The plural.
     pub resource: String,
-    /// The subresource.
     pub subresource: String,
     /// `resource`, `namespace` or `cluster`
     pub scope: &'static str,
@@ -64,13 +58,12 @@ pub struct FlightLabels {
 /// Labels of a watched resource.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 pub struct KindLabels {
-    /// The group.
     pub group: String,
     /// The plural.
     pub resource: String,
 }
 
-/// What the server counts.
+/// The server's metrics.
 pub struct Metrics {
     registry: Registry,
     /// Requests by outcome.
@@ -93,7 +86,6 @@ const BUCKETS: [f64; 14] =
     [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 15.0, 60.0];
 
 impl Metrics {
-    /// All at zero.
     pub fn new() -> Self {
         let mut registry = Registry::default();
         let durations = Family::new_with_constructor(histogram as fn() -> Histogram);
@@ -147,7 +139,7 @@ impl Metrics {
         }
     }
 
-    /// The text that Prometheus reads; those of this process's components stand first.
+    /// The Prometheus exposition, with the metrics of this process's other components first.
     pub fn response(&self, diagnostics: &Diagnostics) -> Response<Body> {
         let encoded = diagnostics.metrics().and_then(|mut text| {
             prometheus_client::encoding::text::encode(&mut text, &self.registry)?;
@@ -185,11 +177,10 @@ fn sli_histogram() -> Histogram {
     Histogram::new([0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 5.0, 30.0, 60.0])
 }
 
-/// Counts down when dropped.
+/// Increments a gauge while it exists.
 pub struct Flight(Gauge);
 
 impl Flight {
-    /// Counts up.
     pub fn start(gauge: Gauge) -> Self {
         gauge.inc();
         Flight(gauge)

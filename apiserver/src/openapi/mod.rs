@@ -1,7 +1,6 @@
-//! `/openapi/v2` and `/openapi/v3`.
+//! Serves `/openapi/v2` and `/openapi/v3`.
 //!
-//! Documents are large and rarely asked for: each is built when it is, kept while it is used, and
-//! forgotten a minute after its last use.
+//! The documents are large and rarely requested, so each is built on demand and evicted a minute after its last use.
 
 pub mod swagger;
 
@@ -23,26 +22,26 @@ use swagger::Swagger;
 
 const KEEP: Duration = Duration::from_secs(60);
 
-/// The documents in use.
+/// The cache of OpenAPI documents.
 pub struct OpenApi {
     kept: Mutex<HashMap<String, (Bytes, Instant)>>,
 }
 
 impl OpenApi {
-    /// None yet.
     pub fn new() -> Self {
         OpenApi { kept: Mutex::default() }
     }
 
-    /// Forgets what was not used lately.
+    /// Evicts the documents that were not used recently.
     pub fn forget_unused(&self) {
         self.kept.lock().retain(|_, (_, used)| used.elapsed() < KEEP);
     }
 
-    /// Answers a GET below `/openapi`; `parts` are other servers' in the document of version 2.
+    /// Handles a GET under `/openapi`. `parts` are the aggregated servers' v2 documents.
     ///
     /// # Errors
-    /// 404 for a document that does not exist, 406 for a form that it does not have.
+    ///
+    /// 404 for an unknown document, 406 for an unsupported format.
     pub fn response(
         &self,
         (snapshot, schema): (&Snapshot, &Schema),
@@ -81,7 +80,7 @@ impl OpenApi {
         Ok(document(headers, &tag, content_type, body, forever))
     }
 
-    /// A document's tag, type and bytes in the form that the client prefers.
+    /// A document's ETag, content type and bytes, in the format that the client prefers.
     fn in_form(
         &self,
         headers: &HeaderMap,
@@ -100,14 +99,14 @@ impl OpenApi {
         Ok((tag, gnostic.content_type, body))
     }
 
-    /// A document by its content's tag and its name.
+    /// Returns a cached document by its ETag and name, building it if necessary.
     fn kept(&self, tag: &str, name: &str, make: impl FnOnce() -> Bytes) -> Bytes {
         let key = format!("{tag} {name}");
         if let Some((body, used)) = self.kept.lock().get_mut(&key) {
             *used = Instant::now();
             return body.clone();
         }
-        // Two who ask at once may both build it; that is cheaper than one who waits under a lock.
+        // Two concurrent requests may both build the document. That is cheaper than making one wait under the lock.
         let body = make();
         self.kept.lock().insert(key, (body.clone(), Instant::now()));
         body
@@ -127,7 +126,7 @@ const V3: Gnostic =
     Gnostic { accept: v3::ACCEPT, content_type: v3::CONTENT_TYPE, encode: v3::encode };
 
 impl Gnostic {
-    /// Whether the client would rather have this than JSON.
+    /// Whether the client prefers this format to JSON.
     fn is_wanted(&self, headers: &HeaderMap) -> bool {
         clauses(accepted(headers)).first().is_some_and(|c| self.is(c.media_type))
     }
@@ -137,7 +136,7 @@ impl Gnostic {
     }
 }
 
-/// Refuses a client that takes neither JSON nor the document's protobuf form, if it has one.
+/// Rejects a client that accepts neither JSON nor the document's protobuf format.
 fn acceptable(headers: &HeaderMap, gnostic: Option<&Gnostic>) -> Result<(), ApiError> {
     let served = |media_type: &str| {
         ["application/json", "application/*", "*/*"].contains(&media_type)
@@ -152,7 +151,7 @@ fn accepted(headers: &HeaderMap) -> &str {
     headers.get(header::ACCEPT).and_then(|v| v.to_str().ok()).unwrap_or("")
 }
 
-/// The client's link is stale: here is the current one.
+/// Redirects a request with a stale hash to the current URL.
 fn moved(place: &str, tag: &str) -> Response<Body> {
     let mut response = response::text(StatusCode::MOVED_PERMANENTLY, "");
     if let Ok(value) = HeaderValue::from_str(&format!("/openapi/v3/{place}?hash={tag}")) {

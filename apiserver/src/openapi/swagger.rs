@@ -1,4 +1,4 @@
-//! What other servers add to the one document of OpenAPI v2.
+//! Merges the documents of aggregated servers into the single OpenAPI v2 document.
 
 use bytes::Bytes;
 use serde_json::{Map, Value};
@@ -8,15 +8,14 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 const DEFINITIONS: &str = "#/definitions/";
 const KINDS: &str = "x-kubernetes-group-version-kind";
 
-/// The document of a server, for one version of a group.
+/// The OpenAPI v2 document of an aggregated server, for one group version.
 pub struct Swagger {
     /// `/apis/sample.io/v1`
     pub prefix: String,
-    /// The document's bytes.
     pub body: Bytes,
 }
 
-/// The tag of the document that has these parts too.
+/// The ETag of the merged document.
 pub fn tag(own: String, parts: &[Swagger]) -> String {
     if parts.is_empty() {
         return own;
@@ -29,7 +28,7 @@ pub fn tag(own: String, parts: &[Swagger]) -> String {
     format!("{:016X}", hasher.finish())
 }
 
-/// Adds each part's paths, and the definitions that they lead to. What is not a document adds nothing.
+/// Adds each part's paths and the definitions that they reference. Invalid documents are skipped.
 pub fn merge(document: &mut Value, parts: &[Swagger]) {
     for part in parts {
         match serde_json::from_slice(&part.body) {
@@ -75,7 +74,7 @@ fn take(document: &mut Value, part: &str) -> Map<String, Value> {
     }
 }
 
-/// The names of the definitions that paths lead to.
+/// The names of the definitions that the paths reference, directly or indirectly.
 fn reachable(paths: &Map<String, Value>, definitions: &Map<String, Value>) -> HashSet<String> {
     let mut found = HashSet::new();
     let mut open: Vec<&Value> = paths.values().collect();
@@ -108,8 +107,8 @@ fn references(value: &Value) -> BTreeSet<String> {
     found
 }
 
-/// New names for definitions whose name stands for something else here, and for those that lead to
-/// such a one.
+/// New names for the definitions that conflict with a local one of the same name, and for the shared definitions that
+/// reference them.
 fn new_names(own: &Map<String, Value>, theirs: &Map<String, Value>) -> BTreeMap<String, String> {
     let differs = |(name, definition): &(&String, &Value)| {
         own.get(*name).is_some_and(|there| !same(there, definition))
@@ -133,7 +132,7 @@ fn new_names(own: &Map<String, Value>, theirs: &Map<String, Value>) -> BTreeMap<
     renamed.into_iter().map(|name| (name.clone(), free(name))).collect()
 }
 
-/// Whether two definitions mean the same; which kinds they are said to be may differ.
+/// Whether two definitions are equal, ignoring their lists of kinds.
 fn same(one: &Value, other: &Value) -> bool {
     let (Some(one), Some(other)) = (one.as_object(), other.as_object()) else {
         return one == other;

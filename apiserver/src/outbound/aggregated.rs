@@ -1,4 +1,4 @@
-//! What a member keeps of the servers behind it.
+//! A member's state for aggregated API servers: its client certificate and cached documents.
 
 use super::front_proxy::FrontProxy;
 use bytes::Bytes;
@@ -6,22 +6,21 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-/// How long an answer about what a server serves is good.
+/// How long a discovery or OpenAPI document of an aggregated server is cached.
 pub const GOOD_FOR: Duration = Duration::from_secs(15);
 
-/// What a member keeps of the servers behind it.
 #[derive(Default)]
 pub struct Aggregation {
-    /// The certificate that is shown to them.
+    /// The client certificate presented to aggregated servers.
     pub front_proxy: FrontProxy,
-    /// The resources that they serve.
+    /// Their cached resource lists.
     pub lists: Answers,
-    /// Their documents of OpenAPI v2.
+    /// Their cached OpenAPI v2 documents.
     pub swaggers: Answers,
 }
 
 impl Aggregation {
-    /// Forgets answers that are of no use any more.
+    /// Evicts expired documents.
     pub fn forget_old(&self) {
         for answers in [&self.lists, &self.swaggers] {
             answers.lock().retain(|_, (at, _)| at.elapsed() < GOOD_FOR);
@@ -29,5 +28,5 @@ impl Aggregation {
     }
 }
 
-/// What servers answered, by APIService, and when.
+/// Cached documents with their fetch times, by APIService name.
 pub type Answers = Mutex<HashMap<String, (Instant, Bytes)>>;

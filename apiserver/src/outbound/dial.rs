@@ -1,10 +1,9 @@
-//! Connections of this server's own to what stands behind a Service, or in a pod: webhooks, aggregated
-//! servers, and what the proxy subresources lead to.
+//! Opens connections to Services and pods: webhooks, aggregated servers, and the targets of proxy subresources.
 //!
-//! There is no routing of service addresses on the server's machine, so a Service is dialled at the
-//! addresses of its endpoint slices, in random order until one answers. A pod's address may be of no
-//! use here either: where the direct way does not answer at once, the kubelet of the pod's node is asked
-//! to connect and to pass the bytes. Who answers is told by TLS, on top of it.
+//! Cluster IPs are not routed on the server's machine, so a Service is dialled at the addresses in its EndpointSlices,
+//! in random order until one connects. A pod's IP may be unreachable too. If a direct connection does not succeed at
+//! once, the connection is tunnelled through the kubelet of the pod's node. TLS on top of the connection authenticates
+//! the peer.
 
 use crate::address_range::SERVICE_CIDRS;
 use crate::outbound::kubelets::Kubelets;
@@ -27,32 +26,31 @@ const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
 /// The next address is tried in parallel after this time (RFC 8305), so that an endpoint whose machine has
 /// died does not use up the timeout of a call.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
-/// How long the direct way has before the one through the node's agent is tried beside it.
+/// How long a direct connection is tried alone before the tunnel through the kubelet is tried in parallel.
 const HEAD_START: Duration = Duration::from_millis(250);
 
-/// A connection of any sort.
+/// A bidirectional byte stream.
 pub trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
 
-/// A connection, however it was made.
+/// A direct or tunnelled connection.
 pub type Stream = Box<dyn Connection>;
 
 /// One address behind a Service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
     address: SocketAddr,
-    /// The node and the pod (namespace, name) that it belongs to, if to one.
+    /// The node, namespace and name of its pod, if it has one.
     pod: Option<(String, String, String)>,
 }
 
 impl Endpoint {
-    /// A port of a pod, which is (node, namespace, name); no node if it has none.
+    /// The endpoint of a pod, given as (node, namespace, name). The node is empty if the pod is not scheduled.
     pub fn of_pod(address: SocketAddr, pod: (String, String, String)) -> Self {
         Endpoint { address, pod: Some(pod).filter(|(node, _, _)| !node.is_empty()) }
     }
 
-    /// Its address and port.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
@@ -64,19 +62,20 @@ impl Endpoint {
     }
 }
 
-/// Where a Service leads.
+/// What a Service port resolves to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// To one of these.
+    /// The ready endpoints.
     Endpoints(Vec<Endpoint>),
-    /// To a name of the world outside.
+    /// The host and port of an ExternalName Service.
     Host(String, u16),
 }
 
-/// Where a port of a Service leads.
+/// Resolves a port of a Service.
 ///
 /// # Errors
-/// What is missing: the Service, its port, or a ready endpoint.
+///
+/// If the Service or the port does not exist, or there is no ready endpoint.
 pub fn resolve(view: &View, namespace: &str, name: &str, port: u16) -> Result<Place, String> {
     let service: Value = view
         .get(&Key::new("services", namespace, name))
@@ -98,7 +97,7 @@ pub fn resolve(view: &View, namespace: &str, name: &str, port: u16) -> Result<Pl
     Ok(Place::Endpoints(found))
 }
 
-/// What a connection needs to know.
+/// Resolves Services and connects to their endpoints.
 #[derive(Clone)]
 pub struct Dialer {
     storage: Storage,
@@ -107,15 +106,11 @@ pub struct Dialer {
 }
 
 impl Dialer {
-    /// One that finds endpoints in the store.
     pub fn new(storage: Storage, kubelets: Kubelets, cluster_domain: &str) -> Self {
         Dialer { storage, kubelets, cluster_domain: cluster_domain.into() }
     }
 
-    /// Where a port of a Service leads now.
-    ///
-    /// # Errors
-    /// As [`resolve`].
+    /// [`resolve`] against the current local state.
     pub fn resolve(&self, namespace: &str, name: &str, port: u16) -> Result<Place, String> {
         resolve(&self.storage.view(), namespace, name, port)
     }
@@ -135,10 +130,11 @@ impl Dialer {
         })
     }
 
-    /// A connection to a place, and the address of the endpoint if it has endpoints.
+    /// Connects to a backend. Also returns the endpoint's address, if it has endpoints.
     ///
     /// # Errors
-    /// Why there is none, in the words of the last address that was tried.
+    ///
+    /// The error of the last attempt.
     pub async fn connect(&self, place: Place) -> Result<(Stream, Option<SocketAddr>), String> {
         match place {
             Place::Host(host, port) => Ok((host_port(&host, port).await?, None)),
@@ -148,10 +144,11 @@ impl Dialer {
         }
     }
 
-    /// A connection to one of these, in random order until one answers, and its address.
+    /// Tries the endpoints in random order, and returns the first connection and its address.
     ///
     /// # Errors
-    /// Why there is none, in the words of the last address that was tried.
+    ///
+    /// The error of the last attempt.
     pub async fn any(&self, mut endpoints: Vec<Endpoint>) -> Result<(Stream, SocketAddr), String> {
         use rand::seq::SliceRandom;
         endpoints.shuffle(&mut rand::rng());
@@ -161,7 +158,7 @@ impl Dialer {
         first_success(endpoints.into_iter().map(attempt).collect()).await
     }
 
-    /// The direct way, or the one through the pod's node.
+    /// Connects directly, or through the kubelet of the pod's node.
     async fn reach(&self, endpoint: &Endpoint) -> Result<Stream, String> {
         let direct = address_port(endpoint.address);
         let Some((node, namespace, pod)) = &endpoint.pod else {
@@ -283,10 +280,7 @@ async fn address_port(address: SocketAddr) -> Result<TcpStream, String> {
     }
 }
 
-/// A connection to a port of a host.
-///
-/// # Errors
-/// Why there is none.
+/// Resolves a host and connects to a port of it.
 pub async fn host_port(host: &str, port: u16) -> Result<Stream, String> {
     let place = format!("{host}:{port}");
     let bare = host.trim_matches(['[', ']']);
@@ -297,7 +291,7 @@ pub async fn host_port(host: &str, port: u16) -> Result<Stream, String> {
     }
 }
 
-/// A failed connection in the words that people search for.
+/// Formats a connection error as Go does, because users search for that text.
 fn refused(place: &str, error: &std::io::Error) -> String {
     match error.kind() {
         std::io::ErrorKind::ConnectionRefused => {

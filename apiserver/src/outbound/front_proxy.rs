@@ -1,7 +1,7 @@
-//! The front proxy: the CA whose clients may say on whose behalf they ask.
+//! The front proxy's client certificate, which lets this server pass a user's identity to aggregated servers.
 //!
-//! All members share one CA, which stands in a Secret, so that a member that joins has it too; each
-//! makes a certificate of its own with it. Extension servers read from a ConfigMap whom to believe.
+//! All members share one CA. It is stored in a Secret, so that a joining member has it too, and each member issues its
+//! own certificate from it. Extension servers read the CA from a ConfigMap.
 
 use crate::pki::renewing::Renewing;
 use crate::pki::{self, Pair};
@@ -13,22 +13,22 @@ use rkube_store::Key;
 use serde_json::Value;
 use std::sync::Arc;
 
-/// Where the CA's Secret lies.
+/// The namespace of the CA's Secret.
 pub const NAMESPACE: &str = "kube-system";
-/// Its name.
+/// The name of the CA's Secret.
 pub const SECRET: &str = "front-proxy-ca";
-/// The name in the certificates that are believed.
+/// The common name that extension servers accept.
 pub const CLIENT: &str = "front-proxy-client";
 
-/// A member's certificate, made when it is first needed.
+/// This member's front proxy certificate, issued on first use.
 #[derive(Default)]
 pub struct FrontProxy {
-    /// The uid of the Secret that it was made with, and the certificate.
+    /// The UID of the CA's Secret, and the certificate issued from it.
     made: Mutex<Option<(String, Arc<Renewing>)>>,
 }
 
 impl FrontProxy {
-    /// The certificate; None as long as there is no CA.
+    /// The certificate, or `None` while the CA does not exist.
     pub fn client(&self, storage: &Storage) -> Option<Pair> {
         let object = storage.view().get(&Key::new("secrets", NAMESPACE, SECRET))?;
         if let Some((uid, own)) = &*self.made.lock()
@@ -43,7 +43,7 @@ impl FrontProxy {
     }
 }
 
-/// The pair in a Secret.
+/// The certificate and key in a TLS Secret.
 pub fn read(secret: &Value) -> Option<Pair> {
     let text = |key: &str| {
         let bytes = STANDARD.decode(secret["data"][key].as_str()?).ok()?;

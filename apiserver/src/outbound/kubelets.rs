@@ -1,7 +1,7 @@
-//! Connections to the kubelets of nodes.
+//! Connections to kubelets.
 //!
-//! A kubelet is reached at its node's InternalIP over TLS and must show the certificate of that very
-//! node, so a node that lies about its address reaches nobody else.
+//! A kubelet is reached over TLS at its node's InternalIP and must present that node's certificate, so a node that
+//! reports a false address cannot direct requests to another host.
 
 use crate::http::body::BoxError;
 use crate::identity::Identity;
@@ -32,17 +32,18 @@ const KUBELET_PORT: u16 = 10250;
 /// Where a node's kubelet listens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Kubelet {
-    /// The node's name, which its certificate must bear.
+    /// The node's name, which its certificate must contain.
     pub node: String,
-    /// Where it says that it is.
+    /// The address that the node reports.
     pub address: SocketAddr,
 }
 
 impl Kubelet {
-    /// That of a Node.
+    /// The kubelet of a Node.
     ///
     /// # Errors
-    /// 500 if the node has no address.
+    ///
+    /// 500 if the node has no InternalIP.
     pub fn of_node(name: &str, node: &Value) -> Result<Self, ApiError> {
         let addresses = node["status"]["addresses"].as_array();
         let address = addresses
@@ -58,7 +59,7 @@ impl Kubelet {
     }
 }
 
-/// The kubelets of all nodes.
+/// The client for the kubelets of all nodes.
 #[derive(Clone)]
 pub struct Kubelets {
     storage: Storage,
@@ -66,12 +67,11 @@ pub struct Kubelets {
 }
 
 impl Kubelets {
-    /// Those of the nodes in the store, spoken to with these keys.
     pub fn new(storage: Storage, keys: Keyring) -> Self {
         Kubelets { storage, keys }
     }
 
-    /// Where the kubelet of a node is.
+    /// Looks up the kubelet of a node.
     pub fn find(&self, node: &str) -> Result<Kubelet, ApiError> {
         let object = self
             .storage
@@ -82,10 +82,7 @@ impl Kubelets {
         Kubelet::of_node(node, &value)
     }
 
-    /// A connection to a kubelet, which has shown that it is the one that is meant.
-    ///
-    /// # Errors
-    /// Why there is none.
+    /// Connects to a kubelet and verifies that it is the expected node.
     pub async fn connect<B>(&self, kubelet: &Kubelet) -> Result<http1::SendRequest<B>, String>
     where
         B: HttpBody<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
@@ -108,10 +105,7 @@ impl Kubelets {
         Ok(sender)
     }
 
-    /// A connection to a port of a pod by way of its node's kubelet, which passes bytes as they are.
-    ///
-    /// # Errors
-    /// Why there is none.
+    /// Opens a raw tunnel to a pod's port through the kubelet of its node.
     pub async fn dial(
         &self,
         node: &str,
@@ -143,7 +137,7 @@ impl Kubelets {
     }
 }
 
-/// The certificate must be a node's, and this node's.
+/// Checks that the peer's certificate belongs to this node.
 fn check_peer(kubelet: &Kubelet, stream: &TlsStream<TcpStream>) -> Result<(), String> {
     let shown = stream
         .get_ref()
@@ -156,7 +150,7 @@ fn check_peer(kubelet: &Kubelet, stream: &TlsStream<TcpStream>) -> Result<(), St
     Err("the server's certificate does not belong to this node".into())
 }
 
-/// 500 for a kubelet that does not answer.
+/// 500 for an unreachable kubelet.
 pub fn unreachable(kubelet: &Kubelet, why: impl std::fmt::Display) -> ApiError {
     ApiError::new(
         Reason::InternalError,

@@ -1,10 +1,10 @@
-//! How other members are asked how they are.
+//! The interface for querying the status of other members.
 
 use futures::future::BoxFuture;
 use rkube_store::Member;
 use std::time::Duration;
 
-/// How a member says it is.
+/// The status that a member reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerStatus {
     /// Its Raft id.
@@ -21,25 +21,24 @@ pub struct PeerStatus {
     pub state_hash: u64,
     /// The leader's id as it knows it, 0 for none.
     pub leader: u64,
-    /// The version of its program.
+    /// Its rkube version.
     pub version: String,
-    /// Its disk has no room for the log.
+    /// Whether its disk has no space for the write-ahead log.
     pub disk_full: bool,
-    /// By how many seconds its clock is ahead of this member's; 0 if that is nothing to speak of.
+    /// How many seconds its clock is ahead of this member's; 0 if the skew is negligible.
     pub clock_ahead: i64,
 }
 
-/// Asks other members how they are; the way between members is behind it.
+/// Queries other members over the peer transport.
 pub trait PeerStatuses: Send + Sync {
-    /// Asks all at once, each for at most `patience`: one answer for each, in their order, or why
-    /// there is none.
+    /// Queries the members concurrently, waiting at most `timeout` for each. Returns one result per member, in order.
     fn statuses(
         &self,
         members: Vec<Member>,
         patience: Duration,
     ) -> BoxFuture<'static, Vec<Result<PeerStatus, String>>>;
 
-    /// Tells a member that it is about to be removed: it takes no new writes for some seconds. Waits
-    /// until those under way are done.
+    /// Notifies a member that it is about to be removed, so that it accepts no new writes for some seconds. Waits until
+    /// its in-flight writes have finished.
     fn drain(&self, member: Member) -> BoxFuture<'static, Result<(), String>>;
 }

@@ -1,10 +1,10 @@
-//! The client of webhooks, for admission, conversion, audit and users alike.
+//! The HTTP client for admission, conversion, audit and authentication webhooks.
 //!
-//! A webhook is at a URL or behind a Service; either way it is called by HTTPS and has to show a
-//! certificate of the CA in its configuration, for the URL's host or for `name.namespace.svc`.
-//! Only one that the server's own files name may do without TLS, or be shown credentials.
-//! A URL outside the cluster is called through the environment's proxy.
-//! Connections are pooled ([`crate::outbound::webhook_pool`]), with HTTP/2 where the webhook supports it.
+//! A webhook is at a URL or behind a Service. Either way it is called over HTTPS and must present a certificate from
+//! the CA in its configuration, valid for the URL's host or for `name.namespace.svc`. Only webhooks that are configured
+//! in the server's own files may use plain HTTP or receive credentials. A URL outside the cluster is called through the
+//! environment's proxy. Connections are pooled ([`crate::outbound::webhook_pool`]), with HTTP/2 where the webhook
+//! supports it.
 
 use crate::config::file::require;
 use crate::fairness;
@@ -27,21 +27,21 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_rustls::TlsConnector;
 
-/// The largest answer of a webhook.
+/// The maximum size of a webhook's response.
 const MOST_BYTES: usize = 8 * 1024 * 1024;
 
-/// Where a webhook is, from a configuration's `clientConfig`.
+/// A webhook's endpoint, from a `clientConfig`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
     at: At,
     path: String,
-    /// PEM; the webhook's certificate must be by one of these. Empty: the machine's CAs.
+    /// The PEM of the CAs that must have issued the webhook's certificate. If empty, the system CAs are used.
     ca_bundle: Vec<u8>,
     tls: bool,
     credentials: Credentials,
 }
 
-/// What this server shows to a webhook; empty where it has none.
+/// The credentials that this server presents to a webhook. Unused fields are empty.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Credentials {
     /// A certificate, PEM.
@@ -64,37 +64,32 @@ enum At {
     Service { namespace: String, name: String, port: u16 },
 }
 
-/// Why a call has no answer.
+/// Why a webhook call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// The configuration can't be used.
+    /// The configuration is invalid.
     #[error("{0}")]
     Config(String),
-    /// Nobody was reached, or what came is no answer.
+    /// The webhook was unreachable, or its response was invalid.
     #[error("{method} \"{url}\": {why}")]
     Failed {
         /// `Post` or `Get`
         method: &'static str,
-        /// What was called.
         url: String,
-        /// Why it failed.
         why: String,
     },
-    /// The webhook answered with an error of its own.
+    /// The webhook responded with an error status.
     #[error("{message}")]
     Status {
         /// The HTTP status.
         code: u16,
-        /// What it said.
+        /// The error message.
         message: String,
     },
 }
 
 impl Target {
-    /// From `{url}` or `{service: {namespace, name, path, port}}`, and `{caBundle}` (base64 of PEM).
-    ///
-    /// # Errors
-    /// What can't be used.
+    /// Parses `{url}` or `{service: {namespace, name, path, port}}`, and `{caBundle}` (base64-encoded PEM).
     pub fn parse(config: &Value) -> Result<Self, CallError> {
         let fault = |why: &str| CallError::Config(why.to_owned());
         let ca_bundle = STANDARD
@@ -124,10 +119,7 @@ impl Target {
         Ok(Target { at, path, ca_bundle, tls: true, credentials: Credentials::default() })
     }
 
-    /// At a URL from the server's own settings.
-    ///
-    /// # Errors
-    /// What can't be used.
+    /// A target at a URL from the server's own configuration.
     pub fn at(url: &str, ca_pem: &str, credentials: Credentials) -> Result<Self, String> {
         let uri: http::Uri = url.parse().unwrap_or_default();
         let (tls, host, port) = match (uri.scheme_str(), uri.host()) {
@@ -176,7 +168,7 @@ impl Target {
         format!("{scheme}://{host}:{port}{}", self.path_with(timeout))
     }
 
-    /// The path with the deadline, which a webhook may want to know.
+    /// The path with a `timeout` parameter, which the webhook may use.
     fn path_with(&self, timeout: Option<Duration>) -> String {
         let Some(timeout) = timeout else { return self.path.clone() };
         let joint = if self.path.contains('?') { '&' } else { '?' };
@@ -185,14 +177,13 @@ impl Target {
     }
 }
 
-/// Connections that are open, and how more are made.
+/// Calls webhooks over pooled connections.
 pub struct WebhookClient {
     dialer: Dialer,
     pool: Pool,
 }
 
 impl WebhookClient {
-    /// One without connections.
     pub fn new(dialer: Dialer) -> Self {
         WebhookClient { dialer, pool: Pool::default() }
     }
@@ -202,10 +193,7 @@ impl WebhookClient {
         self.pool.close_idle();
     }
 
-    /// Posts a JSON body and gives the JSON that comes back.
-    ///
-    /// # Errors
-    /// Why there is no answer; after `timeout` it says `context deadline exceeded`.
+    /// POSTs a JSON body and returns the JSON response. After `timeout`, the error is `context deadline exceeded`.
     pub async fn call(
         &self,
         target: &Target,
@@ -220,10 +208,7 @@ impl WebhookClient {
         })
     }
 
-    /// Posts JSON, or gets if there is none, and gives whatever comes back.
-    ///
-    /// # Errors
-    /// As [`WebhookClient::call`].
+    /// POSTs a JSON body, or sends a GET if there is none, and returns the response body.
     pub async fn fetch(
         &self,
         target: &Target,
@@ -236,7 +221,7 @@ impl WebhookClient {
             |why| CallError::Failed { method, url: target.url(body.and(Some(timeout))), why };
         let destination = destination(target);
         let work = async {
-            // Boxed, or all who may come to call a webhook have room for this at any time.
+            // Boxed, because otherwise every future that might call a webhook would always reserve space for this one.
             let answer =
                 Box::pin(self.send(destination, target, body, timeout)).await.map_err(failed)?;
             let (head, incoming) = answer.into_parts();
@@ -340,7 +325,7 @@ impl WebhookClient {
     }
 }
 
-/// Why a TLS handshake failed, in the words that people know and search for.
+/// Formats a TLS handshake error as Go does, because users search for that text.
 pub fn tls_fault(error: &std::io::Error) -> String {
     use rustls::CertificateError::{
         BadSignature, Expired, ExpiredContext, NotValidForNameContext, UnknownIssuer,
@@ -348,7 +333,7 @@ pub fn tls_fault(error: &std::io::Error) -> String {
     let cause = error.get_ref().and_then(|e| e.downcast_ref::<rustls::Error>());
     let why = match cause {
         Some(rustls::Error::InvalidCertificate(fault)) => match fault {
-            // The latter if another authority has the same name.
+            // `BadSignature` occurs if another CA has the same name.
             UnknownIssuer | BadSignature => "certificate signed by unknown authority".into(),
             Expired | ExpiredContext { .. } => "certificate has expired or is not yet valid".into(),
             NotValidForNameContext { expected, presented } => {
@@ -364,11 +349,12 @@ pub fn tls_fault(error: &std::io::Error) -> String {
     format!("tls: failed to verify certificate: x509: {why}")
 }
 
-/// Settings of a client that believes these CAs, the machine's own if none is given, and shows a
-/// certificate if it has one.
+/// A client configuration that trusts these CAs, or the system CAs if none are given, and presents `own` as its
+/// certificate.
 ///
 /// # Errors
-/// If the PEM holds no usable certificate.
+///
+/// If the PEM contains no usable certificate.
 pub fn tls_config(ca_pem: &[u8], own: Option<&Pair>) -> Result<Arc<ClientConfig>, String> {
     let verifier =
         if ca_pem.is_empty() { Ok(Verifier::system()) } else { Verifier::from_pem(ca_pem) };
@@ -383,7 +369,7 @@ pub fn tls_config(ca_pem: &[u8], own: Option<&Pair>) -> Result<Arc<ClientConfig>
     Ok(Arc::new(config))
 }
 
-/// What tells connections apart: where they lead, as whom, and who is believed there.
+/// The pool key of a target: its address, client certificate and trusted CAs.
 fn destination(target: &Target) -> Destination {
     let (host, port) = target.authority();
     let sort = matches!(target.at, At::Service { .. });
@@ -405,7 +391,7 @@ fn request(
     let uri = if absolute { target.url(timeout) } else { target.path_with(timeout) };
     let mut request = Request::new(Full::new(body.cloned().unwrap_or_default()));
     *request.method_mut() = if body.is_some() { Method::POST } else { Method::GET };
-    // Both were taken apart from a URL or made of names that were validated.
+    // The URI is built from a parsed URL or from validated names, so it always parses.
     *request.uri_mut() = uri.parse().unwrap_or_default();
     let headers = request.headers_mut();
     for (name, value) in [

@@ -1,4 +1,4 @@
-//! Where a webhook of the server's own is and what it is shown, from a file in the form of a kubeconfig.
+//! Reads the endpoint and credentials of an audit or token webhook from a kubeconfig file.
 
 use crate::config::file;
 use crate::outbound::webhook_client::{Credentials, Target};
@@ -23,7 +23,7 @@ const OF_USER: [&str; 6] = [
     "extensions",
 ];
 
-/// The webhook that the text of the file at `path` names.
+/// Parses the text of the kubeconfig at `path`.
 pub fn parse(text: &str, path: &Path) -> Result<Target, String> {
     let file = rkube_api::yaml::parse_value(text).map_err(|e| e.to_string())?;
     let context = entry(&file, "context", &file["current-context"])?;
@@ -43,7 +43,7 @@ pub fn parse(text: &str, path: &Path) -> Result<Target, String> {
     Target::at(server, &pem(cluster, "certificate-authority", folder)?, credentials)
 }
 
-/// The context, cluster or user of a name; without a name the only one, or else null.
+/// The named context, cluster or user. Without a name, the only one, or null if there is not exactly one.
 fn entry<'a>(file: &'a Value, what: &str, name: &Value) -> Result<&'a Value, String> {
     let all = file[format!("{what}s")].as_array().map_or(&[][..], Vec::as_slice);
     match (name.as_str().unwrap_or(""), all) {
@@ -56,7 +56,7 @@ fn entry<'a>(file: &'a Value, what: &str, name: &Value) -> Result<&'a Value, Str
     }
 }
 
-/// Refuses what is set and would not be carried out.
+/// Rejects fields that are set but not supported.
 fn only(entry: &Value, known: &[&str]) -> Result<(), String> {
     let fields = entry.as_object().into_iter().flatten();
     let mut set = fields.filter(|(_, value)| !matches!(value, Value::Null | Value::Bool(false)));
@@ -68,7 +68,7 @@ fn only(entry: &Value, known: &[&str]) -> Result<(), String> {
     }
 }
 
-/// What stands under `KEY-data`, or in the file that `KEY` names; else nothing.
+/// The decoded `KEY-data`, or the contents of the file that `KEY` names, or an empty string.
 fn pem(entry: &Value, key: &str, folder: &Path) -> Result<String, String> {
     if let Some(data) = entry[format!("{key}-data")].as_str() {
         let text = STANDARD.decode(data.trim()).ok().and_then(|pem| String::from_utf8(pem).ok());

@@ -1,4 +1,4 @@
-//! The names and addresses that a certificate is good for.
+//! Reads the DNS names and IP addresses that a certificate is valid for.
 
 use crate::config::ApiServerConfig;
 use crate::pki::key_files::{PkiError, read_file};
@@ -7,10 +7,11 @@ use rustls::pki_types::pem::PemObject;
 use std::net::IpAddr;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
-/// Those of the certificate that the server of a data directory shows.
+/// The subject alternative names of the serving certificate in a data directory.
 ///
 /// # Errors
-/// If there is none.
+///
+/// If there is no such certificate.
 pub fn of_server(config: &ApiServerConfig) -> Result<Vec<String>, PkiError> {
     let path = config.pki_dir().join("server.crt");
     let pem = read_file(&path)?.unwrap_or_default();
@@ -21,7 +22,7 @@ pub fn of_server(config: &ApiServerConfig) -> Result<Vec<String>, PkiError> {
         .ok_or_else(|| PkiError::Crypto { what, why: "the file contains no certificate".into() })
 }
 
-/// Those of a certificate, in its order.
+/// The subject alternative names of a certificate, in order.
 pub(crate) fn names_of(certificate: &X509Certificate<'_>) -> Vec<String> {
     let Ok(Some(extension)) = certificate.subject_alternative_name() else { return Vec::new() };
     extension.value.general_names.iter().filter_map(name_text).collect()

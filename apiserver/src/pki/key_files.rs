@@ -1,4 +1,4 @@
-//! Files with keys and certificates, written whole or not at all.
+//! Reads and atomically writes the files of keys and certificates.
 
 use rkube_process::file;
 use rustls::pki_types::pem::PemObject;
@@ -7,30 +7,27 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
-/// What can go wrong with keys, certificates and their files.
+/// An error with keys, certificates or their files.
 #[derive(Debug, thiserror::Error)]
 pub enum PkiError {
     /// A file could not be read or written.
     #[error("{action} {path}")]
     File {
-        /// `reading`, `writing`
+        /// The failed operation, such as `failed to read`.
         action: &'static str,
-        /// The file.
         path: PathBuf,
-        /// Why.
         source: std::io::Error,
     },
-    /// A key or certificate could not be made or understood.
+    /// A key or certificate could not be generated or parsed.
     #[error("{what}: {why}")]
     Crypto {
-        /// What was being done.
+        /// The failed operation.
         what: String,
-        /// What is wrong.
         why: String,
     },
 }
 
-/// The error of making what is named.
+/// Maps an rcgen error to a [`PkiError`] with the given description.
 pub fn crypto(what: impl Into<String>) -> impl FnOnce(rcgen::Error) -> PkiError {
     let what = what.into();
     move |e| PkiError::Crypto { what, why: e.to_string() }
@@ -39,17 +36,12 @@ pub fn crypto(what: impl Into<String>) -> impl FnOnce(rcgen::Error) -> PkiError 
 /// A certificate and its key, as PEM.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pair {
-    /// The certificate.
     pub certificate: String,
-    /// The key.
     pub key: String,
 }
 
 impl Pair {
-    /// The certificate, then the CA, in the form that rustls takes.
-    ///
-    /// # Errors
-    /// If one of the PEM texts is broken.
+    /// The certificate chain and the key, in the form that rustls takes.
     pub fn der(&self) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), PkiError> {
         let bad = |e: rustls::pki_types::pem::Error| PkiError::Crypto {
             what: "failed to decode a certificate and its key".into(),
@@ -63,10 +55,7 @@ impl Pair {
     }
 }
 
-/// Makes a folder and those above it.
-///
-/// # Errors
-/// What the file system says.
+/// Creates a directory and its parents.
 pub fn create_dir(dir: &Path) -> Result<(), PkiError> {
     std::fs::create_dir_all(dir).map_err(|source| PkiError::File {
         action: "failed to create",
@@ -91,8 +80,8 @@ fn is_written(path: &Path, bytes: &[u8], secret: bool) -> bool {
     fits && std::fs::read(path).is_ok_and(|there| there == bytes)
 }
 
-/// Writes a file so that a crash leaves the old one or the new one. A secret is for the owner
-/// alone. One that is there as it should be is left alone: a restart needs no room on the disk.
+/// Writes a file atomically. A secret is readable only by its owner. A file that already has the right content and mode
+/// is not rewritten, so that a restart needs no free disk space.
 pub fn write_file(path: &Path, bytes: &[u8], secret: bool) -> Result<(), PkiError> {
     if is_written(path, bytes, secret) {
         return Ok(());
@@ -101,7 +90,7 @@ pub fn write_file(path: &Path, bytes: &[u8], secret: bool) -> Result<(), PkiErro
         .map_err(|source| PkiError::File { action: "failed to write", path: path.into(), source })
 }
 
-/// What a JSON file holds; None if there is none.
+/// Parses a JSON file. Returns `None` if it does not exist.
 pub fn read_json<T: DeserializeOwned>(path: PathBuf) -> Result<Option<T>, PkiError> {
     let Some(text) = read_file(&path)? else { return Ok(None) };
     let file =
@@ -109,7 +98,7 @@ pub fn read_json<T: DeserializeOwned>(path: PathBuf) -> Result<Option<T>, PkiErr
     serde_json::from_str(&text).map(Some).map_err(file)
 }
 
-/// Writes a JSON file so that a crash leaves the old one or the new one.
+/// Writes a private JSON file atomically.
 pub fn write_json(path: &Path, content: &impl Serialize) -> Result<(), PkiError> {
     let file = |e: serde_json::Error| PkiError::File {
         action: "failed to write",

@@ -1,9 +1,8 @@
-//! What a member keeps beside its store in `server/member.json`: as whom it was added to a cluster,
-//! the keys it was given until they lie in `pki/`, and that it was removed.
+//! `server/member.json`: the IDs that a member was given when it joined, the shared keys until they are moved to
+//! `pki/`, and whether it was removed.
 //!
-//! The file is the one step of a join that counts: it is written whole, synced and renamed before
-//! anything else is. A crash before leaves nothing, a crash after it a member that goes on. A
-//! member that founded its cluster has none until it is removed.
+//! Writing this file is the commit point of a join: it is written atomically before anything else. A crash before that
+//! leaves nothing, and after it the member resumes the join. A founding member has no such file until it is removed.
 
 use crate::ids::HexId;
 use crate::pki::key_files::{PkiError, read_json, write_json};
@@ -12,25 +11,23 @@ use rkube_store::Identity;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
-/// A member as one that joins is told of it.
+/// An existing member, as listed in the response to a join.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ListedMember {
-    /// Its id.
     pub id: HexId,
-    /// Its name.
     pub name: String,
     /// Host and port of its peer service.
     pub peer_address: String,
 }
 
-/// What became of the member.
+/// The membership state of this member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum State {
     /// It was added to a cluster.
     Joined,
-    /// It was removed from it, for ever.
+    /// It was permanently removed from its cluster.
     Removed,
 }
 
@@ -38,18 +35,15 @@ pub enum State {
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MemberFile {
-    /// The cluster.
     #[serde(rename = "clusterID")]
     pub cluster_id: HexId,
-    /// The member.
     #[serde(rename = "memberID")]
     pub member_id: HexId,
-    /// What became of it.
     pub state: State,
-    /// What it was given, until that lies in `pki/`.
+    /// The shared keys from the join, until they are saved in `pki/`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keys: Option<SharedKeys>,
-    /// Whom it can ask for the first time.
+    /// The members to contact at the first start.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub members: Vec<ListedMember>,
 }
@@ -58,32 +52,26 @@ fn path(store_dir: &Path) -> PathBuf {
     store_dir.join("member.json")
 }
 
-/// Who a member was before it was made a cluster of its own (`former.json`). It answers in these names
-/// too, so that members of the clusters that were given up hear of it and stop.
+/// A member's identity before `rkube member recover` made it a new cluster (`former.json`). It still responds under
+/// that identity, so that members of the abandoned cluster learn of the recovery and stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Former {
-    /// The cluster that was given up.
+    /// The abandoned cluster.
     #[serde(rename = "clusterID")]
     pub cluster_id: HexId,
-    /// The member that it was there.
+    /// The member's ID in that cluster.
     #[serde(rename = "memberID")]
     pub member_id: HexId,
 }
 
 impl Former {
-    /// All of them, the latest last.
-    ///
-    /// # Errors
-    /// If the file can't be read or holds something else.
+    /// All former identities, oldest first.
     pub fn load(store_dir: &Path) -> Result<Vec<Self>, PkiError> {
         Ok(read_json(Self::path(store_dir))?.unwrap_or_default())
     }
 
-    /// Adds one.
-    ///
-    /// # Errors
-    /// What the file system says.
+    /// Appends a former identity to the file.
     pub fn note(store_dir: &Path, identity: Identity) -> Result<(), PkiError> {
         let mut all = Self::load(store_dir)?;
         let Identity { cluster_id, member_id } = identity;
@@ -91,7 +79,6 @@ impl Former {
         write_json(&Self::path(store_dir), &all)
     }
 
-    /// Who it was.
     pub fn identity(&self) -> Identity {
         Identity { cluster_id: self.cluster_id.0, member_id: self.member_id.0 }
     }
@@ -102,7 +89,7 @@ impl Former {
 }
 
 impl MemberFile {
-    /// Of a member that was just added.
+    /// The file of a member that has just joined.
     pub fn joined(identity: Identity, keys: SharedKeys, members: Vec<ListedMember>) -> Self {
         MemberFile {
             cluster_id: HexId(identity.cluster_id),
@@ -113,23 +100,16 @@ impl MemberFile {
         }
     }
 
-    /// Who it is.
     pub fn identity(&self) -> Identity {
         Identity { cluster_id: self.cluster_id.0, member_id: self.member_id.0 }
     }
 
-    /// Reads the file of a store's directory; None if there is none.
-    ///
-    /// # Errors
-    /// If it can't be read or holds something else.
+    /// Reads the file in a store directory. Returns `None` if it does not exist.
     pub fn load(store_dir: &Path) -> Result<Option<Self>, PkiError> {
         read_json(path(store_dir))
     }
 
-    /// Writes the file so that a crash leaves the old one or the new one; makes the directory.
-    ///
-    /// # Errors
-    /// What the file system says.
+    /// Writes the file atomically, creating the directory if necessary.
     pub fn save(&self, store_dir: &Path) -> Result<(), PkiError> {
         let path = path(store_dir);
         make_durable_dir(store_dir).map_err(|source| PkiError::File {
@@ -140,10 +120,7 @@ impl MemberFile {
         write_json(&path, self)
     }
 
-    /// Removes the file. A member that has started has its keys in `pki/` and its id in the store.
-    ///
-    /// # Errors
-    /// What the file system says.
+    /// Removes the file. A member that has started has its keys in `pki/` and its ID in the store.
     pub fn forget(store_dir: &Path) -> Result<(), PkiError> {
         let path = path(store_dir);
         match std::fs::remove_file(&path) {
@@ -154,10 +131,7 @@ impl MemberFile {
         }
     }
 
-    /// Notes that this member was removed from its cluster.
-    ///
-    /// # Errors
-    /// What the file system says.
+    /// Records that this member was removed from its cluster.
     pub fn mark_removed(store_dir: &Path, identity: Identity) -> Result<(), PkiError> {
         let removed = MemberFile {
             cluster_id: HexId(identity.cluster_id),
@@ -170,7 +144,7 @@ impl MemberFile {
     }
 }
 
-/// Makes a directory and those above it, and syncs what names them.
+/// Creates a directory and its parents, and syncs their directory entries.
 fn make_durable_dir(dir: &Path) -> std::io::Result<()> {
     if dir.is_dir() {
         return Ok(());

@@ -1,14 +1,13 @@
 //! The cluster's keys and certificates.
 //!
-//! One CA signs everything: the server's certificate, the admin's, the one this server shows to
-//! kubelets, and those of the nodes that join. It is made at the first start; what it signs is
-//! renewed when it is near its end ([`Renewing`]), and at a start if it no longer fits.
+//! One CA signs everything: the serving certificate, the admin's, the client certificate for kubelets, and those of
+//! joining nodes. It is created at the first start. Certificates are renewed shortly before they expire ([`Renewing`]),
+//! and at startup if they no longer match the configuration.
 //!
-//! Members share the CA and the key of service account tokens: who founds a cluster makes them, who
-//! joins is given them ([`crate::pki::member_file`]) and never makes its own. Every member issues what
-//! it shows to others by itself.
+//! All members share the CA and the service account signing key. The founding member generates them; a joining member
+//! receives them ([`crate::pki::member_file`]) and never generates its own. Each member issues its own certificates.
 //!
-//! Files appear whole or not at all: each is written beside its place, synced, and renamed.
+//! All files are replaced atomically.
 
 pub mod certificate_names;
 pub(crate) mod key_files;
@@ -47,15 +46,15 @@ const LEAF_LIFE: Duration = Duration::from_secs(365 * 24 * 3600);
 pub struct Pki {
     shared: SharedKeys,
     issuer: Issuer<'static, KeyPair>,
-    /// Shown to clients.
+    /// The serving certificate.
     pub server: Arc<Renewing>,
-    /// The admin's.
+    /// The admin's client certificate.
     pub admin: Arc<Renewing>,
-    /// Shown to kubelets.
+    /// The client certificate for kubelets.
     pub kubelet_client: Arc<Renewing>,
 }
 
-/// What a certificate is for.
+/// The subject and usages of a certificate.
 struct Subject<'a> {
     common_name: &'a str,
     organization: Option<&'a str>,
@@ -71,19 +70,20 @@ impl<'a> Subject<'a> {
 }
 
 impl Pki {
-    /// Loads the PKI, makes what is missing and renews what must be renewed; writes the admin's
-    /// kubeconfig. A member that joined takes the shared keys that it was given.
+    /// Loads the PKI, creates or renews what is missing or due, and writes the admin kubeconfig. A joined member first
+    /// installs the shared keys that it received.
     ///
     /// # Errors
-    /// If a file can't be read or written or holds something else. A broken CA is never replaced,
-    /// nor is a missing one by a member that joined.
+    ///
+    /// If a file is unreadable, unwritable or invalid. A corrupt CA is never replaced, and a joined member never
+    /// replaces a missing one.
     pub fn open(config: &ApiServerConfig, now: SystemTime) -> Result<Self, PkiError> {
         let dir = config.pki_dir();
         create_dir(&dir)?;
         if let Some(member) = MemberFile::load(&config.store_dir())? {
             take_shared_keys(&dir, &config.store_dir(), member)?;
         }
-        // A crash may have come before the copies were written.
+        // A crash may have interrupted the writing of the copies.
         if let Some(rotated) = SharedKeys::rotated(&dir)? {
             rotated.save(&dir)?;
         }
@@ -109,11 +109,7 @@ impl Pki {
         Ok(pki)
     }
 
-    /// Writes the admin's kubeconfig: the address that all members share or else this server's, then others to go
-    /// on with.
-    ///
-    /// # Errors
-    /// If it can't be written.
+    /// Writes the admin kubeconfig. Its server is the API's virtual IP or else this server, with `others` as fallbacks.
     pub fn write_admin_kubeconfig(
         &self,
         config: &ApiServerConfig,
@@ -128,7 +124,7 @@ impl Pki {
         write_file(&config.data_dir.join("admin.kubeconfig"), text.as_bytes(), true)
     }
 
-    /// What a member that joins is given.
+    /// The keys that a joining member receives.
     pub fn shared_keys(&self) -> SharedKeys {
         self.shared.clone()
     }
@@ -153,10 +149,7 @@ impl Pki {
         &self.shared.ca_certificate
     }
 
-    /// SHA-256 of the CA certificate's DER, in hexadecimal: what a join token pins.
-    ///
-    /// # Errors
-    /// If the PEM is broken.
+    /// The hexadecimal SHA-256 of the CA certificate's DER, which a join token pins.
     pub fn ca_hash(&self) -> Result<String, PkiError> {
         certificate_hash(&self.shared.ca_certificate)
     }
@@ -181,10 +174,7 @@ impl Pki {
         )
     }
 
-    /// A client certificate for any identity, for tests and tools of the operator.
-    ///
-    /// # Errors
-    /// If the key can't be made.
+    /// Issues a client certificate for any identity, for tests and operator tools.
     pub fn issue_client(
         &self,
         user: &str,
@@ -194,12 +184,12 @@ impl Pki {
         issue(&self.issuer, &Subject::client(user, group), not_before)
     }
 
-    /// Signs a joining node's key: `system:node:<name>` in `system:nodes`, for client and server
-    /// use, with its name and addresses. Only the key of the request counts; whatever names,
-    /// extensions or uses it asks for are ignored.
+    /// Signs a joining node's key as `system:node:<name>` in `system:nodes`, for client and server use, with its name
+    /// and addresses. Only the request's key is used; its names, extensions and usages are ignored.
     ///
     /// # Errors
-    /// If the request is broken or its signature is wrong.
+    ///
+    /// If the request or its signature is invalid.
     pub fn sign_node(
         &self,
         csr_pem: &str,
@@ -227,28 +217,25 @@ impl Pki {
     }
 }
 
-/// What a member shows to the others and what it believes of them.
+/// A member's certificate for peer connections, and the CAs that it trusts for them.
 pub struct PeerPair {
     /// The certificates of the CAs, PEM.
     pub bundle: String,
-    /// The member's own, good for client and server use.
+    /// The member's certificate, valid for client and server use.
     pub own: Arc<Renewing>,
 }
 
-/// The certificate of a member for others, under the name that says which member of which cluster
-/// it is; made or renewed if need be. Nothing but the shared keys must be there: an offline command may ask
-/// too.
+/// Loads, creates or renews a member's peer certificate. `name` identifies the member and its cluster. Only the shared
+/// keys must exist, so offline commands can call this too.
 ///
 /// # Errors
-/// If there is no CA or the files can't be read or written.
+///
+/// If there is no CA or the files cannot be read or written.
 pub fn peer(config: &ApiServerConfig, name: &str, now: SystemTime) -> Result<PeerPair, PkiError> {
     peer_in(config, "peer", name, now)
 }
 
-/// Like [`peer`], for who this member was before it was recovered; kept in files of this name.
-///
-/// # Errors
-/// As there.
+/// Like [`peer`], but stored under the file name `file`. Used for a member's identity from before a recovery.
 pub fn peer_in(
     config: &ApiServerConfig,
     file: &str,
@@ -268,10 +255,7 @@ pub fn peer_in(
     Ok(PeerPair { bundle: shared.bundle(), own })
 }
 
-/// SHA-256 of a certificate's DER, in hexadecimal.
-///
-/// # Errors
-/// If the PEM is broken.
+/// The hexadecimal SHA-256 of a certificate's DER.
 pub fn certificate_hash(pem: &str) -> Result<String, PkiError> {
     let der = CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|e| PkiError::Crypto {
         what: "failed to decode a certificate".into(),
@@ -280,15 +264,12 @@ pub fn certificate_hash(pem: &str) -> Result<String, PkiError> {
     Ok(ca_hash(&der))
 }
 
-/// The CA's certificate in a data directory, PEM; None if there is none.
-///
-/// # Errors
-/// If the file can't be read.
+/// The PEM of the CA certificate in a data directory, if there is one.
 pub fn ca_in(config: &ApiServerConfig) -> Result<Option<String>, PkiError> {
     read_file(&config.pki_dir().join("ca.crt"))
 }
 
-/// Puts the keys that a joined member was given where they belong; after that they are there alone.
+/// Moves the keys that a joined member received from `member.json` to the PKI directory.
 fn take_shared_keys(dir: &Path, store_dir: &Path, member: MemberFile) -> Result<(), PkiError> {
     let bad = |why: String| {
         Err(PkiError::Crypto { what: "failed to install the cluster CA".into(), why })
@@ -358,7 +339,7 @@ fn hostname() -> Option<String> {
     (!name.is_empty() && name.is_ascii()).then_some(name)
 }
 
-/// A new CA of that name.
+/// Generates a CA with this common name.
 pub(crate) fn make_ca(name: &str, now: SystemTime) -> Result<Pair, PkiError> {
     let what = "failed to create a CA";
     let key = private_key::generate().map_err(crypto(what))?;
@@ -366,7 +347,7 @@ pub(crate) fn make_ca(name: &str, now: SystemTime) -> Result<Pair, PkiError> {
     Ok(Pair { certificate: certificate.pem(), key: key.serialize_pem() })
 }
 
-/// A certificate for a CA of [`make_ca`] by another one, PEM.
+/// Cross-signs a CA of [`make_ca`] with another CA and returns the PEM.
 pub(crate) fn cross_sign(ca: &Pair, by: &Pair, now: SystemTime) -> Result<String, PkiError> {
     let what = "failed to cross-sign the new CA with the old one";
     let bad = |why: &str| PkiError::Crypto { what: what.into(), why: why.into() };
@@ -437,7 +418,7 @@ fn leaf_params(subject: &Subject<'_>, now: SystemTime) -> Result<CertificatePara
         params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
     }
     params.use_authority_key_identifier_extension = true;
-    // An hour back, for clocks that are behind.
+    // Backdate by an hour to allow for clock skew.
     params.not_before = (now - Duration::from_secs(3600)).into();
     params.not_after = (now + LEAF_LIFE).into();
     params.serial_number = Some(serial());
@@ -464,7 +445,7 @@ fn issue(
     Ok(Pair { certificate: certificate.pem(), key: key.serialize_pem() })
 }
 
-/// Whether a leaf is of this CA, not near its end, and names exactly these.
+/// Whether a leaf was issued by this CA, is not due for renewal, and has exactly these SANs.
 fn is_good(pair: &Pair, ca: &Pair, sans: &[String], now: SystemTime) -> bool {
     let Ok((chain, _)) = pair.der() else { return false };
     let Ok((ca_chain, _)) = ca.der() else { return false };
@@ -478,12 +459,12 @@ fn is_good(pair: &Pair, ca: &Pair, sans: &[String], now: SystemTime) -> bool {
         && leaf.verify_signature(Some(ca.public_key())).is_ok()
         && is_fresh
         && have == sans
-        // A crash may have come between the two files.
+        // A crash between writing the two files leaves a mismatched key.
         && KeyPair::from_pem(&pair.key)
             .is_ok_and(|key| key.public_key_raw() == leaf.public_key().subject_public_key.as_ref())
 }
 
-/// The certificate in the files of this name, or a new one if that does not fit.
+/// Loads the certificate with this file name, or issues a new one if it is not current.
 fn leaf(
     dir: &Path,
     name: &str,
@@ -578,7 +559,7 @@ mod tests {
         }
     }
 
-    /// A directory of a founder, and one of a member that was just given its keys.
+    /// The directories of a founding member and of a member that has just received its keys.
     fn joined() -> (tempfile::TempDir, tempfile::TempDir, SharedKeys) {
         let (founder, joiner) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let keys = Pki::open(&config(founder.path()), SystemTime::now()).unwrap().shared_keys();

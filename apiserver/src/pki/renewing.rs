@@ -1,7 +1,7 @@
-//! A certificate that is made anew when it is asked for and due.
+//! A certificate that is reissued on use when it is due for renewal.
 //!
-//! No timer is involved, so it is right at once after a suspended machine or a clock that was set. The new
-//! one lives in memory; the files are renewed at the next start.
+//! No timer is involved, so it is correct immediately after a suspend or a clock change. The new certificate is kept in
+//! memory, and the files are renewed at the next start.
 
 use crate::pki::key_files::{Pair, PkiError};
 use parking_lot::Mutex;
@@ -15,12 +15,12 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// A certificate with less than this left is due.
+/// A certificate is due for renewal this long before it expires.
 const RENEW_BEFORE: Duration = Duration::from_secs(60 * 24 * 3600);
 
 type Issue = Box<dyn Fn(SystemTime) -> Result<Pair, PkiError> + Send + Sync>;
 
-/// See the module.
+/// A certificate and its key, renewed on demand.
 pub struct Renewing {
     issue: Issue,
     current: Mutex<Arc<Issued>>,
@@ -32,7 +32,7 @@ struct Issued {
     fresh: Range<SystemTime>,
 }
 
-/// When a certificate is valid and not due.
+/// The period in which a certificate is valid and not due for renewal.
 pub(crate) fn fresh(certificate: &CertificateDer<'_>) -> Option<Range<SystemTime>> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
     let validity = parsed.validity();
@@ -55,7 +55,7 @@ impl Issued {
 }
 
 impl Renewing {
-    /// Begins with `first`; `issue` makes the next ones.
+    /// Starts with `first`, and calls `issue` for each renewal.
     pub(crate) fn new(
         first: Pair,
         issue: impl Fn(SystemTime) -> Result<Pair, PkiError> + Send + Sync + 'static,
@@ -63,7 +63,7 @@ impl Renewing {
         Ok(Arc::new(Renewing { issue: Box::new(issue), current: Mutex::new(Issued::new(first)?) }))
     }
 
-    /// The certificate to show now, with its key.
+    /// The current certificate and its key.
     pub fn pair(&self) -> Pair {
         self.pair_at(SystemTime::now())
     }

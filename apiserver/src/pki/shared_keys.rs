@@ -1,8 +1,8 @@
-//! The keys that all members share, and the steps by which one of them is replaced.
+//! The keys that all members share, and the steps of their rotation.
 //!
-//! A new key is first believed, then it signs, then the old one is no longer believed. Each step makes a
-//! generation. Until the first one `ca.crt`, `ca.key` and `sa.key` are all there is; from then on they are
-//! copies of what `keys.json` says, which changes at one stroke.
+//! A new key is first trusted, then used for signing, and finally the old key is retired. Each step creates a
+//! generation. Before the first step, only `ca.crt`, `ca.key` and `sa.key` exist. After it they are copies of the keys
+//! in `keys.json`, which is replaced atomically.
 
 use crate::pki::key_files::{self, Pair, PkiError};
 use jiff::Timestamp;
@@ -21,12 +21,12 @@ pub struct SharedKeys {
     pub ca_key: String,
     /// Signs service account tokens, PEM.
     pub service_account_key: String,
-    /// What rotations have added.
+    /// The state of key rotation.
     #[serde(default, skip_serializing_if = "Rotation::is_none")]
     pub rotation: Rotation,
 }
 
-/// Where the rotations of a cluster stand.
+/// The state of a cluster's key rotations.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Rotation {
@@ -35,7 +35,8 @@ pub struct Rotation {
     pub generation: u64,
     pub(crate) ca: Option<Overlap<Pair>>,
     pub(crate) token_key: Option<Overlap<String>>,
-    /// The CA as certified by the one before it, PEM: who knows only that one still believes members.
+    /// The current CA cross-signed by the previous one, as PEM, so that clients that know only the previous CA still
+    /// trust members.
     pub(crate) cross_certificate: String,
 }
 
@@ -52,24 +53,24 @@ impl Rotation {
     }
 }
 
-/// A key that is believed and does not sign.
+/// A key that is trusted but does not sign.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Overlap<T> {
     pub(crate) key: T,
     pub(crate) stage: Stage,
 }
 
-/// How far the rotation of a key is.
+/// The stage of a key's rotation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Stage {
-    /// The new key is believed, and the old one signs.
+    /// The new key is trusted, and the old one signs.
     Announced,
-    /// Since then the new key signs, and the old one is still believed.
+    /// The new key has been signing since this time, and the old one is still trusted.
     Switched(Timestamp),
 }
 
-/// Takes the next step with the key that signs and the one beside it.
+/// Advances a rotation by one step, given the signing key and the overlapping key.
 pub(crate) fn step<T>(
     signs: &mut T,
     beside: &mut Option<Overlap<T>>,
@@ -87,10 +88,7 @@ pub(crate) fn step<T>(
 }
 
 impl SharedKeys {
-    /// Those in a member's folder of keys.
-    ///
-    /// # Errors
-    /// If one can't be read.
+    /// Loads the keys from a member's PKI directory.
     pub fn load(dir: &Path) -> Result<Self, PkiError> {
         if let Some(rotated) = Self::rotated(dir)? {
             return Ok(rotated);
@@ -111,18 +109,12 @@ impl SharedKeys {
         })
     }
 
-    /// The same; None if there never was a rotation.
-    ///
-    /// # Errors
-    /// If they can't be read.
+    /// Loads the keys from `keys.json`. Returns `None` if there has never been a rotation.
     pub fn rotated(dir: &Path) -> Result<Option<Self>, PkiError> {
         key_files::read_json(dir.join(FILE))
     }
 
-    /// Puts them there; the CA's certificate last, since it says that there is a CA.
-    ///
-    /// # Errors
-    /// If one can't be written.
+    /// Saves the keys. The CA certificate is written last, because its presence marks the CA as complete.
     pub fn save(&self, dir: &Path) -> Result<(), PkiError> {
         key_files::create_dir(dir)?;
         if !self.rotation.is_none() {
@@ -138,7 +130,7 @@ impl SharedKeys {
         Pair { certificate: self.ca_certificate.clone(), key: self.ca_key.clone() }
     }
 
-    /// The certificates of all CAs that are believed, PEM; the first one signs.
+    /// The PEM certificates of all trusted CAs, with the signing CA first.
     pub fn bundle(&self) -> String {
         match &self.rotation.ca {
             Some(other) => format!("{}\n{}", self.ca_certificate.trim_end(), other.key.certificate),

@@ -1,8 +1,8 @@
-//! TLS: what the server shows, and whom it believes.
+//! The TLS configuration of the API server, and client certificate authentication.
 //!
-//! As upstream, the handshake only proves that a client has the key of the certificate that it
-//! shows; whose word that certificate is comes after it, so that a bad one is answered with a 401
-//! that every client can read, and the log says why. A resumed connection is judged anew.
+//! As in upstream, the handshake only proves that a client has the key of its certificate. The chain is verified
+//! afterwards, so that an invalid certificate gets a 401 that every client can read, and the reason is logged. A
+//! resumed connection is verified again.
 
 use crate::identity::{Caller, Identity};
 use crate::pki::{Pki, PkiError};
@@ -17,8 +17,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// Characters of a refusal that the log shows: what is in a certificate may be as long as a
-/// stranger likes.
+/// The maximum length of a logged rejection, because an unauthenticated client controls the length of its certificate's
+/// fields.
 const LONGEST_REASON: usize = 300;
 
 fn tls_error(what: &str, why: impl std::fmt::Display) -> PkiError {
@@ -33,7 +33,6 @@ fn verifier(pki: &Pki) -> Result<Arc<Verifier>, PkiError> {
 /// The server's side: HTTP/2 and HTTP/1.1, client certificates optional.
 #[derive(Clone)]
 pub struct ServerTls {
-    /// What handshakes go by.
     pub config: Arc<ServerConfig>,
     clients: Arc<dyn ClientCertVerifier>,
 }
@@ -51,8 +50,8 @@ impl ServerTls {
         Ok(ServerTls { config: Arc::new(config), clients })
     }
 
-    /// Whom a client is taken for at a time, by the chain that it showed, its own certificate
-    /// first. That it has the key was proved in the handshake.
+    /// Authenticates a client by its certificate chain (leaf first) at `now`. The handshake has already proved that it
+    /// has the key.
     pub fn caller(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Caller {
         let Some((leaf, intermediates)) = chain.split_first() else { return Caller::anonymous() };
         let identity = Identity::from_certificate(leaf);
@@ -68,8 +67,8 @@ impl ServerTls {
     }
 }
 
-/// When the first certificate of a valid chain expires. Those that have already were not needed
-/// for it.
+/// The earliest expiry in a valid chain. Certificates that have already expired are ignored, because verification did
+/// not need them.
 fn end(chain: &[CertificateDer<'_>], now: UnixTime) -> UnixTime {
     let ends = chain.iter().filter_map(|der| {
         let (_, certificate) = X509Certificate::from_der(der).ok()?;
@@ -79,8 +78,8 @@ fn end(chain: &[CertificateDer<'_>], now: UnixTime) -> UnixTime {
     ends.filter(|end| *end >= now).min().unwrap_or(now)
 }
 
-/// Takes every certificate whose key the client proves to have. The signatures are checked as the
-/// verifier within does, which also says what CAs clients are asked for.
+/// Accepts any certificate whose key the client proves to have. The inner verifier checks the handshake signatures and
+/// supplies the CA hints.
 #[derive(Debug)]
 struct Possession(Arc<dyn ClientCertVerifier>);
 
@@ -125,11 +124,8 @@ impl ClientCertVerifier for Possession {
     }
 }
 
-/// The client's side towards kubelets: they must show a certificate of the cluster's CA, and get
-/// to see ours.
-///
-/// # Errors
-/// If a certificate or key is unusable.
+/// The client configuration for kubelets: they must present a certificate from the cluster CA, and receive this
+/// server's client certificate.
 pub fn kubelet_client_config(pki: &Pki) -> Result<Arc<ClientConfig>, PkiError> {
     let mut config =
         tls::client(verifier(pki)?).with_client_cert_resolver(pki.kubelet_client.clone());
@@ -145,7 +141,7 @@ mod tests {
     use std::time::SystemTime;
 
     const DAY: u64 = 24 * 3600;
-    /// When the PKIs of these tests are made.
+    /// When the PKIs of these tests are created.
     const MADE: u64 = 2_000_000_000;
 
     fn made() -> SystemTime {
@@ -162,7 +158,7 @@ mod tests {
         UnixTime::since_unix_epoch(Duration::from_secs(seconds))
     }
 
-    /// Why a pair's holder is refused at a time.
+    /// Why a certificate is rejected at a given time.
     fn refusal(tls: &ServerTls, pair: &Pair, seconds: u64) -> String {
         match tls.caller(&pair.der().unwrap().0, at(seconds)) {
             Caller::Refused(why) => why,
@@ -181,7 +177,7 @@ mod tests {
         for now in [MADE, end] {
             assert_eq!(tls.caller(&chain, at(now)), known);
         }
-        // The CA outlives it, and changes nothing.
+        // The CA expires later, so adding it changes nothing.
         chain.extend(pki.ca_pair().der().unwrap().0);
         assert_eq!(tls.caller(&chain, at(MADE)), known);
         assert_eq!(tls.caller(&[], at(MADE)), Caller::anonymous());

@@ -1,9 +1,9 @@
-//! Logs, exec, attach and port-forward: handed on to the kubelet of the pod's node.
+//! Proxies log, exec, attach and port-forward requests to the kubelet of the pod's node.
 //!
-//! The kubelet is reached at its node's InternalIP over TLS and must show the certificate of that
-//! very node, so a node that lies about its address reaches nobody else. An upgrade is passed
-//! byte for byte in both directions, whatever protocol is spoken on it, but for those that are
-//! translated ([`crate::proxy::translation`]); a refused one is passed back as it came.
+//! The kubelet is reached over TLS at its node's InternalIP and must present that node's certificate, so a node that
+//! reports a false address cannot direct requests to another host. An upgraded connection is relayed byte for byte in
+//! both directions, unless its protocol is translated ([`crate::proxy::translation`]). If the kubelet rejects an
+//! upgrade, its response is returned unchanged.
 
 use crate::authz::{self, Attributes};
 use crate::context::Cx;
@@ -23,10 +23,11 @@ use rkube_store::Key;
 use serde_json::Value;
 use std::sync::Arc;
 
-/// Hands a request on to the kubelet.
+/// Proxies a request to the kubelet.
 ///
 /// # Errors
-/// 400 without a node or container, 403 without the right to, 502-like failures as 500 or 503.
+///
+/// 400 without a node or container, 403 without permission, 500 or 503 if the kubelet is unreachable.
 pub async fn to_kubelet(
     api: &Arc<Core>,
     cx: &Cx,
@@ -93,7 +94,7 @@ fn target(api: &Arc<Core>, cx: &Cx) -> Result<Option<(String, String)>, ApiError
     Ok(Some((node.to_owned(), path)))
 }
 
-/// A GET that upgrades does what a POST does, so it needs the same right.
+/// A GET that upgrades has the effect of a POST, so it needs the `create` permission.
 pub(crate) fn authorize_create(api: &Core, cx: &Cx) -> Result<(), ApiError> {
     let mut asked = Attributes::of(&cx.info, "");
     asked.verb = "create";
@@ -110,7 +111,7 @@ fn pod(api: &Core, info: &crate::http::request_info::RequestInfo) -> Result<Valu
     serde_json::from_slice(&object.json()).map_err(ApiError::internal)
 }
 
-/// The container that is meant: the one named, or the only one.
+/// The requested container, or else the default or only one.
 fn container(cx: &Cx, pod: &Value) -> Result<String, ApiError> {
     let name = &cx.info.name;
     let names = |field: &str| -> Vec<&str> {
@@ -144,7 +145,7 @@ fn container(cx: &Cx, pod: &Value) -> Result<String, ApiError> {
     }
 }
 
-/// The query in the kubelet's words: upstream renames the streams on the way.
+/// The query string for the kubelet. As in upstream, the stream parameters are renamed.
 fn kubelet_query(cx: &Cx, subresource: &str) -> Result<String, ApiError> {
     let mut pairs: Vec<(String, String)> = Vec::new();
     if subresource == "log" {

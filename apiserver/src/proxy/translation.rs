@@ -1,6 +1,6 @@
-//! The newest streaming protocols over WebSocket, for kubelets and runtimes that speak SPDY alone.
+//! Translates the newest WebSocket streaming protocols for kubelets and runtimes that support only SPDY.
 //!
-//! As upstream does it (KEP-4006): the client's WebSocket ends here, the way on is SPDY. Older
+//! As in upstream (KEP-4006), the client's WebSocket is terminated here and the backend connection uses SPDY. Older
 //! WebSocket protocols are left to the runtime.
 
 use crate::context::Cx;
@@ -20,10 +20,10 @@ const WEBSOCKET_HEADERS: [HeaderName; 4] = [
     header::SEC_WEBSOCKET_PROTOCOL,
     header::SEC_WEBSOCKET_EXTENSIONS,
 ];
-/// What a SPDY client of a port-forward says that it speaks.
+/// The stream protocol that a SPDY port-forward client requests.
 const PORT_FORWARD_OVER_SPDY: &str = "portforward.k8s.io";
 
-/// What is spoken with the client.
+/// The WebSocket protocol negotiated with the client.
 pub struct Translation {
     protocol: &'static str,
     accept: HeaderValue,
@@ -64,10 +64,11 @@ impl Translation {
         headers.insert(header::UPGRADE, HeaderValue::from_static(spdy::UPGRADE));
     }
 
-    /// Answers 101 in the client's words and joins it with what the kubelet has switched to.
+    /// Completes the client's WebSocket handshake and joins it to the kubelet's SPDY connection.
     ///
     /// # Errors
-    /// 400 if the client's connection can't be upgraded.
+    ///
+    /// 400 if the client's connection cannot be upgraded.
     pub fn switch(
         self,
         stopping: &CancellationToken,

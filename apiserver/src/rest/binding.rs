@@ -1,4 +1,4 @@
-//! Binding: a pod gets its node, once.
+//! The `binding` subresource, which assigns a pod to a node once.
 
 use super::metadata;
 use super::update::{Change, modify_value, unmet};
@@ -17,10 +17,11 @@ use rkube_api::{ApiError, FieldError, GroupVersionKind};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// Answers a POST to `bindings` (`pod` is None) or to a pod's `binding`.
+/// Handles a POST to `bindings` (`pod` is `None`) or to a pod's `binding`.
 ///
 /// # Errors
-/// 404 without the pod, 409 if it is bound or going away, 422 for a target that is no node.
+///
+/// 404 without the pod, 409 if it is bound or terminating, 422 if the target is not a node.
 pub async fn create(
     api: &Arc<Core>,
     cx: &Cx,
@@ -45,10 +46,7 @@ pub async fn create(
     Ok(response::encoded(StatusCode::CREATED, &status, cx.accepted.encoding))
 }
 
-/// Lets the chain see what is posted to a pod's subresource, and change it.
-///
-/// # Errors
-/// What the client gets to see.
+/// Runs admission on an object posted to a pod's subresource, and returns the mutated object.
 pub async fn admit(
     api: &Arc<Core>,
     cx: &Cx,
@@ -106,7 +104,7 @@ async fn bind(
     let cx = Cx::new(info, cx.identity.clone(), cx.query.clone(), cx.headers.clone(), cx.now)?
         .in_term(cx.term);
     let dry = cx.dry_run("CreateOptions")?;
-    // As upstream, nobody comes to manage what a binding sets.
+    // As in upstream, no field manager owns the fields that a binding sets.
     let change =
         Change { trusted: true, managed: true, ..Change::plain(Target::Main, "binding", dry) };
     let conflict = |why: String| ApiError::conflict("", "pods/binding", name, why);
@@ -152,7 +150,7 @@ async fn bind(
     Ok(())
 }
 
-/// Copies a binding's annotations and labels to the pod; whether there were any.
+/// Copies a binding's annotations and labels to the pod, and returns whether there were any.
 fn carry_metadata(binding: &Value, pod: &mut Value) -> bool {
     let mut any = false;
     for map in ["annotations", "labels"] {

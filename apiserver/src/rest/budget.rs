@@ -1,4 +1,4 @@
-//! Disruption budgets: whether a pod may be evicted, and counting that it is.
+//! Checks evictions against PodDisruptionBudgets and records them there.
 
 use super::metadata;
 use super::update::{Change, modify_value};
@@ -15,24 +15,25 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 
 const RESOURCE: (&str, &str, &str) = ("policy", "v1", "poddisruptionbudgets");
-/// The most evictions that may wait for the controller to notice them (as upstream).
+/// The maximum number of evictions that the controller has not confirmed yet, as in upstream.
 const MAX_PENDING: usize = 2000;
-/// When to ask again about a budget that is still being worked out.
+/// The `Retry-After` for a budget that the controller has not processed yet.
 const RETRY_SECONDS: u32 = 10;
 
-/// An eviction that may go on.
+/// The condition under which an eviction is allowed.
 #[derive(Debug, PartialEq)]
 pub enum Allowed {
-    /// Whatever becomes of the pod meanwhile.
+    /// Even if the pod changes in the meantime.
     Surely,
-    /// While the pod is as it was seen: one that begins to serve counts.
+    /// Only if the pod is unchanged, because it would count against the budget once it becomes ready.
     AsSeen,
 }
 
-/// Lets an eviction of a pod pass or refuses it. What passes is written into the budget first.
+/// Allows or rejects the eviction of a pod. An eviction that counts is first recorded in the budget.
 ///
 /// # Errors
-/// 429 if the budget is used up, 500 if a pod has more than one.
+///
+/// 429 if the budget is exhausted, 500 if the pod has more than one budget.
 pub async fn spend(api: &Arc<Core>, cx: &Cx, pod: &Value, dry: bool) -> Result<Allowed, ApiError> {
     if let Some(allowed) = beyond_budgets(pod) {
         return Ok(allowed);
@@ -66,7 +67,7 @@ pub async fn spend(api: &Arc<Core>, cx: &Cx, pod: &Value, dry: bool) -> Result<A
     spent.map(|_| Allowed::Surely)
 }
 
-/// Pods whose end is nobody's loss.
+/// Allows the eviction of pods that never count against a budget: terminating, finished and pending ones.
 fn beyond_budgets(pod: &Value) -> Option<Allowed> {
     match pod["status"]["phase"].as_str() {
         _ if pod["metadata"]["deletionTimestamp"].is_string() => Some(Allowed::Surely),
@@ -86,7 +87,7 @@ fn covers(budget: &Value, pod: &Value) -> bool {
     }
 }
 
-/// Whether a pod that serves nobody may go without being counted.
+/// Whether a pod that is not ready may be evicted without counting against the budget.
 fn may_go_unready(budget: &Value, pod: &Value) -> bool {
     let conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
     let ready = conditions.into_iter().any(|c| c["type"] == "Ready" && c["status"] == "True");
@@ -100,7 +101,7 @@ fn may_go_unready(budget: &Value, pod: &Value) -> bool {
     count("desiredHealthy") > 0 && count("currentHealthy") >= count("desiredHealthy")
 }
 
-/// The budget with one disruption less, and the pod noted as on its way out.
+/// The budget with one allowed disruption less and the pod added to `disruptedPods`.
 fn spend_one(budget: &Value, pod: &Value, now: Timestamp) -> Result<Value, ApiError> {
     let name = metadata::name(budget);
     let status = &budget["status"];
@@ -141,14 +142,15 @@ fn spend_one(budget: &Value, pod: &Value, now: Timestamp) -> Result<Value, ApiEr
     Ok(new)
 }
 
-/// A note has no uid, so the controller tells a successor of the same name by its being younger than the note.
-/// Times are whole seconds, and a successor may come within this one.
+/// The time to record in `disruptedPods`. The entry has no UID, so the controller recognizes a new pod of the same name
+/// by its being created after this time. Timestamps have whole seconds, and the new pod may be created within this
+/// second.
 fn noted_at(pod: &Value, now: Timestamp) -> Timestamp {
     let created = metadata_str(pod, "creationTimestamp").parse().unwrap_or(now);
     created.max(now - SignedDuration::from_secs(1))
 }
 
-/// Sets the condition that says that nothing is left.
+/// Sets the `DisruptionAllowed` condition to false.
 fn set_used_up(status: &mut Value, time: &str) {
     let observed = status["observedGeneration"].clone();
     if !status["conditions"].is_array() {

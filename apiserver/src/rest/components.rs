@@ -1,11 +1,11 @@
-//! The parts of the control plane as ComponentStatus objects: the scheduler and the controllers,
-//! which run where Raft leads, and each member's store, which is what etcd is elsewhere.
+//! The ComponentStatus objects. The scheduler and the controller manager have the health of the Raft leader, where they
+//! run. Each member's store is reported as `etcd-N`.
 
 use crate::core::Core;
 use crate::membership::members;
 use serde_json::{Value, json};
 
-/// All parts and how they are.
+/// The status of all components.
 pub async fn list(api: &Core) -> Vec<Value> {
     parts(&members::list(api).await)
 }

@@ -1,5 +1,5 @@
-//! Kinds whose objects are made on request: where the objects come from, in the form in which the
-//! store would give them, so that lists, tables and selectors work as ever.
+//! Kinds whose objects are computed on each request. The objects have the same form as stored ones, so that lists,
+//! tables and selectors work unchanged.
 
 use super::delete::Deletion;
 use crate::context::Cx;
@@ -18,11 +18,11 @@ use rkube_store::Object;
 use serde_json::Value;
 use std::sync::Arc;
 
-/// The objects of a computed kind, by name. Nothing is waited for but the word of other
-/// members and of agents.
+/// The objects of a computed kind, ordered by name. Waits only for the responses of other members and of kubelets.
 ///
 /// # Errors
-/// 500 if one can't be encoded, 404 if the one asked for can't be there.
+///
+/// 500 if an object cannot be encoded, 404 if the requested one cannot exist.
 pub async fn objects(api: &Core, cx: &Cx, kind: &Kind) -> Result<Vec<Arc<Object>>, ApiError> {
     let info = &cx.info;
     // A list may have a name too, from its field selector.
@@ -34,7 +34,7 @@ pub async fn objects(api: &Core, cx: &Cx, kind: &Kind) -> Result<Vec<Arc<Object>
         "PodMetrics" => resource_metrics::pods(api, &info.namespace, name).await?,
         _ => Vec::new(),
     };
-    // They change without a revision; the store's is the best that can be said.
+    // Computed objects have no revision, so use the store's current one.
     let revision = api.storage.view().revision();
     let place = |value: Value| {
         let [namespace, name] = ["namespace", "name"].map(|key| metadata_str(&value, key));
@@ -51,7 +51,7 @@ pub async fn objects(api: &Core, cx: &Cx, kind: &Kind) -> Result<Vec<Arc<Object>
 pub async fn object(api: &Core, cx: &Cx, kind: &Kind) -> Result<Arc<Object>, ApiError> {
     let name = cx.info.name.as_str();
     let missing = match kind.namespaced {
-        // As upstream's metrics server says it.
+        // The same format as upstream's metrics-server.
         true => format!("{}/{name}", cx.info.namespace),
         false => name.to_owned(),
     };
@@ -60,10 +60,7 @@ pub async fn object(api: &Core, cx: &Cx, kind: &Kind) -> Result<Arc<Object>, Api
         .ok_or_else(|| ApiError::not_found(&kind.group, &kind.plural, &missing))
 }
 
-/// Answers a DELETE.
-///
-/// # Errors
-/// What the client gets to see.
+/// Handles a DELETE, which removes a member.
 pub async fn delete(
     api: &Core,
     cx: &Cx,

@@ -1,5 +1,5 @@
-//! Admission of streams: exec, attach, port-forward and proxy are a `CONNECT` with options that stand in
-//! the query.
+//! Admission of streaming requests: exec, attach, port-forward and proxy are `CONNECT` operations whose options come
+//! from the query.
 
 use crate::admission::{Attributes, Operation};
 use crate::context::Cx;
@@ -10,10 +10,7 @@ use rkube_api::{ApiError, GroupVersionKind};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// Lets the chain see a stream that is about to begin.
-///
-/// # Errors
-/// What the client gets to see.
+/// Runs admission before a stream starts.
 pub async fn admit(api: &Arc<Core>, cx: &Cx, kind: &Kind) -> Result<(), ApiError> {
     let Some(options) = options(cx)? else { return Ok(()) };
     let named = options["kind"].as_str().unwrap_or("").to_owned();
@@ -24,7 +21,7 @@ pub async fn admit(api: &Arc<Core>, cx: &Cx, kind: &Kind) -> Result<(), ApiError
     api.admission.validate(&admitted).await
 }
 
-/// The options of a stream; None for what is none (a log).
+/// The options object of a stream, or `None` for a subresource without one, such as `log`.
 fn options(cx: &Cx) -> Result<Option<Value>, ApiError> {
     let info = &cx.info;
     let kind = match (info.resource.as_str(), info.subresource.as_str()) {

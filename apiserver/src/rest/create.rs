@@ -1,4 +1,4 @@
-//! Creation.
+//! The create handler.
 
 use super::metadata;
 use super::respond::{respond, respond_value};
@@ -22,7 +22,7 @@ use rkube_store::{Key, Object, Precondition, Write};
 use serde_json::Value;
 use std::sync::Arc;
 
-/// 405 for what would make an object of a definition that is going away.
+/// 405 for a create of a custom object whose definition is terminating.
 pub fn terminating() -> ApiError {
     ApiError::new(
         Reason::MethodNotAllowed,
@@ -30,21 +30,18 @@ pub fn terminating() -> ApiError {
     )
 }
 
-/// How often a generated name or address is tried anew (as upstream).
+/// The maximum number of attempts when a generated name or an allocated address is taken, as in upstream.
 const ATTEMPTS: usize = 8;
 
-/// What came of a creation.
+/// The result of a create.
 pub enum Created {
-    /// It is in the store.
+    /// The stored object.
     Kept(Arc<Object>),
-    /// It would have been.
+    /// The object that a dry run would have stored.
     Dry(Value),
 }
 
-/// Answers a POST.
-///
-/// # Errors
-/// What the client gets to see.
+/// Handles a POST.
 pub async fn create(
     api: &Arc<Core>,
     cx: &Cx,
@@ -74,10 +71,11 @@ pub async fn create(
     }
 }
 
-/// Decodes a whole object of the kind from a request's body, with packed managed fields.
+/// Decodes a whole object of the kind from a request body, with packed managed fields.
 ///
 /// # Errors
-/// 400, 415, in upstream's words.
+///
+/// 400 or 415 with upstream's message.
 pub fn decode_object(cx: &Cx, kind: &Kind, body: &Bytes, options: &str) -> Result<Value, ApiError> {
     let encoding = negotiate::content_encoding(Some(cx.header(header::CONTENT_TYPE)))?;
     if kind.custom.is_some() && encoding == Encoding::Protobuf {
@@ -98,11 +96,8 @@ pub fn decode_object(cx: &Cx, kind: &Kind, body: &Bytes, options: &str) -> Resul
     Ok(value)
 }
 
-/// Creates an object from a decoded value. `managed` is set if the fields' managers stand in the
-/// value already (an apply).
-///
-/// # Errors
-/// What the client gets to see.
+/// Creates an object from a decoded value. `managed` is set if the value already has its managed fields, as after an
+/// apply.
 pub async fn create_value(
     api: &Arc<Core>,
     cx: &Cx,
@@ -122,7 +117,7 @@ pub async fn create_value(
     kind.strategy.prepare_create(&mut admitted.object);
     admission::guard_create(&api.authorizer, cx, kind, &mut admitted.object)?;
     bump_generation(kind, Target::Main, &mut admitted.object, &Value::Null);
-    // What another attempt begins with: most objects have nothing to allocate anew.
+    // The starting point for a retry. Most objects have nothing to allocate again.
     let unallocated = (generated || admission::allocates(kind)).then(|| admitted.object.clone());
     let mut attempt = 1;
     loop {
@@ -221,13 +216,13 @@ async fn allocate(
     Ok(wanted)
 }
 
-/// Under which conditions an object is created, and what each of them is about.
+/// The preconditions of a create, and what a failure of each one means.
 struct Conditions {
     all: Vec<Precondition>,
     about: Vec<Failed>,
 }
 
-/// What a failed condition was about.
+/// The subject of a failed precondition.
 #[derive(Clone, Copy)]
 enum Failed {
     Name,
@@ -244,7 +239,7 @@ impl Conditions {
             let live = Precondition::Live(namespace_key(&key.namespace));
             conditions.push((Failed::Namespace, live));
         }
-        // A custom object is made only while its definition lives.
+        // A custom object is created only while its definition exists and is not terminating.
         if let Some(custom) = &kind.custom {
             let definition = Key::new(served::DEFINITIONS, "", &custom.definition);
             conditions.push((Failed::Definition, Precondition::Live(definition)));
@@ -254,14 +249,14 @@ impl Conditions {
         Self { all, about }
     }
 
-    /// What the condition at this place is about.
+    /// The subject of the precondition at this index.
     fn meaning(&self, place: usize) -> Failed {
         self.about.get(place).copied().unwrap_or(Failed::Allocated)
     }
 }
 
 impl Failed {
-    /// What the client gets to see; `there` tells whether an object stands at the condition's key.
+    /// The error for the client. `exists` is whether an object exists at the precondition's key.
     fn refusal(self, kind: &Kind, key: &Key, generated: bool, there: bool) -> ApiError {
         let (group, plural) = (&kind.group, &kind.plural);
         match self {
@@ -301,7 +296,7 @@ fn generate_name(value: &mut Value) {
     metadata::of(value).insert("name".into(), name.into());
 }
 
-/// What the store would refuse.
+/// Checks a dry run against the preconditions that the store would enforce.
 async fn dry_checks(api: &Core, kind: &Kind, key: &Key) -> Result<(), ApiError> {
     let view = api.storage.fresh_view().await?;
     if kind.namespaced {
@@ -316,7 +311,7 @@ async fn dry_checks(api: &Core, kind: &Kind, key: &Key) -> Result<(), ApiError> 
     }
 }
 
-/// Whether an error says that somebody else was first.
+/// Whether an error is `AlreadyExists`.
 pub fn is_already_there(error: &ApiError) -> bool {
     error.reason == Reason::AlreadyExists
 }

@@ -1,4 +1,4 @@
-//! Deletion: at once, after a grace period, or once every finalizer is gone.
+//! The delete handlers. An object is removed immediately, after a grace period, or once its finalizers are gone.
 
 use super::metadata;
 use super::options::{ListOptions, Selection};
@@ -28,26 +28,27 @@ const DEFAULT_GRACE_SECONDS: i64 = 30;
 const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";
 
-/// How an object is to be deleted.
+/// The parsed `DeleteOptions`.
 #[derive(Clone, Debug, Default)]
 pub struct Deletion {
-    /// Seconds; the object's own if None.
+    /// The grace period in seconds; `None` uses the object's own.
     pub grace_seconds: Option<i64>,
-    /// What becomes of dependents; background if None.
+    /// The propagation policy; `None` means the default.
     pub propagation: Option<String>,
-    /// The uid it must have.
+    /// The UID precondition.
     pub uid: Option<String>,
-    /// The revision it must have.
+    /// The resource version precondition.
     pub revision: Option<String>,
-    /// Nothing is kept.
+    /// Whether this is a dry run.
     pub dry: bool,
 }
 
 impl Deletion {
-    /// From the body, or from the query where there is none.
+    /// Parses the options from the body, falling back to the query.
     ///
     /// # Errors
-    /// 400 and 422 for what can't be read.
+    ///
+    /// 400 or 422 for invalid options.
     pub fn parse(api: &Core, cx: &Cx, body: &Bytes) -> Result<Self, ApiError> {
         let options = if body.is_empty() { Value::Null } else { options_in(api, cx, body)? };
         let query = &cx.query;
@@ -68,7 +69,7 @@ impl Deletion {
             ));
         }
         let deletion = Deletion {
-            // As upstream: what is negative counts as a second.
+            // As in upstream, a negative grace period counts as one second.
             grace_seconds: match options["gracePeriodSeconds"].as_i64() {
                 Some(seconds) => Some(seconds),
                 None => query.number("gracePeriodSeconds")?,
@@ -121,10 +122,11 @@ impl Deletion {
         Ok(())
     }
 
-    /// Holds an object against the preconditions.
+    /// Checks an object against the preconditions.
     ///
     /// # Errors
-    /// 409 if one does not hold.
+    ///
+    /// 409 if one is not met.
     pub fn check_preconditions(&self, kind: &Kind, object: &Object) -> Result<(), ApiError> {
         let conflict =
             |why: String| Err(ApiError::conflict(&kind.group, &kind.kind, &object.key.name, why));
@@ -155,20 +157,17 @@ fn options_in(api: &Core, cx: &Cx, body: &Bytes) -> Result<Value, ApiError> {
     Ok(options)
 }
 
-/// What came of a deletion.
+/// The result of a delete.
 pub enum Deleted {
-    /// It is gone.
+    /// The object was removed.
     Gone(Arc<Object>),
-    /// It is on its way.
+    /// The object is marked for deletion.
     Terminating(Arc<Object>),
-    /// It would be.
+    /// The object as a dry run would have left it.
     Dry(Value),
 }
 
-/// Answers a DELETE of one object.
-///
-/// # Errors
-/// What the client gets to see.
+/// Handles a DELETE of one object.
 pub async fn delete(
     api: &Arc<Core>,
     cx: &Cx,
@@ -200,10 +199,7 @@ pub async fn delete(
     }
 }
 
-/// Deletes an object, or begins to; None if there is none.
-///
-/// # Errors
-/// What the client gets to see.
+/// Deletes an object or marks it for deletion. Returns `None` if it does not exist.
 pub async fn delete_key(
     api: &Arc<Core>,
     cx: &Cx,
@@ -247,7 +243,7 @@ pub async fn delete_key(
     Err(ApiError::modified(&kind.group, &kind.plural, &key.name))
 }
 
-/// Lets the chain have its say about an object that is to go.
+/// Runs admission for a delete.
 async fn admit(
     api: &Arc<Core>,
     cx: &Cx,
@@ -268,7 +264,7 @@ async fn admit(
     api.admission.validate(&admitted).await
 }
 
-/// Writes into the object that it is going away; says whether that is news.
+/// Marks an object for deletion and returns whether its metadata changed.
 fn mark(kind: &Kind, value: &mut Value, deletion: &Deletion, now: Timestamp) -> bool {
     let grace = grace_seconds(kind, value, deletion);
     let before = value["metadata"].clone();
@@ -296,8 +292,7 @@ fn mark(kind: &Kind, value: &mut Value, deletion: &Deletion, now: Timestamp) -> 
     value["metadata"] != before
 }
 
-/// How long the object may take. Only a pod that is bound to a node and has not finished has
-/// somebody who needs the time.
+/// The grace period. Only a pod that is bound to a node and has not finished gets one.
 fn grace_seconds(kind: &Kind, value: &Value, deletion: &Deletion) -> i64 {
     if kind.plural != "pods" || !kind.group.is_empty() {
         return 0;
@@ -309,7 +304,7 @@ fn grace_seconds(kind: &Kind, value: &Value, deletion: &Deletion) -> i64 {
         return 0;
     }
     let own = spec["terminationGracePeriodSeconds"].as_i64().unwrap_or(DEFAULT_GRACE_SECONDS);
-    // As upstream: what the pod itself says to be below zero means one second.
+    // As in upstream, a negative `terminationGracePeriodSeconds` means one second.
     let own = if own < 0 { 1 } else { own };
     deletion.grace_seconds.unwrap_or(own)
 }
@@ -320,7 +315,7 @@ fn propagate(value: &mut Value, policy: Option<&str>) {
         Some("Orphan") => Some(ORPHAN),
         Some("Foreground") => Some(FOREGROUND),
         Some(_) => None,
-        // Without a word an earlier decision stands.
+        // Without a policy, keep the finalizers of an earlier delete.
         None => return,
     };
     let had = metadata::finalizers(value);
@@ -341,10 +336,7 @@ fn propagate(value: &mut Value, policy: Option<&str>) {
     }
 }
 
-/// Answers a DELETE of a collection.
-///
-/// # Errors
-/// What the client gets to see; objects before the faulty one are gone.
+/// Handles a DELETE of a collection. On an error, the objects before the failing one are already deleted.
 pub async fn delete_collection(
     api: &Arc<Core>,
     cx: &Cx,

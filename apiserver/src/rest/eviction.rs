@@ -1,4 +1,4 @@
-//! Eviction: a deletion that a disruption budget may hold up.
+//! The `eviction` subresource: a pod deletion that respects PodDisruptionBudgets.
 
 use super::budget::{self, Allowed};
 use super::delete::{Deletion, delete_key};
@@ -19,13 +19,14 @@ use rkube_api::{ApiError, Reason};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// How often an eviction is tried while its pod changes.
+/// The maximum number of attempts when the pod changes concurrently.
 const ATTEMPTS: u32 = 20;
 
-/// Answers a POST to a pod's `eviction`.
+/// Handles a POST to a pod's `eviction`.
 ///
 /// # Errors
-/// 404 without the pod, 400 for another name in the body, 429 if its budget is used up.
+///
+/// 404 without the pod, 400 for a different name in the body, 429 if its budget is exhausted.
 pub async fn create(api: &Arc<Core>, cx: &Cx, body: &Bytes) -> Result<Response<Body>, ApiError> {
     let id = codec::type_named(api.schema, "policy.v1.Eviction")?;
     let eviction =
@@ -56,7 +57,7 @@ pub async fn create(api: &Arc<Core>, cx: &Cx, body: &Bytes) -> Result<Response<B
     Ok(response::encoded(StatusCode::CREATED, &status, cx.accepted.encoding))
 }
 
-/// Lets the pod's budget have its say, then announces the eviction in the pod and deletes it.
+/// Checks the pod's budget, sets its `DisruptionTarget` condition, and deletes it.
 async fn evict(api: &Arc<Core>, cx: &Cx, kind: &Kind, deletion: &Deletion) -> Result<(), ApiError> {
     let key = key_of(kind, &cx.info.namespace, &cx.info.name);
     let not_found = || ApiError::not_found("", "pods", &cx.info.name);
@@ -75,7 +76,7 @@ async fn evict(api: &Arc<Core>, cx: &Cx, kind: &Kind, deletion: &Deletion) -> Re
         };
         match done.await {
             Ok(_) => return Ok(()),
-            // The pod has changed since, so its budget may have something else to say.
+            // The pod has changed, so check its budget again.
             Err(error)
                 if error.reason == Reason::Conflict
                     && allowed == Allowed::AsSeen
@@ -89,8 +90,8 @@ async fn evict(api: &Arc<Core>, cx: &Cx, kind: &Kind, deletion: &Deletion) -> Re
     }
 }
 
-/// Tells in the pod's conditions that it is about to be evicted. A revision that the deletion asks
-/// for becomes the one that this makes.
+/// Sets the pod's `DisruptionTarget` condition. A resource version precondition of the deletion is updated to the
+/// revision of this write.
 async fn announce(
     api: &Arc<Core>,
     cx: &Cx,

@@ -1,4 +1,4 @@
-//! Every kind, created, read, listed, watched, patched, printed and deleted.
+//! Tests that every kind can be created, read, listed, watched, patched, printed and deleted.
 
 use crate::server::local::LocalService;
 use crate::{ApiServer, ApiServerConfig, Identity};
@@ -14,7 +14,7 @@ use tower::Service;
 const TABLE: &str = "application/json;as=Table;g=meta.k8s.io;v=v1";
 const MERGE: &str = "application/merge-patch+json";
 
-/// The groups whose kinds do something as soon as they are there.
+/// The groups whose objects take effect as soon as they are created.
 const TESTED_ELSEWHERE: [&str; 4] = [
     "admissionregistration.k8s.io",
     "apiextensions.k8s.io",
@@ -45,7 +45,7 @@ impl Host {
         (head.status.as_u16(), serde_json::from_str(&text).unwrap_or(Value::Null))
     }
 
-    /// The answer with its headers and its text.
+    /// Sends a request and returns the response's head and text.
     async fn answer(
         &self,
         method: Method,
@@ -78,8 +78,8 @@ impl Host {
         self.ask(Method::PATCH, path, ("content-type", MERGE), body).await
     }
 
-    /// The first event of a watch from a revision on.
-    /// The event of a watch that brings an object's revision; the leader may write to it as well.
+    /// Watches `path` and returns the event with the given revision. Other events are skipped, because the leader may
+    /// write to the object too.
     async fn event_of(&self, path: &str, revision: &Value) -> Value {
         let request = Request::builder().uri(path).body(Full::new(Bytes::new())).unwrap();
         let mut service = self.api.local(Identity::component("test"));
@@ -168,7 +168,7 @@ async fn way_of(host: &Host, kind: &Kind, name: &str, object: &Value) {
     let apply = format!("{one}?fieldManager=other&force=true");
     let mut config = object.clone();
     config["metadata"]["labels"] = json!({"applied": "label"});
-    // The one in the sample is not the object's.
+    // The sample's UID differs from that of the created object.
     config["metadata"].as_object_mut().unwrap().remove("uid");
     let apply_type = ("content-type", "application/apply-patch+yaml");
     let (code, applied) = host.ask(Method::PATCH, &apply, apply_type, &config).await;
@@ -222,7 +222,7 @@ async fn a_jobs_pods_bear_its_generated_name_and_uid() {
     let labels = &made["spec"]["template"]["metadata"]["labels"];
     assert_eq!(labels["batch.kubernetes.io/job-name"], made["metadata"]["name"]);
     assert_eq!(labels["batch.kubernetes.io/controller-uid"], made["metadata"]["uid"]);
-    // Without a word its pods are left behind.
+    // Without a propagation policy, a Job's pods are orphaned.
     let one = format!("{jobs}/{}", made["metadata"]["name"].as_str().unwrap());
     let none = ("content-type", "application/json");
     let (_, going) = host.ask(Method::DELETE, &one, none, &json!({})).await;

@@ -1,4 +1,4 @@
-//! Lists: a consistent state, page by page, written as a stream of the objects' own bytes.
+//! The list handler: reads a consistent state, page by page, and streams the objects' stored bytes.
 
 use super::options::{self, ListOptions};
 use super::table;
@@ -21,29 +21,29 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// A body below this goes out as one piece with its length.
+/// A body smaller than this is sent as one chunk with a `Content-Length`.
 const ONE_PIECE: usize = 256 * 1024;
-/// The size of the pieces of a larger one.
+/// The chunk size of larger bodies.
 const PIECE: usize = 128 * 1024;
 
-/// Where a page ended. Clients must not look inside; the version is there for us.
+/// The contents of a continue token. It is opaque to clients; the version is for the server's use.
 #[derive(Serialize, Deserialize)]
 struct Continue {
     v: String,
-    /// The revision of the first page; -1 to go on with whatever is current.
+    /// The revision of the first page, or -1 to continue at the current revision.
     rv: i64,
-    /// The last key given, as `namespace/name`.
+    /// The last key returned, as `namespace/name`.
     start: String,
-    /// When the first page was given, in seconds since 1970.
+    /// When the first page was returned, in Unix seconds.
     #[serde(default)]
     since: i64,
-    /// How many objects follow: to count them for each page would make a list quadratic.
+    /// How many objects remain. Counting them for every page would make a paginated list quadratic.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     remaining: Option<usize>,
 }
 
 const CONTINUE_VERSION: &str = "meta.k8s.io/v1";
-/// As Go reads it: bits behind the last byte don't count.
+/// Decodes as Go does, ignoring trailing bits.
 const LENIENT: GeneralPurpose = GeneralPurpose::new(
     &alphabet::URL_SAFE,
     GeneralPurposeConfig::new()
@@ -51,8 +51,8 @@ const LENIENT: GeneralPurpose = GeneralPurpose::new(
         .with_decode_padding_mode(base64::engine::DecodePaddingMode::RequireNone)
         .with_decode_allow_trailing_bits(true),
 );
-/// So many seconds a list may take from its first page to its last: as upstream, where the history
-/// behind it is gone then. Clients count on being told.
+/// The maximum seconds between the first and the last page of a list. In upstream the revision is compacted by then,
+/// and clients rely on getting a 410.
 const MAX_SECONDS: i64 = 300;
 
 impl Continue {
@@ -98,10 +98,11 @@ impl Continue {
     }
 }
 
-/// The place in which a continue token goes on, for who looks for tokens that break the reader.
+/// Parses a continue token into its revision and key. Exposed for fuzzing.
 ///
 /// # Errors
-/// 400 for what is none.
+///
+/// 400 for an invalid token.
 pub fn read_continue(text: &str, scope: &Scope) -> Result<(i64, Key), ApiError> {
     Continue::decode(text, scope).map(|(token, key)| (token.rv, key))
 }
@@ -128,10 +129,7 @@ impl Page {
     }
 }
 
-/// Answers a list.
-///
-/// # Errors
-/// What the client gets to see.
+/// Handles a list.
 pub async fn list(api: &Arc<Core>, cx: &Cx, kind: &Arc<Kind>) -> Result<Response<Body>, ApiError> {
     let options = ListOptions::parse(kind, cx, false)?;
     if cx.accepted.shape == Shape::Metadata {
@@ -192,7 +190,7 @@ async fn page(
     cut(api, &view, kind, options, scope, (Some(&after), token.remaining), token.since).await
 }
 
-/// 410 with a token by which the rest can be had as it is now.
+/// 410 with a token that continues the list at the current revision.
 fn too_late(after: &Key, now: i64) -> ApiError {
     let mut error = ApiError::expired(
         "The provided continue parameter is too old to display a consistent list result. You can start a new list without the continue parameter, or use the continue token in this response to retrieve the remainder of the results. Continuing with the provided token results in an inconsistent list - objects that were created, modified, or deleted between the time the first chunk was returned and now may show up in the list.",
@@ -201,7 +199,7 @@ fn too_late(after: &Key, now: i64) -> ApiError {
     error
 }
 
-/// The page of a state behind `after`, where so many remain, if that is known.
+/// Reads the page of `view` that follows `after`. `remaining` is the number of objects from there on, if known.
 async fn cut(
     api: &Core,
     view: &View,
@@ -213,14 +211,14 @@ async fn cut(
 ) -> Result<Page, ApiError> {
     let selection = &options.selection;
     let meant = |object: &Arc<Object>| selection.is_everything() || selection.matches(kind, object);
-    // As upstream: who takes any state gets all of it.
+    // As in upstream, `resourceVersion=0` ignores the limit.
     let whole = options.limit == 0 || options.revision == Some(0);
     let most = if whole { usize::MAX } else { options.limit };
-    // One more than asked tells whether there is another page.
+    // Read one extra object to find out whether there is another page.
     let one_more = most.saturating_add(1);
     let mut objects: Vec<Arc<Object>> = match selection.index_term(kind) {
         _ if kind.custom.is_some() && !selection.is_everything() => {
-            // What a selector sees may differ from what is stored.
+            // Selectors apply to the converted object, which may differ from the stored one.
             let all = view.range(scope, after).collect();
             let all = versions::shown(&api.webhooks, kind, all).await?.into_iter();
             all.filter(meant).take(one_more).collect()
@@ -302,7 +300,7 @@ fn respond_json(cx: &Cx, kind: &Arc<Kind>, page: Page, shape: Shape) -> Response
     respond_pieces(cx, pieces, size, Encoding::Json)
 }
 
-/// The pieces of a JSON list.
+/// An iterator over the chunks of a JSON list.
 struct Pieces<F> {
     head: Option<String>,
     objects: std::vec::IntoIter<Arc<Object>>,
@@ -340,7 +338,7 @@ impl<F: Fn(&Object, &mut Vec<u8>) -> Result<(), ApiError>> Iterator for Pieces<F
     }
 }
 
-/// Sends pieces: at once if they are few, compressed if they are many and the client likes it.
+/// Sends a body in one chunk if it is small, and compressed if it is large and the client accepts gzip.
 fn respond_pieces(
     cx: &Cx,
     pieces: impl Iterator<Item = Result<Bytes, BoxError>> + Send + 'static,

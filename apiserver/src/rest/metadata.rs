@@ -1,4 +1,4 @@
-//! The metadata that the server owns, and what must hold for it whatever the kind.
+//! The server-owned metadata fields, and the rules that apply to them for every kind.
 
 use crate::ids;
 use jiff::Timestamp;
@@ -7,19 +7,19 @@ use rkube_api::meta;
 use rkube_api::registry::Kind;
 use serde_json::{Map, Value};
 
-/// A time as `metadata` has it.
+/// Formats a time as in `metadata`.
 pub fn time(now: Timestamp) -> String {
     now.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
-/// The object's metadata, made if it is missing.
+/// The object's metadata, which is created if it is missing.
 pub fn of(value: &mut Value) -> &mut Map<String, Value> {
     if !value.get("metadata").is_some_and(Value::is_object) {
         value["metadata"] = Value::Object(Map::new());
     }
     match value.get_mut("metadata") {
         Some(Value::Object(map)) => map,
-        // It was made above.
+        // Created above.
         _ => unreachable!("metadata is an object"),
     }
 }
@@ -29,10 +29,11 @@ pub fn name(value: &Value) -> &str {
     rkube_api::meta::metadata_str(value, "name")
 }
 
-/// Puts the request's namespace into the object; one that belongs to none loses what it names.
+/// Sets the object's namespace to the request's, or removes it from a cluster-scoped object.
 ///
 /// # Errors
-/// 400 if the object names another one.
+///
+/// 400 if the object specifies a different namespace.
 pub fn set_namespace(kind: &Kind, value: &mut Value, namespace: &str) -> Result<(), ApiError> {
     let metadata = of(value);
     if !kind.namespaced {
@@ -49,7 +50,7 @@ pub fn set_namespace(kind: &Kind, value: &mut Value, namespace: &str) -> Result<
     Ok(())
 }
 
-/// What a new object gets, and loses if a client sent it.
+/// Sets the UID and creation timestamp of a new object, and clears the other server-owned fields.
 pub fn prepare_create(value: &mut Value, now: Timestamp) {
     let metadata = of(value);
     for key in ["deletionTimestamp", "deletionGracePeriodSeconds", "selfLink", "resourceVersion"] {
@@ -59,7 +60,7 @@ pub fn prepare_create(value: &mut Value, now: Timestamp) {
     metadata.insert("creationTimestamp".into(), time(now).into());
 }
 
-/// What a client can't change.
+/// Restores the fields that a client cannot change.
 pub fn prepare_update(value: &mut Value, old: &Value) {
     let old = &old["metadata"];
     let metadata = of(value);

@@ -1,4 +1,4 @@
-//! REST: from a parsed and authorized request to the kind's handler.
+//! The REST handlers: dispatches a parsed and authorized resource request by verb and subresource.
 
 mod binding;
 mod budget;
@@ -46,10 +46,7 @@ use rkube_api::ApiError;
 use rkube_api::registry::{Kind, Target};
 use std::sync::Arc;
 
-/// Answers a request for a resource, over a WebSocket if the client wants to read a stream by one.
-///
-/// # Errors
-/// What the client gets to see.
+/// Handles a resource request, over a WebSocket if the client requests one for a stream.
 pub async fn dispatch(
     api: &Arc<Core>,
     cx: &Cx,
@@ -64,8 +61,8 @@ pub async fn dispatch(
     })
 }
 
-/// What needs much room while it waits is boxed: the future of every request has room for the
-/// largest branch, and is moved several times before it first runs.
+/// Large futures are boxed, because the future of every request is as large as its largest branch and is moved several
+/// times before it first runs.
 async fn serve(
     api: &Arc<Core>,
     cx: &Cx,
@@ -77,7 +74,7 @@ async fn serve(
         if info.verb != "create" {
             return Err(method_not_allowed());
         }
-        // What is not kept has no rows.
+        // Virtual resources have no table or metadata form.
         negotiate::accepted_whole(cx.header(header::ACCEPT))?;
         let body = body::read_up_to(body, api.config.limits.body_bytes).await?;
         return match entry.plural {
@@ -119,10 +116,11 @@ async fn write(
     }
 }
 
-/// A path must fit the kind's scope.
+/// Checks that the path matches the kind's scope.
 ///
 /// # Errors
-/// 404, or 400 for a create outside a namespace.
+///
+/// 404, or 400 for a create without a namespace.
 pub fn check_scope(kind: &Kind, info: &RequestInfo) -> Result<(), ApiError> {
     let is_namespace = kind.group.is_empty() && kind.plural == "namespaces";
     let fits = if kind.namespaced {
@@ -156,7 +154,7 @@ fn check_verb(kind: &Kind, cx: &Cx) -> Result<(), ApiError> {
     if misplaced {
         return Err(method_not_allowed());
     }
-    // A proxy takes methods that are no verbs of objects; it knows which.
+    // A proxy accepts methods that are not object verbs, and checks them itself.
     if verbs.contains(&info.verb) || info.subresource == "proxy" {
         Ok(())
     } else {
@@ -164,7 +162,7 @@ fn check_verb(kind: &Kind, cx: &Cx) -> Result<(), ApiError> {
     }
 }
 
-/// What a definition says about all requests for a version of it.
+/// Rejects creates of a custom kind whose definition is terminating.
 fn check_custom(kind: &Kind, cx: &Cx) -> Result<(), ApiError> {
     let Some(custom) = &kind.custom else { return Ok(()) };
     match custom.terminating && cx.info.verb == "create" {
@@ -236,10 +234,7 @@ async fn subresource(
     }
 }
 
-/// Changes the object that the context names, as this server itself.
-///
-/// # Errors
-/// As of any update.
+/// Updates the object that the context names, as this server.
 pub async fn change_main(
     api: &Arc<Core>,
     cx: &Cx,
@@ -249,10 +244,7 @@ pub async fn change_main(
     change(api, cx, kind, Target::Main, make).await
 }
 
-/// Changes one part of the object that the context names, as this server itself.
-///
-/// # Errors
-/// As of any update.
+/// Updates the given target of the object that the context names, as this server.
 pub async fn change(
     api: &Arc<Core>,
     cx: &Cx,
@@ -264,10 +256,7 @@ pub async fn change(
     update::modify_value(api, cx, kind, &change, make).await.map(|_| ())
 }
 
-/// Changes the status of the object that the context names, as this server itself.
-///
-/// # Errors
-/// As of any update.
+/// Updates the status of the object that the context names, as this server.
 pub async fn change_status(
     api: &Arc<Core>,
     cx: &Cx,
@@ -277,10 +266,7 @@ pub async fn change_status(
     change(api, cx, kind, Target::Status, make).await
 }
 
-/// Deletes an object as this server itself; that it is gone already is no fault.
-///
-/// # Errors
-/// As of any deletion.
+/// Deletes an object with default options, as this server. A missing object is not an error.
 pub async fn delete_plainly(
     api: &Arc<Core>,
     cx: &Cx,

@@ -1,4 +1,4 @@
-//! The parameters of reads.
+//! The query parameters of get, list and watch, and the state that each reads.
 
 use crate::context::Cx;
 use crate::core::Core;
@@ -9,10 +9,10 @@ use rkube_api::{ApiError, Cause, FieldError, Reason};
 use rkube_store::{Compacted, Object, Scope, View, ViewError};
 use std::time::Duration;
 
-/// The cause by which clients know a revision of the future.
+/// The status cause by which clients recognize a future resource version.
 pub const TOO_LARGE: &str = "ResourceVersionTooLarge";
 
-/// How long a read waits for a revision that has not come yet.
+/// How long a read waits for a future revision.
 const REVISION_WAIT: Duration = Duration::from_secs(3);
 
 /// `resourceVersionMatch`.
@@ -26,39 +26,36 @@ pub enum Match {
 
 /// The parameters of a list or watch.
 pub struct ListOptions {
-    /// Which objects.
     pub selection: Selection,
-    /// At most so many; 0 for all.
+    /// The page size; 0 for no limit.
     pub limit: usize,
     /// Where an earlier page ended.
     pub continue_token: Option<String>,
-    /// The revision asked for.
+    /// The requested resource version.
     pub revision: Option<u64>,
-    /// How it is meant.
     pub revision_match: Option<Match>,
-    /// A watch begins with what is there; None if nothing is said.
+    /// Whether a watch starts with the existing objects; `None` if unspecified.
     pub send_initial_events: Option<bool>,
-    /// A watch tells its progress.
+    /// Whether a watch sends bookmarks.
     pub bookmarks: bool,
-    /// How long a watch lives.
+    /// The maximum duration of a watch.
     pub timeout: Option<Duration>,
-    /// What this member knows will do, however old.
+    /// Whether this member's local state is acceptable, however stale.
     pub stale: bool,
 }
 
-/// Which objects of a scope are meant.
+/// The label and field selectors of a request.
 pub struct Selection {
-    /// By labels.
     pub labels: LabelSelector,
-    /// By fields.
     pub fields: FieldSelector,
 }
 
 impl Selection {
-    /// The selectors of a request for a kind.
+    /// Parses the selectors of a request for a kind.
     ///
     /// # Errors
-    /// 400 for a selector that can't be read or a field that the kind does not know.
+    ///
+    /// 400 for an invalid selector or an unsupported field.
     pub fn parse(kind: &Kind, query: &Query) -> Result<Self, ApiError> {
         let labels = match query.text("labelSelector") {
             Some(text) => LabelSelector::parse(text)?,
@@ -77,12 +74,12 @@ impl Selection {
         Ok(Selection { labels, fields })
     }
 
-    /// No condition at all.
+    /// Whether the selectors match every object.
     pub fn is_everything(&self) -> bool {
         self.labels.selects_everything() && self.fields.selects_everything()
     }
 
-    /// Whether an object is meant.
+    /// Whether an object matches.
     pub fn matches(&self, kind: &Kind, object: &Object) -> bool {
         if !self.labels.matches(&*object.header.labels) {
             return false;
@@ -110,7 +107,7 @@ impl Selection {
         }
     }
 
-    /// The term of the store's index that holds every object meant, if there is one.
+    /// A term of the store's index that covers all matching objects, if there is one.
     pub fn index_term(&self, kind: &Kind) -> Option<String> {
         let exact = |field: &str| self.fields.exact(field).filter(|v| !v.is_empty());
         match kind.store_resource().as_str() {
@@ -122,7 +119,7 @@ impl Selection {
         }
     }
 
-    /// The objects meant may lie in: a namespace or all, one name or all.
+    /// The narrowest scope that contains all matching objects.
     pub fn scope(&self, kind: &Kind, namespace: &str, name: Option<&str>) -> Scope {
         let mut scope = Scope::all(&kind.store_resource());
         if !kind.namespaced {
@@ -138,10 +135,11 @@ impl Selection {
 }
 
 impl ListOptions {
-    /// The options of a list or watch.
+    /// Parses the options of a list or watch.
     ///
     /// # Errors
-    /// 400 for what can't be read, 422 for what does not go together; worded as upstream.
+    ///
+    /// 400 for an invalid value and 422 for an invalid combination, with upstream's messages.
     pub fn parse(kind: &Kind, cx: &Cx, watching: bool) -> Result<Self, ApiError> {
         let query = &cx.query;
         let matching = query.get("resourceVersionMatch").unwrap_or("");
@@ -179,7 +177,7 @@ impl ListOptions {
         Ok(options)
     }
 
-    /// What does not go together in a list.
+    /// Validates the combination of options for a list.
     fn list_faults(&self, matching: &str) -> Vec<FieldError> {
         let mut faults = Vec::new();
         if !matching.is_empty() {
@@ -211,7 +209,7 @@ impl ListOptions {
         faults
     }
 
-    /// What does not go together in a watch.
+    /// Validates the combination of options for a watch.
     fn watch_faults(&self, matching: &str) -> Vec<FieldError> {
         let mut faults = Vec::new();
         let fits = self.revision_match == Some(Match::NotOlderThan);
@@ -238,10 +236,11 @@ impl ListOptions {
         faults
     }
 
-    /// The state that a list shows.
+    /// The state that a list reads.
     ///
     /// # Errors
-    /// 410 for a revision that is gone, 504 for one that does not come.
+    ///
+    /// 410 for an expired revision, 504 for a future revision that does not arrive in time.
     pub async fn view(&self, api: &Core, scope: &Scope) -> Result<View, ApiError> {
         match (self.revision, self.revision_match) {
             (Some(revision), Some(Match::Exact)) => exact(api, revision, scope).await,
@@ -249,20 +248,22 @@ impl ListOptions {
         }
     }
 
-    /// The state at `revision` or later: not older than any that a member ever showed, so that a
-    /// client that moves between members never goes back, unless a stale one will do.
+    /// The state at `revision` or later. Unless stale reads are allowed, the read is linearizable, so a client that
+    /// moves between members never goes back in time.
     ///
     /// # Errors
-    /// 503 without a leader, 504 for a revision that does not come.
+    ///
+    /// 503 without a leader, 504 for a future revision that does not arrive in time.
     pub async fn latest(&self, api: &Core, revision: Option<u64>) -> Result<View, ApiError> {
         latest(api, revision, self.stale).await
     }
 }
 
-/// The revision a request names.
+/// Parses the `resourceVersion` parameter.
 ///
 /// # Errors
-/// 400 for what is no number.
+///
+/// 400 if it is not a number.
 pub fn revision(query: &Query) -> Result<Option<u64>, ApiError> {
     query
         .text("resourceVersion")
@@ -288,17 +289,18 @@ fn match_unknown(word: &str, known: &[&str]) -> FieldError {
     }
 }
 
-/// Whether `metadata.namespace` can be selected: of every kind, but for two whose selectors are
-/// written down one by one upstream.
+/// Whether `metadata.namespace` is a selectable field. It is for every kind except namespaces and nodes, whose
+/// selectable fields upstream lists explicitly.
 fn knows_namespace(kind: &Kind) -> bool {
     kind.namespaced
         || !(kind.group.is_empty() && matches!(kind.plural.as_str(), "namespaces" | "nodes"))
 }
 
-/// The state that a read of one object shows.
+/// The state that a get reads.
 ///
 /// # Errors
-/// 504 for a revision that does not come.
+///
+/// 504 for a future revision that does not arrive in time.
 pub async fn view_for_read(api: &Core, cx: &Cx) -> Result<View, ApiError> {
     let stale = allows_stale(cx)?;
     if stale {
@@ -307,10 +309,11 @@ pub async fn view_for_read(api: &Core, cx: &Cx) -> Result<View, ApiError> {
     latest(api, revision(&cx.query)?, stale).await
 }
 
-/// Whether the client takes what this member knows, however old (`allowStale=true`).
+/// Whether the client accepts this member's local state, however stale (`allowStale=true`).
 ///
 /// # Errors
-/// 400 for a word that says neither yes nor no: what is old must have been asked for.
+///
+/// 400 for a value that is not a boolean, because stale reads must be requested explicitly.
 fn allows_stale(cx: &Cx) -> Result<bool, ApiError> {
     match cx.query.get("allowStale") {
         None | Some("false" | "0") => Ok(false),
@@ -321,7 +324,7 @@ fn allows_stale(cx: &Cx) -> Result<bool, ApiError> {
     }
 }
 
-/// Says what a stale read is worth.
+/// Adds a warning that tells the client how stale the read may be.
 pub fn warn_stale(api: &Core, cx: &Cx) {
     let (name, silence) = (api.storage.own_name(), api.storage.leader_contact().as_secs());
     cx.warn([format!(
@@ -340,7 +343,9 @@ async fn latest(api: &Core, revision: Option<u64>, stale: bool) -> Result<View, 
 /// The state of a scope at exactly this revision.
 ///
 /// # Errors
-/// 410 for a revision that has expired (see [`crate::storage::retention`]), 504 for one that does not come.
+///
+/// 410 for a revision that has expired (see [`crate::storage::retention`]), 504 for a future revision that does not
+/// arrive in time.
 pub async fn exact(api: &Core, revision: u64, scope: &Scope) -> Result<View, ApiError> {
     let oldest = api.retention.oldest(&reached(api, revision).await?, scope);
     if revision < oldest {
@@ -349,9 +354,10 @@ pub async fn exact(api: &Core, revision: u64, scope: &Scope) -> Result<View, Api
     api.storage.view_at(revision, &scope.resource).await.map_err(view_error)
 }
 
-/// The state here at `revision` or later, as soon as it is there.
+/// Waits until the local state has reached `revision`, and returns it.
 ///
 /// # Errors
+///
 /// 504 with the cause that clients look for.
 pub async fn reached(api: &Core, revision: u64) -> Result<View, ApiError> {
     let waited = tokio::time::timeout(REVISION_WAIT, api.storage.reach(revision)).await;
@@ -363,7 +369,7 @@ pub async fn reached(api: &Core, revision: u64) -> Result<View, ApiError> {
     }
 }
 
-/// 504 for a revision of the future.
+/// 504 for a future revision.
 pub fn too_large(revision: u64, current: u64) -> ApiError {
     let mut error = ApiError::new(
         Reason::Timeout,
@@ -378,7 +384,7 @@ pub fn too_large(revision: u64, current: u64) -> ApiError {
     error
 }
 
-/// Why a state can't be shown.
+/// Converts the store's error for an unavailable revision.
 fn view_error(error: ViewError) -> ApiError {
     match error {
         ViewError::Compacted(gone) => ApiError::expired(format!(

@@ -1,4 +1,4 @@
-//! The four kinds of patches.
+//! The patch handler: JSON patch, merge patch, strategic merge patch and server-side apply.
 
 use super::create::{Created, create_value, is_already_there};
 use super::metadata;
@@ -19,38 +19,37 @@ use rkube_api::{ApiError, FieldError, Reason, yaml};
 use serde_json::Value;
 use std::sync::Arc;
 
-/// A patch, read. `strict` are the fields of the patch itself that are unknown or come twice.
+/// A parsed patch. `strict` lists the patch's own unknown and duplicate fields.
 pub enum Patch {
     /// RFC 6902
     Json(json::Operations),
     /// RFC 7386
     Merge {
-        /// The patch.
         value: Value,
-        /// One text each.
+        /// The strict decoding errors.
         strict: Vec<String>,
     },
-    /// By the schema's merge keys.
+    /// A strategic merge patch.
     Strategic {
-        /// The patch.
         value: Value,
-        /// One text each.
+        /// The strict decoding errors.
         strict: Vec<String>,
     },
     /// Server-side apply.
     Apply {
-        /// What is applied.
+        /// The applied configuration.
         config: Value,
-        /// Keys that come twice, as one text.
+        /// A message that lists the duplicate keys.
         twice: Option<String>,
     },
 }
 
 impl Patch {
-    /// Reads a patch by its content type.
+    /// Parses a patch according to its content type.
     ///
     /// # Errors
-    /// 415 for an unknown type, 400 for what can't be read.
+    ///
+    /// 415 for an unsupported type, 400 for an invalid body.
     pub fn read(schema: &Schema, content_type: &str, body: &Bytes) -> Result<Self, ApiError> {
         match negotiate::media_type(Some(content_type)) {
             "application/json-patch+json" => Ok(Patch::Json(json::read(schema, body)?)),
@@ -94,7 +93,7 @@ fn no_map(value: &Value) -> String {
     format!("json: cannot unmarshal {kind} into Go value of type map[string]interface {{}}")
 }
 
-/// JSON is YAML too, and quicker to read.
+/// Parses an apply configuration. Tries JSON first, which is valid YAML and faster to parse.
 fn read_config(schema: &Schema, body: &Bytes) -> Result<Patch, ApiError> {
     if let Ok((config @ Value::Object(_), strict)) = schema::read_any(schema, body)
         && strict.is_empty()
@@ -117,10 +116,7 @@ fn read_config(schema: &Schema, body: &Bytes) -> Result<Patch, ApiError> {
     Ok(Patch::Apply { config, twice })
 }
 
-/// Answers a PATCH.
-///
-/// # Errors
-/// What the client gets to see.
+/// Handles a PATCH.
 pub async fn patch(
     api: &Arc<Core>,
     cx: &Cx,
@@ -129,7 +125,7 @@ pub async fn patch(
     body: &Bytes,
 ) -> Result<Response<Body>, ApiError> {
     let patch = Patch::read(api.schema, cx.header(header::CONTENT_TYPE), body);
-    // A type that is not served is refused first, and what stands in the body last.
+    // An unsupported content type is reported first, and an invalid body last.
     let patch = match patch {
         Err(error) if error.reason == Reason::UnsupportedMediaType => return Err(error),
         patch => patch,
@@ -172,8 +168,8 @@ pub async fn patch(
     update::respond_changed(cx, kind, changed)
 }
 
-/// Takes out the parts that a patch does not name: they fitted the schema when they were stored.
-/// That of a custom kind may have changed since.
+/// Removes the top-level parts that a patch does not touch, because they matched the schema when they were stored. Does
+/// not apply to custom kinds, whose schema may have changed since.
 fn take_untouched(kind: &Kind, patch: &Patch, object: &mut Value) -> Vec<(String, Value)> {
     match (patch, object) {
         (Patch::Merge { value, .. } | Patch::Strategic { value, .. }, Value::Object(object))
@@ -189,10 +185,11 @@ fn take_untouched(kind: &Kind, patch: &Patch, object: &mut Value) -> Vec<(String
     }
 }
 
-/// Only an apply can take fields over.
+/// Only an apply can force ownership of fields.
 ///
 /// # Errors
-/// 422 for any other patch.
+///
+/// 422 if another type of patch sets `force`.
 fn forbid_force(cx: &Cx) -> Result<(), ApiError> {
     match cx.query.flag("force") {
         None => Ok(()),
@@ -206,14 +203,15 @@ fn forbid_force(cx: &Cx) -> Result<(), ApiError> {
     }
 }
 
-/// The value that a patch makes of another.
+/// Applies a patch to a value.
 ///
 /// # Errors
-/// 400, 422 and 500 in upstream's words.
+///
+/// 400, 422 or 500 with upstream's messages.
 pub fn patched(schema: &Schema, id: TypeId, patch: &Patch, old: Value) -> Result<Value, ApiError> {
     match patch {
         Patch::Json(operations) => {
-            // It may point into the fields.
+            // A JSON patch may point into the managed fields.
             let mut old = old;
             managed::unpack(&mut old);
             schema::make_explicit(schema, id, &mut old);
@@ -231,7 +229,7 @@ pub fn patched(schema: &Schema, id: TypeId, patch: &Patch, old: Value) -> Result
     }
 }
 
-/// A patch that makes another kind of an object. In a strategic merge those two fields don't count.
+/// Rejects a patch that changes `kind` or `apiVersion`. A strategic merge patch ignores these two fields.
 fn check_kind(kind: &Kind, patch: &Patch, value: &mut Value) -> Result<(), ApiError> {
     let api_version = kind.api_version();
     if value["kind"] == kind.kind.as_str() && value["apiVersion"] == api_version.as_str() {
@@ -248,7 +246,7 @@ fn check_kind(kind: &Kind, patch: &Patch, value: &mut Value) -> Result<(), ApiEr
     Err(refused(patch, value.take(), Misfit::Content(why)))
 }
 
-/// 422 for a patch that makes of an object what can't be decoded.
+/// 422 for a patch whose result cannot be decoded.
 fn refused(patch: &Patch, patched: Value, misfit: Misfit) -> ApiError {
     let (value, detail) = match (patch, misfit) {
         (Patch::Strategic { value, .. }, Misfit::Content(text)) => {
@@ -273,8 +271,7 @@ fn shown(mut value: Value) -> String {
     value.to_string()
 }
 
-/// A fault of the decoder as upstream's converter from maps names it, which is what reads the result
-/// of a strategic merge.
+/// Rewords a decoding error like upstream's unstructured converter, which decodes the result of a strategic merge.
 fn converter_words(text: &str) -> String {
     let parts = text.strip_prefix("json: cannot unmarshal ").and_then(|rest| {
         let (found, rest) = rest.split_once(' ')?;
@@ -331,7 +328,7 @@ async fn apply_patch(
                 Ok(new)
             });
             match changed.await {
-                // Gone in the meantime: the next round makes it.
+                // Deleted concurrently. The next attempt creates it.
                 Err(error) if error.reason == Reason::NotFound => {}
                 changed => return update::respond_changed(cx, kind, changed?),
             }
@@ -347,7 +344,7 @@ async fn apply_patch(
         return match created {
             Ok(Created::Kept(object)) => respond(cx, kind, StatusCode::CREATED, &object),
             Ok(Created::Dry(value)) => respond_value(cx, kind, StatusCode::CREATED, &value),
-            // Somebody was first: the next round changes what he made.
+            // Created concurrently. The next attempt updates it.
             Err(error) if is_already_there(&error) => continue,
             Err(error) => Err(error),
         };
@@ -355,10 +352,11 @@ async fn apply_patch(
     Err(ApiError::modified(&kind.group, &kind.plural, &cx.info.name))
 }
 
-/// Who applies.
+/// The `fieldManager` of an apply.
 ///
 /// # Errors
-/// 422 if nobody is named.
+///
+/// 422 if it is missing.
 pub fn field_manager(cx: &Cx) -> Result<&str, ApiError> {
     cx.query.text("fieldManager").ok_or_else(|| {
         invalid_option(
@@ -371,10 +369,11 @@ pub fn field_manager(cx: &Cx) -> Result<&str, ApiError> {
     })
 }
 
-/// Keys of a configuration that come twice.
+/// Reports the duplicate keys of an apply configuration.
 ///
 /// # Errors
-/// 400 if the validation is strict.
+///
+/// 400 if field validation is strict.
 pub fn check_twice(cx: &Cx, twice: Option<&str>) -> Result<(), ApiError> {
     let Some(text) = twice else { return Ok(()) };
     match cx.field_validation("PatchOptions")? {
@@ -397,7 +396,7 @@ fn check_config(cx: &Cx, kind: &Kind, id: TypeId, config: &Value) -> Result<(), 
     }
 }
 
-/// What a configuration may not say of an object that is not there yet.
+/// Rejects a configuration with a UID or resource version for an object that does not exist.
 fn check_absent(cx: &Cx, kind: &Kind, config: &Value) -> Result<(), ApiError> {
     let text = |key: &str| rkube_api::meta::metadata_str(config, key);
     if !text("uid").is_empty() {
@@ -413,10 +412,11 @@ fn check_absent(cx: &Cx, kind: &Kind, config: &Value) -> Result<(), ApiError> {
     check_names(cx, config)
 }
 
-/// The encoding a body that is no patch has.
+/// The encoding of a request body that is not a patch.
 ///
 /// # Errors
-/// 415 for what is not understood.
+///
+/// 415 for an unsupported media type.
 pub fn body_encoding(cx: &Cx) -> Result<Encoding, ApiError> {
     negotiate::content_encoding(Some(cx.header(header::CONTENT_TYPE)))
 }

@@ -1,4 +1,4 @@
-//! The group metrics.k8s.io: what nodes and pods use, made of their agents' words.
+//! The `metrics.k8s.io` group: the resource usage of nodes and pods, fetched from their kubelets.
 
 use crate::core::Core;
 use crate::usage::{Amount, NodeUsage};
@@ -12,12 +12,13 @@ use serde_json::{Value, json};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-/// Agents that are asked side by side.
+/// The maximum number of kubelets queried concurrently.
 const QUESTIONS: usize = 64;
 
-/// NodeMetrics of the nodes that answer: of all, or of one by name.
+/// The NodeMetrics of one node, or of all if `name` is empty. Nodes that do not respond are omitted.
 ///
 /// # Errors
+///
 /// 404 if there is no such node.
 pub async fn nodes(api: &Core, name: &str) -> Result<Vec<Value>, ApiError> {
     let view = api.storage.view();
@@ -38,9 +39,10 @@ pub async fn nodes(api: &Core, name: &str) -> Result<Vec<Value>, ApiError> {
     Ok(metrics.collect())
 }
 
-/// PodMetrics of the pods of which something runs: of a namespace or all, or of one by name.
+/// The PodMetrics of the pods with running containers: of one pod, a namespace, or all namespaces.
 ///
 /// # Errors
+///
 /// 404 if there is no such pod.
 pub async fn pods(api: &Core, namespace: &str, name: &str) -> Result<Vec<Value>, ApiError> {
     let view = api.storage.view();
@@ -67,7 +69,7 @@ pub async fn pods(api: &Core, namespace: &str, name: &str) -> Result<Vec<Value>,
     Ok(metrics.collect())
 }
 
-/// What these nodes use; those that don't answer are missing.
+/// Fetches the usage of these nodes. Nodes that do not respond are omitted.
 async fn ask(api: &Core, nodes: BTreeSet<String>) -> HashMap<String, Arc<NodeUsage>> {
     let questions = nodes.into_iter().map(async |node| {
         let usage = api.usages.of(&node).await?;
@@ -82,7 +84,8 @@ fn node_of(pod: &Object) -> Option<&str> {
     pod.header.index.iter().find_map(|term| term.strip_prefix("node="))
 }
 
-/// Whether the node has told of itself lately: nobody waits for the answer of another.
+/// Whether the node's `Ready` condition is not `Unknown`. Other nodes are skipped, so that a list does not wait for
+/// them.
 fn is_heard_of(node: &Object) -> bool {
     let node: Value = serde_json::from_slice(&node.json()).unwrap_or_default();
     let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();

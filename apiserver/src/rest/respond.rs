@@ -1,4 +1,4 @@
-//! Objects as answers, in the form that the client accepts.
+//! Encodes objects as responses in the negotiated format.
 
 use super::table;
 use crate::context::Cx;
@@ -12,10 +12,11 @@ use rkube_api::registry::Kind;
 use rkube_store::Object;
 use serde_json::Value;
 
-/// A stored object as the answer.
+/// Responds with a stored object.
 ///
 /// # Errors
-/// 406 if it has no such form.
+///
+/// 406 if it does not support the format.
 pub fn respond(
     cx: &Cx,
     kind: &Kind,
@@ -36,10 +37,11 @@ pub fn respond(
     }
 }
 
-/// A value that is not in the store as the answer.
+/// Responds with an object that is not stored.
 ///
 /// # Errors
-/// 406 if it has no such form.
+///
+/// 406 if it does not support the format.
 pub fn respond_value(
     cx: &Cx,
     kind: &Kind,

@@ -1,4 +1,4 @@
-//! Reviews: questions about identities and permissions, answered and not kept.
+//! Token, access and rules reviews. They are evaluated and never stored.
 
 use crate::authz::Attributes;
 use crate::authz::rbac::Rule;
@@ -29,10 +29,11 @@ pub fn find(info: &RequestInfo) -> Option<&'static Virtual> {
     })
 }
 
-/// Answers a review.
+/// Handles a review.
 ///
 /// # Errors
-/// 400, 415, 422 for a review that can't be read; 503 if this member can't know the answer.
+///
+/// 400, 415 or 422 for an invalid review, 503 if this member cannot do a linearizable read.
 pub async fn create(
     api: &Arc<Core>,
     cx: &Cx,
@@ -47,7 +48,7 @@ pub async fn create(
     let encoding = crate::http::negotiate::content_encoding(Some(cx.header(header::CONTENT_TYPE)))?;
     let mut review = codec::decode(api.schema, id, encoding, body, FieldValidation::Ignore)?.value;
     expect_kind(&mut review, &gvk)?;
-    // What was acknowledged anywhere before the question counts.
+    // The review must reflect every write that was acknowledged before it.
     api.storage.fresh_view().await?;
     let spec = &review["spec"];
     review["status"] = match entry.kind {
@@ -78,7 +79,7 @@ fn invalid(entry: &Virtual, path: &str, value: Value, detail: &str) -> ApiError 
     ApiError::invalid(entry.group, entry.kind, "", &[fault])
 }
 
-/// What the token of a review is worth.
+/// The status of a TokenReview.
 async fn token(api: &Core, spec: &Value) -> Result<Value, ApiError> {
     let shown = spec["token"].as_str().unwrap_or("");
     if shown.is_empty() {
@@ -93,7 +94,7 @@ async fn token(api: &Core, spec: &Value) -> Result<Value, ApiError> {
     })
 }
 
-/// Whether a question about access is one.
+/// Validates the spec of an access review.
 fn check(entry: &Virtual, cx: &Cx, spec: &Value) -> Result<(), ApiError> {
     let [resource, other] =
         ["resourceAttributes", "nonResourceAttributes"].map(|key| spec[key].is_object());
@@ -125,7 +126,7 @@ fn check(entry: &Virtual, cx: &Cx, spec: &Value) -> Result<(), ApiError> {
     }
 }
 
-/// Whom the review is about.
+/// The subject of a SubjectAccessReview.
 fn subject(entry: &Virtual, spec: &Value) -> Result<Identity, ApiError> {
     let text = |key: &str| spec[key].as_str().unwrap_or("").to_owned();
     let (user, groups) = (text("user"), strings(&spec["groups"]));
@@ -165,7 +166,7 @@ fn access(api: &Core, identity: &Identity, spec: &Value) -> Value {
     status
 }
 
-/// A field selector of a review as a text.
+/// A review's field selector as a string.
 fn selector(selector: &Value) -> String {
     if let Some(raw) = selector["rawSelector"].as_str().filter(|r| !r.is_empty()) {
         return raw.to_owned();
@@ -181,7 +182,7 @@ fn selector(selector: &Value) -> String {
     terms.collect::<Vec<_>>().join(",")
 }
 
-/// All that the asker may do in a namespace.
+/// The status of a SelfSubjectRulesReview: everything that the user may do in a namespace.
 fn rules(api: &Core, identity: &Identity, spec: &Value) -> Result<Value, ApiError> {
     let namespace = spec["namespace"].as_str().unwrap_or("");
     if namespace.is_empty() {

@@ -30,10 +30,7 @@ fn respond(cx: &Cx, kind: &Kind, value: &Value) -> Result<Response<Body>, ApiErr
     Ok(response::encoded(StatusCode::OK, &scale, cx.accepted.encoding))
 }
 
-/// Answers a GET.
-///
-/// # Errors
-/// 404.
+/// Handles a GET.
 pub async fn get(api: &Arc<Core>, cx: &Cx, kind: &Arc<Kind>) -> Result<Response<Body>, ApiError> {
     let view = api.storage.fresh_view().await?;
     let object = view
@@ -43,10 +40,7 @@ pub async fn get(api: &Arc<Core>, cx: &Cx, kind: &Arc<Kind>) -> Result<Response<
     respond(cx, kind, &value_of(kind, &object)?)
 }
 
-/// Answers a PUT.
-///
-/// # Errors
-/// What the client gets to see.
+/// Handles a PUT.
 pub async fn put(
     api: &Arc<Core>,
     cx: &Cx,
@@ -62,10 +56,7 @@ pub async fn put(
     change(api, cx, kind, "UpdateOptions", |_| Ok(scale.clone())).await
 }
 
-/// Answers a PATCH.
-///
-/// # Errors
-/// What the client gets to see.
+/// Handles a PATCH.
 pub async fn patch(
     api: &Arc<Core>,
     cx: &Cx,
@@ -84,7 +75,7 @@ pub async fn patch(
     .await
 }
 
-/// An apply of a scale is an apply of the workload's replicas alone.
+/// Applies a Scale by applying only the workload's replicas.
 async fn apply_patch(
     api: &Arc<Core>,
     cx: &Cx,

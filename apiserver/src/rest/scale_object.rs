@@ -1,4 +1,4 @@
-//! The replicas of a workload as autoscaling/v1 Scale, and back.
+//! Converts between a workload and its autoscaling/v1 Scale.
 
 use rkube_api::registry::Kind;
 use rkube_api::selector::LabelSelector;
@@ -6,7 +6,6 @@ use serde_json::{Value, json};
 
 /// The type in the schema.
 pub const TYPE: &str = "autoscaling.v1.Scale";
-/// The version that Scale has.
 pub const API_VERSION: &str = "autoscaling/v1";
 
 /// The scale of an object.
@@ -24,7 +23,7 @@ pub fn scale_of(kind: &Kind, value: &Value) -> Value {
         None => {
             let selector = &value["spec"]["selector"];
             let selector = match value["kind"].as_str() {
-                // The oldest of them has plain labels.
+                // A ReplicationController's selector is a plain label map.
                 Some("ReplicationController") => {
                     LabelSelector::from_value(&json!({"matchLabels": selector}))
                 }
@@ -55,7 +54,7 @@ pub fn scale_of(kind: &Kind, value: &Value) -> Value {
     })
 }
 
-/// Writes the wanted number where the kind has it.
+/// Sets the desired replicas at the kind's path.
 pub fn set_replicas(kind: &Kind, value: &mut Value, replicas: i64) {
     let custom = kind.custom.as_ref().and_then(|c| c.scale.as_ref());
     let path: Vec<&str> = match custom {

@@ -6,21 +6,22 @@ use rkube_api::registry::Kind;
 use rkube_api::{ApiError, FieldError};
 use serde_json::{Value, json};
 
-/// What of its object a row carries.
+/// How much of its object a row includes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IncludeObject {
     /// Nothing.
     None,
     /// Its metadata; the default.
     Metadata,
-    /// The whole.
+    /// The whole object.
     Object,
 }
 
-/// The parameter `includeObject`.
+/// Parses the `includeObject` parameter.
 ///
 /// # Errors
-/// 422 for an unknown word.
+///
+/// 422 for an unknown value.
 pub fn include_object(cx: &Cx) -> Result<IncludeObject, ApiError> {
     match cx.query.get("includeObject").unwrap_or("") {
         "" | "Metadata" => Ok(IncludeObject::Metadata),

@@ -1,4 +1,4 @@
-//! TokenRequest: a ServiceAccount's token for somebody who may ask for it.
+//! The `token` subresource, which issues ServiceAccount tokens.
 
 use crate::context::Cx;
 use crate::core::Core;
@@ -19,15 +19,12 @@ use std::sync::Arc;
 
 const GROUP: &str = "authentication.k8s.io";
 const KIND: &str = "TokenRequest";
-/// Seconds: the shortest life that may be asked for, and that of who asks for none.
+/// The minimum, default and maximum token lifetimes.
 const SHORTEST: i64 = 600;
 const USUAL: i64 = 3600;
 const LONGEST: i64 = 1 << 32;
 
-/// Answers a POST to `serviceaccounts/NAME/token`.
-///
-/// # Errors
-/// What the client gets to see.
+/// Handles a POST to `serviceaccounts/NAME/token`.
 pub async fn create_token(
     api: &Arc<Core>,
     cx: &Cx,
@@ -41,7 +38,7 @@ pub async fn create_token(
         *audiences = json!([keys.token_key.issuer()]);
     }
     let seconds = life(&mut request)?;
-    // The pod may have been bound at another member a moment ago.
+    // The pod may have just been bound through another member.
     let view = api.storage.fresh_view().await?;
     let bound = &request["spec"]["boundObjectRef"];
     if let Some(node) = cx.identity.node_name() {
@@ -93,7 +90,7 @@ fn check_names(cx: &Cx, request: &Value) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// How long the token is to live, in seconds.
+/// Defaults and validates `expirationSeconds`, and returns it.
 fn life(request: &mut Value) -> Result<i64, ApiError> {
     let spec = &mut request["spec"]["expirationSeconds"];
     let seconds = spec.as_i64().unwrap_or(USUAL);
@@ -179,10 +176,7 @@ fn named(object: &Object) -> Named {
     Named { name: object.key.name.to_string(), uid: object.header.uid.to_string() }
 }
 
-/// A node may have tokens for the pods on it alone, and for those audiences that the pods name.
-///
-/// # Errors
-/// What it may not have.
+/// A node may request tokens only for its own pods, and only for the audiences that those pods use.
 fn check_node(
     identity: &Identity,
     node: &str,

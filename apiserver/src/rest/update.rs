@@ -1,4 +1,4 @@
-//! Changes of one object: read, change, check, and write if nobody was in between.
+//! The update handler: reads an object, modifies and validates it, and writes it if it has not changed concurrently.
 
 use super::create::{Created, create_value, decode_object};
 use super::metadata;
@@ -23,45 +23,42 @@ use rkube_store::{Key, Object, Precondition, View, Write};
 use serde_json::Value;
 use std::sync::Arc;
 
-/// How often a change that names no revision is tried again.
+/// The maximum number of attempts of an update that specifies no resource version.
 const ATTEMPTS: usize = 10;
 
-/// What came of a change.
+/// The result of an update.
 pub enum Changed {
-    /// It is in the store (or was there already).
+    /// The stored object, which is unchanged after a no-op.
     Kept(Arc<Object>),
-    /// It would be.
+    /// The object that a dry run would have stored.
     Dry(Value),
-    /// The change let go of the last finalizer of an object that was going away.
+    /// The update removed the last finalizer of a terminating object, which is now deleted.
     Removed(Arc<Object>),
 }
 
-/// How a change is meant.
+/// The options of an update.
 pub struct Change<'a> {
     /// Spec or status.
     pub target: Target,
     /// The name in `managedFields`: `status`, `scale` or empty.
     pub subresource: &'a str,
-    /// Nothing is kept.
+    /// Whether this is a dry run.
     pub dry: bool,
-    /// The managers of fields stand in the new value already (an apply).
+    /// Whether the new value already has its managed fields, as after an apply.
     pub managed: bool,
-    /// The server itself has made the change to what it had found valid: nothing is defaulted,
-    /// carried over or checked, and the generation stays (a binding sets a node and a condition).
+    /// Whether the server itself changed a valid object, as a binding does. Defaulting, carrying over fields and
+    /// validation are skipped, and the generation is unchanged.
     pub trusted: bool,
 }
 
 impl<'a> Change<'a> {
-    /// A client's change that is no apply.
+    /// A client's update that is not an apply.
     pub fn plain(target: Target, subresource: &'a str, dry: bool) -> Self {
         Change { target, subresource, dry, managed: false, trusted: false }
     }
 }
 
-/// Answers a PUT.
-///
-/// # Errors
-/// What the client gets to see.
+/// Handles a PUT.
 pub async fn put(
     api: &Arc<Core>,
     cx: &Cx,
@@ -87,7 +84,7 @@ pub async fn put(
     }
 }
 
-/// Creates what a PUT did not find.
+/// Creates the object of a PUT that does not exist.
 async fn create_absent(
     api: &Arc<Core>,
     cx: &Cx,
@@ -105,10 +102,11 @@ async fn create_absent(
     }
 }
 
-/// Whether who may change an object may make it too.
+/// Checks the `create` permission for an update that creates its object.
 ///
 /// # Errors
-/// 403 if not.
+///
+/// 403 without it.
 pub async fn authorize_create(api: &Core, cx: &Cx) -> Result<(), ApiError> {
     let info = RequestInfo { verb: "create", ..cx.info.clone() };
     api.authorizer.authorize(&cx.identity, &authz::Attributes::of(&info, "")).await
@@ -123,10 +121,11 @@ fn no_revision(kind: &Kind, name: &str) -> ApiError {
     ApiError::invalid(&kind.group, &kind.plural, name, &[fault])
 }
 
-/// The response to a change.
+/// The response to an update.
 ///
 /// # Errors
-/// 406 if there is no acceptable form.
+///
+/// 406 if the object does not support the negotiated format.
 pub fn respond_changed(cx: &Cx, kind: &Kind, changed: Changed) -> Result<Response<Body>, ApiError> {
     match changed {
         Changed::Kept(object) | Changed::Removed(object) => {
@@ -136,10 +135,11 @@ pub fn respond_changed(cx: &Cx, kind: &Kind, changed: Changed) -> Result<Respons
     }
 }
 
-/// An object must have the name that the request has.
+/// Checks that the object has the name in the request's URL.
 ///
 /// # Errors
-/// 400 if it has another one or none.
+///
+/// 400 if its name is different or missing.
 pub fn check_names(cx: &Cx, value: &Value) -> Result<(), ApiError> {
     match metadata::name(value) {
         "" => Err(ApiError::bad_request(format!(
@@ -151,7 +151,7 @@ pub fn check_names(cx: &Cx, value: &Value) -> Result<(), ApiError> {
     }
 }
 
-/// 400 for an object with another name than the request's.
+/// 400 for an object whose name differs from the URL's.
 pub fn other_name(cx: &Cx, name: &str) -> ApiError {
     ApiError::bad_request(format!(
         "the name of the object ({name}) does not match the name on the URL ({})",
@@ -159,7 +159,7 @@ pub fn other_name(cx: &Cx, name: &str) -> ApiError {
     ))
 }
 
-/// What upstream's storage says of an object that is not the one that was meant.
+/// Upstream's storage error for a failed UID or resource version precondition.
 pub fn unmet(kind: &Kind, key: &Key, what: &str, asked: &str, found: &str) -> ApiError {
     let place = match key.namespace.is_empty() {
         true => format!("/registry/{}/{}", kind.plural, key.name),
@@ -171,11 +171,8 @@ pub fn unmet(kind: &Kind, key: &Key, what: &str, asked: &str, found: &str) -> Ap
     ApiError::conflict(&kind.group, &kind.plural, &key.name, why)
 }
 
-/// Changes the object that the request names: `make` gives the new value for the current one, both
-/// with packed managed fields.
-///
-/// # Errors
-/// What the client gets to see.
+/// Updates the object that the request names. `make` computes the new value from the current one, both with packed
+/// managed fields.
 pub async fn modify_value(
     api: &Arc<Core>,
     cx: &Cx,
@@ -202,7 +199,7 @@ pub async fn modify_value(
     Err(ApiError::modified(&kind.group, &kind.plural, &key.name))
 }
 
-/// What came of a change as a client of the kind gets to see it.
+/// Converts the result of an update to the requested version.
 async fn shown(api: &Core, kind: &Kind, changed: Changed) -> Result<Changed, ApiError> {
     Ok(match changed {
         Changed::Kept(object) => {
@@ -215,38 +212,37 @@ async fn shown(api: &Core, kind: &Kind, changed: Changed) -> Result<Changed, Api
     })
 }
 
-/// The state that a write begins with: what this member has applied, which is good enough if the
-/// write then finds it unchanged. An answer that writes nothing needs one that is as new as any
-/// that was ever answered.
+/// The state that a write starts from. The local state is enough if the write's precondition then holds. A response
+/// that writes nothing must be based on a linearizable read.
 pub struct State {
     view: View,
     fresh: bool,
 }
 
 impl State {
-    /// What is known here.
+    /// Starts from this member's applied state.
     pub fn known(api: &Core) -> Self {
         State { view: api.storage.view(), fresh: false }
     }
 
-    /// The state.
     pub fn view(&self) -> &View {
         &self.view
     }
 
-    /// When an object in it was last changed; None if there is none.
+    /// The revision of an object, or `None` if it does not exist.
     fn revision_of(&self, key: &Key) -> Option<u64> {
         self.view.get(key).map(|object| object.revision)
     }
 
-    /// Whether an answer may rest on it alone.
+    /// Whether the state comes from a linearizable read.
     pub fn is_fresh(&self) -> bool {
         self.fresh
     }
 
-    /// Brings it up to date.
+    /// Does a linearizable read.
     ///
     /// # Errors
+    ///
     /// 503 without a leader.
     pub async fn freshen(&mut self, api: &Core) -> Result<(), ApiError> {
         self.view = api.storage.fresh_view().await?;
@@ -255,13 +251,13 @@ impl State {
     }
 }
 
-/// What came of one attempt at a change.
+/// The result of one attempt at an update.
 enum Tried {
-    /// It is written.
+    /// The update was written.
     Done(Changed),
-    /// Nothing needs to be or can be written, judging by the state that was given.
+    /// No write is needed or possible, judging by a state that may be stale.
     Seen(Result<Changed, ApiError>),
-    /// The state was not the last one.
+    /// The state was stale.
     Changed,
 }
 
@@ -304,7 +300,7 @@ async fn try_modify(
     let new =
         versions::for_store(&api.webhooks, kind, &prepared.value, cx.now, api.config.event_ttl)
             .await?;
-    // The expiry of an event alone is no change.
+    // A new expiry time alone does not count as a change.
     if current.has_json_of(&new) {
         return Ok(Tried::Seen(Ok(Changed::Kept(current))));
     }
@@ -331,13 +327,13 @@ async fn try_modify(
                 .ok_or_else(|| ApiError::internal("the store returned no object for the write"))?;
             Ok(Tried::Done(Changed::Kept(object)))
         }
-        // A client that insists on its revision is refused by the look at it in the next round.
+        // If the client specified a resource version, the next attempt rejects it.
         Settled::Refused { .. } => Ok(Tried::Changed),
     }
 }
 
-/// Holds uid and revision of the new value against the current object. A patch that names no
-/// revision carries the current one along.
+/// Checks the new value's UID and resource version against the current object. A patch that specifies no resource
+/// version inherits the current one.
 fn check_lock(kind: &Kind, key: &Key, current: &Object, new: &Value) -> Result<(), ApiError> {
     let uid = new["metadata"]["uid"].as_str().unwrap_or("");
     if !uid.is_empty() && uid != &*current.header.uid {
@@ -420,7 +416,7 @@ async fn prepare(
     Ok(Prepared { value: new, wanted })
 }
 
-/// What admission sees of a change: the object itself, or of a change of its scale the Scale.
+/// The old object as admission sees it: the object itself, or its Scale for a scale update.
 enum Shown<'a> {
     Object(&'a Value),
     Scale(Value),
@@ -447,7 +443,7 @@ impl<'a> Shown<'a> {
         }
     }
 
-    /// What is shown of the new object.
+    /// Takes the object to admit from the new value.
     fn take(&self, kind: &Kind, new: &mut Value) -> Value {
         match self {
             Shown::Object(_) => std::mem::take(new),
@@ -455,7 +451,7 @@ impl<'a> Shown<'a> {
         }
     }
 
-    /// What has become of it.
+    /// Writes the admitted object back to the new value.
     fn put(&self, kind: &Kind, new: &mut Value, shown: &mut Value) {
         match self {
             Shown::Object(_) => *new = std::mem::take(shown),
@@ -467,7 +463,7 @@ impl<'a> Shown<'a> {
     }
 }
 
-/// Writes down who the fields belong to.
+/// Records the field managers of an update.
 fn track(
     cx: &Cx,
     kind: &Kind,
@@ -490,7 +486,7 @@ fn track(
     Ok(())
 }
 
-/// Whether nothing holds a terminating object any more.
+/// Whether a terminating object has no finalizers and no grace period left.
 pub fn is_released(kind: &Kind, value: &Value) -> bool {
     let metadata = &value["metadata"];
     let held_by_spec = kind.group.is_empty()
@@ -521,10 +517,7 @@ fn with_revision(mut value: Value, revision: u64) -> Value {
     value
 }
 
-/// Answers a PUT of a namespace's `/finalize`: only `spec.finalizers` is taken.
-///
-/// # Errors
-/// What the client gets to see.
+/// Handles a PUT of a namespace's `/finalize`. Only `spec.finalizers` is used.
 pub async fn finalize(
     api: &Arc<Core>,
     cx: &Cx,

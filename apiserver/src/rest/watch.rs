@@ -1,14 +1,13 @@
-//! Watches: what is there, if asked for, then every change, in order, until time is up.
+//! The watch handler: sends the existing objects if requested, and then every change in order until the timeout.
 //!
-//! States: initial objects being written, the mark behind them if the client waits for one, then
-//! changes. A watcher that is slower than the history is long gets its stream closed. Pending
-//! events are joined into one piece.
+//! A stream has three phases: the initial objects, the bookmark that ends them if the client requested one, and
+//! changes. A watcher that falls behind the history is closed. Pending events are joined into one chunk.
 //!
-//! Once a request is read and allowed, what is wrong with its revision is told as upstream does: by
-//! 200 and one ERROR event. Clients list anew on that, and on nothing else.
+//! As in upstream, an unavailable resource version is reported with 200 and one ERROR event once the request is
+//! authorized. Clients relist only on such an event.
 //!
-//! A custom kind's stream ends when its definition changes or goes: nothing is shown as an old schema
-//! has it, and who watches on does so under the new one.
+//! The stream of a custom kind ends when its definition changes or is deleted, so that no object is sent under an old
+//! schema and the client resumes under the new one.
 
 use super::options::{self, ListOptions, Match};
 use super::table::{self, IncludeObject};
@@ -34,35 +33,32 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Bytes of initial objects joined into one piece.
+/// The size of a chunk of initial objects.
 const PIECE: usize = 64 * 1024;
-/// A write to a socket costs much the same for one event as for many. So after a delivery a watcher
-/// lets events gather, this long for each who watches the same: a crowd then takes a fraction of a
-/// core at any rate of events. The first event after a silence never waits.
+/// A socket write costs about the same for one event as for many. So after a delivery, a watcher batches events for
+/// this long per watcher of the same topic, and many watchers use a fraction of a core at any event rate. The first
+/// event after an idle period is never delayed.
 const GATHER: Duration = Duration::from_micros(50);
 const GATHER_AT_MOST: Duration = Duration::from_millis(50);
-/// Fewer watchers than this never wait.
+/// With fewer watchers, events are never delayed.
 const CROWD: usize = 40;
 const BOOKMARK_EVERY: Duration = Duration::from_secs(60);
 /// The last bookmark comes this long before the end.
 const BOOKMARK_BEFORE_END: Duration = Duration::from_secs(2);
-/// The annotation of the mark behind the initial objects.
+/// The annotation of the bookmark that ends the initial objects.
 const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
 
 /// Where a watch begins.
 struct Start {
     initial: Vec<Arc<Object>>,
-    /// A mark follows the initial objects.
+    /// Whether a bookmark follows the initial objects.
     mark: bool,
     watch: Watch,
     /// The revision of the initial objects.
     revision: u64,
 }
 
-/// Answers a watch.
-///
-/// # Errors
-/// What the client gets to see before the first event.
+/// Handles a watch. Errors after the start of the stream are sent as events.
 pub async fn watch(api: &Arc<Core>, cx: &Cx, kind: &Arc<Kind>) -> Result<Response<Body>, ApiError> {
     let options = ListOptions::parse(kind, cx, true)?;
     let accepted = negotiate::accepted_stream(cx.header(header::ACCEPT))?;
@@ -72,7 +68,7 @@ pub async fn watch(api: &Arc<Core>, cx: &Cx, kind: &Arc<Kind>) -> Result<Respons
     if options.stale {
         options::warn_stale(api, cx);
     } else if api.contact.is_lost() {
-        // It would end at once; another member may do better.
+        // The watch would end at once, so fail now and let the client try another member.
         api.storage.fresh_view().await?;
     }
     let start = match start(api, kind, &options, &scope).await {
@@ -99,7 +95,7 @@ pub async fn watch(api: &Arc<Core>, cx: &Cx, kind: &Arc<Kind>) -> Result<Respons
         gathers_until: None,
         out_of_touch: api.contact.subscribe(),
         bookmark_at: Instant::now() + first_bookmark(life),
-        // From here on changes are told.
+        // The subscription reports later changes; check for an earlier one here.
         over: api.served.fate(&api.storage, kind) != Fate::Same,
         definitions,
         _flight: Flight::start(api.metrics.long_running.get_or_create_owned(&labels)),
@@ -121,13 +117,13 @@ fn respond(accepted: Accepted, body: Body) -> Response<Body> {
     response
 }
 
-/// Whether it is the revision that can't be served: it is gone, or has not come.
+/// Whether the error is about an expired or future revision.
 fn is_told_as_event(error: &ApiError) -> bool {
     error.reason == Reason::Expired
         || error.causes.iter().any(|cause| cause.reason == options::TOO_LARGE)
 }
 
-/// A watch that says why there is none, and ends.
+/// A watch that sends one ERROR event and ends.
 fn refused(accepted: Accepted, error: &ApiError) -> Result<Response<Body>, ApiError> {
     let event = frame(accepted, "ERROR", &error.to_status()).map_err(ApiError::internal)?;
     Ok(respond(accepted, event.into()))
@@ -154,7 +150,7 @@ async fn start(
     let view = match (options.revision, initial_events) {
         (None | Some(0), _) | (_, Some(true)) => options.latest(api, options.revision).await?,
         (Some(revision), _) => {
-            // A client that has seen this revision elsewhere must not be told that it is wrong.
+            // The client may have seen this revision at another member, so wait for it instead of rejecting it.
             let oldest = match options::reached(api, revision).await {
                 Ok(current) => api.retention.oldest(&current, scope),
                 Err(late) => return Err(never_was(api, revision).await.unwrap_or(late)),
@@ -196,8 +192,8 @@ async fn initial(
     })
 }
 
-/// The refusal of a revision that this cluster never had: a client that waited for it would see
-/// nothing until then, so it is told to list anew. None if only this member is behind.
+/// The error for a revision that this cluster never had. A client that waited for it would see no events until then, so
+/// the 410 makes it relist. `None` if only this member is behind.
 async fn never_was(api: &Core, revision: u64) -> Option<ApiError> {
     let current = api.storage.fresh_view().await.ok()?.revision();
     (current < revision).then(|| {
@@ -245,24 +241,24 @@ fn begin(api: &Core, interest: Interest, revision: u64) -> Result<Watch, ApiErro
 struct Stream {
     writer: Writer,
     initial: std::vec::IntoIter<Arc<Object>>,
-    /// The revision of the mark still to be sent.
+    /// The revision of the initial-events bookmark, if it is still to be sent.
     mark: Option<u64>,
     watch: Watch,
     options: ListOptions,
     deadline: Instant,
     bookmark_at: Instant,
-    /// See [`GATHER`].
+    /// See [`BATCH_DELAY_PER_WATCHER`].
     gathers_until: Option<Instant>,
-    /// Turns true when no leader was heard of for too long.
+    /// Becomes true when this member has lost contact with the leader.
     out_of_touch: tokio::sync::watch::Receiver<bool>,
-    /// Turns when kinds that definitions make have changed; None for one that is compiled in.
+    /// Notified when custom kinds change; `None` for a built-in kind.
     definitions: Option<tokio::sync::watch::Receiver<()>>,
     over: bool,
     _flight: Flight,
 }
 
 impl Stream {
-    /// The next piece; None at the end.
+    /// The next chunk, or `None` at the end.
     async fn next(&mut self) -> Option<Result<Bytes, BoxError>> {
         if self.over {
             return None;
@@ -292,7 +288,7 @@ impl Stream {
                 () = tokio::time::sleep_until(self.deadline) => return None,
             };
             match batch {
-                // Too slow: the client starts anew from what it has.
+                // The watcher fell behind. The client resumes from its last event.
                 Err(lagged) => {
                     tracing::info!(
                         resource = self.writer.kind.plural,
@@ -301,8 +297,8 @@ impl Stream {
                     );
                     return None;
                 }
-                // What was written under another schema is for the next watch. Of a kind that is gone
-                // there is nothing but what its end did.
+                // Events written under a new schema are for the next watch. For a deleted kind, the only remaining
+                // events are from its deletion.
                 Ok(_) if self.fate() == Fate::Changed => return None,
                 Ok(events) => match self.seen(events).await {
                     Ok(piece) if piece.is_empty() => {}
@@ -324,7 +320,7 @@ impl Stream {
     fn following_bookmark(&self) -> Instant {
         let next = Instant::now() + BOOKMARK_EVERY;
         let last = self.deadline - BOOKMARK_BEFORE_END;
-        // Behind the last one there is none.
+        // No bookmark follows the last one.
         if Instant::now() >= last { self.deadline + BOOKMARK_EVERY } else { next.min(last) }
     }
 
@@ -348,7 +344,7 @@ impl Stream {
         (!piece.is_empty()).then(|| Ok(piece.into()))
     }
 
-    /// What the client sees of these events, in its version.
+    /// Converts, filters and encodes a batch of events.
     async fn seen(&mut self, events: Vec<Arc<Event>>) -> Result<Bytes, ApiError> {
         let bytes = events.iter().map(|event| event.object.json_len()).sum();
         let pause = gathering(self.watch.watchers(), bytes);
@@ -372,7 +368,7 @@ impl Stream {
             (false, true) => self.writer.write(piece, WatchType::Added, &event.object),
             (true, true) => self.writer.write(piece, WatchType::Modified, &event.object),
             (true, false) => match (&event.previous, event.kind) {
-                // Left the selection: its last state inside, at the revision of the change.
+                // The object no longer matches: send its last matching state at the revision of the change.
                 (Some(previous), EventKind::Put) => {
                     let last = previous.at_revision(event.revision);
                     self.writer.write(piece, WatchType::Deleted, &last)
@@ -383,7 +379,8 @@ impl Stream {
     }
 }
 
-/// How long events gather after a batch of so many bytes. Who had many may be behind, and goes on.
+/// How long to batch events after a delivery of this size. A watcher that just received a large batch may be behind, so
+/// it does not wait.
 fn gathering(watchers: usize, bytes: usize) -> Option<Duration> {
     (watchers >= CROWD && bytes < PIECE / 2).then(|| GATHER_AT_MOST.min(GATHER * watchers as u32))
 }
@@ -393,7 +390,7 @@ fn json_line(piece: &mut Vec<u8>, word: &str, object: &[u8]) {
     json_line_with(piece, word, object.len(), |piece| piece.extend_from_slice(object));
 }
 
-/// The same with an object that `write` appends, of so many bytes.
+/// Like [`json_line`], with an object of `len` bytes that `write` appends.
 fn json_line_with(piece: &mut Vec<u8>, word: &str, len: usize, write: impl FnOnce(&mut Vec<u8>)) {
     let (head, tail) = ([b"{\"type\":\"", word.as_bytes(), b"\",\"object\":"], b"}\n");
     piece.reserve(head.iter().map(|part| part.len()).sum::<usize>() + len + tail.len());
@@ -402,7 +399,7 @@ fn json_line_with(piece: &mut Vec<u8>, word: &str, len: usize, write: impl FnOnc
     piece.extend_from_slice(tail);
 }
 
-/// Waits until kinds have changed; forever where that is of no concern.
+/// Waits until the custom kinds change. Never completes for a built-in kind.
 async fn turned(definitions: &mut Option<tokio::sync::watch::Receiver<()>>) {
     match definitions {
         // The sender lives as long as the server.
@@ -422,7 +419,7 @@ struct Writer {
 }
 
 impl Writer {
-    /// The stored bytes are what the client reads.
+    /// Whether the stored bytes can be sent unchanged.
     fn is_plain(&self) -> bool {
         self.accepted.shape == Shape::Object
             && self.accepted.encoding != Encoding::Protobuf
@@ -472,7 +469,7 @@ impl Writer {
         Ok(())
     }
 
-    /// A table of one row; the columns stand in the first one only.
+    /// A table of one row. Only the first table has the column definitions.
     fn table(&mut self, value: &Value) -> Value {
         let columns = if std::mem::replace(&mut self.columns_sent, true) {
             Value::Null
@@ -493,7 +490,7 @@ impl Writer {
         })
     }
 
-    /// Tells how far the client has come.
+    /// Encodes a BOOKMARK event.
     fn bookmark(&mut self, revision: u64, end_of_initial: bool) -> Result<Bytes, BoxError> {
         let mut metadata =
             json!({"resourceVersion": revision.to_string(), "creationTimestamp": null});
@@ -531,7 +528,7 @@ impl Writer {
     }
 }
 
-/// One event of an object that is made here, in the client's encoding.
+/// Encodes one event with a server-generated object.
 fn frame(accepted: Accepted, word: &str, object: &Value) -> Result<Bytes, BoxError> {
     let mut piece = Vec::new();
     if accepted.encoding == Encoding::Protobuf {

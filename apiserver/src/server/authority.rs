@@ -1,4 +1,4 @@
-//! The cluster's keys, for controllers that don't hold them.
+//! Signs tokens and certificates for controllers, which have no access to the cluster's keys.
 
 use crate::certificates::due;
 use crate::core::Core;

@@ -1,4 +1,4 @@
-//! What a server does beside answering, from its start to its end, whether it leads or not.
+//! The background tasks that every server runs from start to shutdown, whether it leads or not.
 
 use crate::core::Core;
 use crate::crd::served;
@@ -10,12 +10,12 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
 
-/// Between two looks for what nobody asks for any more.
+/// How often unused cache entries and connections are evicted.
 const FORGET_EVERY: Duration = Duration::from_secs(60);
-/// Timers don't notice a clock that is set, or a machine that sleeps.
+/// How often the admin certificate is checked, because timers do not notice a clock change or a suspend.
 const CHECK_CLOCK_EVERY: Duration = Duration::from_secs(5);
 
-/// Starts all of it, as parts of `tasks`. `terms` are told and heard of here.
+/// Spawns the tasks on `tasks`. The leader terms are both published to and received from the given channel.
 pub fn spawn(
     api: &Arc<Core>,
     tasks: &TaskTracker,
@@ -48,7 +48,7 @@ pub fn spawn(
             api.webhooks.close_idle();
         }
     });
-    // Outlasts the others: requests that end while the server stops have events too.
+    // Outlives the other tasks, because requests that end during shutdown have audit events too.
     let audited = Arc::clone(api);
     tasks.spawn(async move {
         if let Some(audit) = &audited.audit {
@@ -71,7 +71,7 @@ struct Keeper<'a> {
 }
 
 impl Keeper<'_> {
-    /// Keeps a task of this server until it stops.
+    /// Supervises a task until the server stops.
     fn task<F, Fut>(&self, name: &'static str, start: F)
     where
         F: Fn(Arc<Core>) -> Fut + Send + Sync + 'static,
@@ -80,7 +80,7 @@ impl Keeper<'_> {
         let api = Arc::clone(self.api);
         self.tasks.spawn(async move {
             tokio::select! {
-                // One that ends because the server does has not fallen.
+                // A task that ends because the server stops has not failed.
                 biased;
                 () = api.stopping.cancelled() => {}
                 () = api.diagnostics.tasks().supervise(name, || start(Arc::clone(&api))) => {}
@@ -89,7 +89,7 @@ impl Keeper<'_> {
     }
 }
 
-/// Keeps the members and a good certificate in the admin's kubeconfig.
+/// Keeps the member list and the certificate in the admin kubeconfig up to date.
 async fn tell_the_admin(api: &Core) {
     let mut told = None;
     loop {

@@ -1,5 +1,5 @@
-//! One member's behaviour as part of a cluster: writes in a term, stale reads, watches without a
-//! leader, the members themselves.
+//! Tests of one member's cluster behaviour: writes in a leader term, stale reads, watches without a leader, and the
+//! `members` resource.
 
 use crate::server::filters;
 use crate::{
@@ -106,9 +106,9 @@ async fn the_header_of_a_term_counts_inside_only() {
     assert_eq!(call(host.admin(), with("a", &good)).await.code, 201);
     assert_eq!(call(host.admin(), with("b", "0")).await.code, 409);
     assert_eq!(call(host.admin(), with("c", "no number")).await.code, 409);
-    // The header comes before what the service was made with.
+    // The header takes precedence over the service's term.
     assert_eq!(call(host.admin().with_term(99), with("d", &good)).await.code, 201);
-    // As it comes from the network.
+    // A request from the network.
     let outside = with("e", "0").map(|body| body.map_err(Into::into).boxed_unsync());
     let answer = filters::handle(&host.api.core, Identity::component("test"), outside).await;
     assert_eq!(answer.status(), StatusCode::CREATED);
@@ -141,7 +141,7 @@ async fn a_revision_of_the_future_is_waited_for() {
         host.get(&path),
     );
     assert_eq!((create.code, read.code), (201, 200));
-    // The next revision may be another's: the server publishes ConfigMaps by itself.
+    // Another write may get the next revision, because the server creates ConfigMaps too.
     let read_at = &read.body["metadata"]["resourceVersion"];
     assert!(read_at.as_str().unwrap().parse::<u64>().unwrap() >= next, "{read_at} {next}");
     let never = host.get(&format!("{MAPS}?resourceVersion=99999&resourceVersionMatch=Exact")).await;
@@ -205,7 +205,7 @@ async fn members_are_computed_and_read_only() {
     assert_eq!(host.get(&format!("{MEMBERS}/nobody")).await.code, 404);
     let none = host.get(&format!("{MEMBERS}?fieldSelector=metadata.name%3Dnobody")).await;
     assert_eq!(none.body["items"], json!([]));
-    // What takes a leader is refused, what does not is not asked of one.
+    // Listing members does not need a leader.
     host.api.core.contact.set_lost(true);
     assert_eq!(host.get(MEMBERS).await.code, 200);
     for (method, path) in [

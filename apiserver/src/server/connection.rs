@@ -1,7 +1,7 @@
-//! Connections: accept, handshake, HTTP, and a shutdown that lets requests in flight finish.
+//! Accepts and serves connections: the TLS handshake, HTTP, and graceful shutdown.
 //!
-//! The [`Door`] bounds how many there are: a flood of clients that don't say who they are pushes out its
-//! own. A client has ten seconds for the handshake and two minutes for each head of a request.
+//! The [`LimitedListener`] bounds the number of connections, so that a flood of unauthenticated clients evicts its own
+//! connections. A client has ten seconds for the handshake and two minutes for each request's headers.
 
 use crate::core::Core;
 use crate::http::body::{self, Body};
@@ -27,11 +27,11 @@ use tokio_util::task::TaskTracker;
 use tracing::{debug, info};
 
 const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(10);
-/// How long a client whose handshake failed may take to read why.
+/// How long a client whose handshake failed may take to read the alert.
 const LINGER: Duration = Duration::from_secs(1);
-/// How long the next request's head may take. hyper counts from the end of the last answer, so an
-/// idle connection ends then: later than clients let go of theirs (90 s in Go and hyper), or a
-/// request would now and then meet a connection that is being closed.
+/// The timeout for the next request's headers. hyper counts from the end of the last response, so this is also the idle
+/// timeout. It is longer than that of clients (90 s in Go and hyper); otherwise a request would occasionally race with
+/// the close.
 const HEAD_DEADLINE: Duration = Duration::from_secs(120);
 const MAX_HEADER_BYTES: u32 = 64 * 1024;
 
@@ -66,7 +66,7 @@ async fn serve_one(
     let keys = api.keys.now();
     let stream = Revocable::new(stream, &keys.distrusted);
     let acceptor = TlsAcceptor::from(Arc::clone(&keys.tls.config));
-    // Both boxed, or the task would keep room for several copies of the TLS state.
+    // Both are boxed, or the task would reserve space for several copies of the TLS state.
     let Some(stream) = Box::pin(handshake(acceptor, stream, peer)).await else { return };
     let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let mut caller = keys.tls.caller(shown, UnixTime::now());
@@ -87,13 +87,13 @@ async fn serve_one(
     let builder = builder(api.config.limits.streams);
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
     tokio::pin!(connection);
-    // A token of its own, or each poll of each connection would take one lock.
+    // Use a child token; otherwise every poll of every connection would contend for one lock.
     let distrusted = keys.distrusted.child_token();
     let result = tokio::select! {
         result = connection.as_mut() => result,
-        // Its watches end with the connection.
+        // Close the connection of a revoked node, which ends its watches.
         () = api.settings.revocation(visitor.caller.node()) => Ok(()),
-        // Whatever it was let in by, its client has to show it again.
+        // A key was retired, so the client must authenticate again.
         () = distrusted.cancelled() => {
             connection.as_mut().graceful_shutdown();
             tokio::time::timeout(revocable::GRACE, connection).await.unwrap_or(Ok(()))
@@ -128,12 +128,12 @@ async fn handshake(
 struct Visitor {
     peer: SocketAddr,
     caller: Caller,
-    /// Whether the log has said why its requests are refused.
+    /// Ensures that the reason for a rejection is logged only once.
     told: Once,
 }
 
 impl Visitor {
-    /// Who makes a request now.
+    /// The identity for a request at `now`.
     fn identity(&self, now: UnixTime) -> Identity {
         match self.caller.at(now) {
             Ok(identity) => identity.clone(),
@@ -146,9 +146,8 @@ impl Visitor {
     }
 }
 
-/// Lets the client read the alert that says why its handshake failed (that its key is not its
-/// certificate's, say): closing while its first request waits unread would reset the connection
-/// and throw the alert away.
+/// Lets the client read the alert that explains its failed handshake, for example that its key does not match its
+/// certificate. Closing while its first request is unread would reset the connection and discard the alert.
 async fn linger(mut stream: Stream) {
     let _ = stream.shutdown().await;
     let mut unread = [0; 4096];

@@ -1,7 +1,7 @@
-//! What every request goes through: who asks, in whose name, what is counted and told of it.
+//! The filters that every request goes through: authentication, auditing, impersonation, flow control and metrics.
 //!
-//! The order: authenticate, begin the audit record, impersonate, wait until it is due ([`heartbeats`],
-//! [`fairness`]), then authorization and the handler ([`routes`]).
+//! The order is: authenticate, begin the audit record, impersonate, wait for flow control ([`heartbeats`],
+//! [`fairness`]), then authorize and handle ([`routes`]).
 
 use crate::audit::Record;
 use crate::authn::{bearer, impersonate};
@@ -30,7 +30,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tracing::Instrument;
 
-/// Answers one request.
+/// Handles one request.
 pub async fn handle(
     api: &Arc<Core>,
     mut identity: Identity,
@@ -78,7 +78,8 @@ pub async fn handle(
             api.heartbeats.gather().await;
         }
         let answer = pin!(routes::route(api, &identity, info.clone(), query, request));
-        // Strangers are the door's affair: as one user they could shut out probes and nodes that join.
+        // Unauthenticated clients are limited by the listener instead. As one user they could starve probes and joining
+        // nodes.
         match is_remote && identity.is_authenticated() && !info.is_long_running() {
             true => api.fairness.serve(&identity.user, answer).await,
             false => Ok(answer.await),
@@ -132,7 +133,7 @@ fn account(
     code: StatusCode,
     took: Duration,
 ) {
-    // Names from the outside must not make series without bound.
+    // Use only known names as labels, so that clients cannot create unbounded series.
     let served = api.served.now();
     let kind = served.registry.resource(&info.group, &info.version, &info.resource);
     let (group, version, resource, subresource) = match kind.filter(|_| info.is_resource) {
@@ -179,26 +180,26 @@ fn account(
     );
 }
 
-/// Who joins shows a token that is good for that and looked at there.
+/// Whether this is a join request, whose token the join handler checks itself.
 fn joins(info: &RequestInfo) -> bool {
     info.path == join::PATH || info.path == requests::PATH
 }
 
-/// Finds out who asks, beyond what the connection says: by a bearer token.
+/// Authenticates a request by its bearer token, unless the connection's certificate has already done so.
 async fn recognize(
     api: &Core,
     identity: &mut Identity,
     info: &RequestInfo,
     request: &mut Request<RequestBody>,
 ) -> Result<(), ApiError> {
-    // As upstream: a certificate that is not believed closes even what everybody may ask.
+    // As in upstream, an invalid certificate is rejected even on paths that allow anonymous requests.
     if identity.is_refused() {
         return Err(unauthorized());
     }
     if joins(info) {
         return Ok(());
     }
-    // Taken out in any case: nobody further on needs it, a kubelet or another server least of all.
+    // Always remove the token: no later handler needs it, least of all a kubelet or another server.
     let shown = bearer::take_token(request.headers_mut());
     if !identity.is_authenticated()
         && let Some(token) = shown.map_err(|()| unauthorized())?
@@ -217,7 +218,7 @@ async fn recognize(
     Ok(())
 }
 
-/// Goes on in somebody else's name, if the request asks for that and may.
+/// Switches to the impersonated identity, if the request asks for one and is authorized to.
 async fn act_as_wished(
     api: &Core,
     identity: &mut Identity,

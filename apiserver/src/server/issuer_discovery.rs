@@ -8,12 +8,12 @@ use http::{HeaderValue, Response, StatusCode, header};
 use serde_json::json;
 use std::collections::BTreeSet;
 
-/// Where who verifies tokens elsewhere finds out how.
+/// The path of the OpenID configuration document.
 pub const CONFIGURATION: &str = "/.well-known/openid-configuration";
-/// The public keys.
+/// The path of the public keys.
 pub const KEYS: &str = "/openid/v1/jwks";
 
-/// Answers the two paths of issuer discovery; None for any other.
+/// Serves the two issuer discovery paths. Returns `None` for any other path.
 pub fn respond(api: &Core, path: &str) -> Option<Response<Body>> {
     let (config, keys) = (&api.config, api.keys.now());
     let (value, content_type) = match path {

@@ -1,4 +1,4 @@
-//! The server as a service in the same process: no socket, no TLS, the identity given.
+//! The API server as an in-process service with a fixed identity, without a socket or TLS.
 
 use crate::context::LeaderTerm;
 use crate::core::Core;
@@ -13,8 +13,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-/// A tower service that hands requests to the API server as one identity. It fits under
-/// `kube::Client::new`.
+/// A tower service that passes requests to the API server as one identity. It can be given to `kube::Client::new`.
 #[derive(Clone)]
 pub struct LocalService {
     api: Arc<Core>,
@@ -27,8 +26,8 @@ impl LocalService {
         LocalService { api, identity, term: None }
     }
 
-    /// The same in a leader's term: once it is over, writes are refused with 409. A request's own
-    /// header [`LEADER_TERM`] comes first.
+    /// Binds the service to a leader term. Once the term has ended, writes are rejected with 409. A request's
+    /// [`LEADER_TERM`] header takes precedence.
     pub fn with_term(self, term: u64) -> Self {
         LocalService { term: Some(LeaderTerm(term)), ..self }
     }
@@ -57,7 +56,7 @@ where
     }
 }
 
-/// Apart from the service, which every kind of body compiles anew.
+/// Separate from the generic service, so that it is not compiled again for every body type.
 fn handle(
     api: Arc<Core>,
     identity: Identity,

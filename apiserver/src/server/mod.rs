@@ -1,7 +1,7 @@
-//! The server: opened, served, shut down.
+//! The lifecycle of the API server: start, serve and shut down.
 //!
-//! States: starting (the store and the PKI are open, the objects that every cluster has are being
-//! made), ready, stopping (not ready, watches end, requests in flight finish), stopped.
+//! The states are starting (the store and the PKI are open, and the bootstrap objects are being created), ready,
+//! stopping (not ready, watches end, in-flight requests finish) and stopped.
 
 mod authority;
 mod background;
@@ -66,26 +66,20 @@ pub struct ApiServer {
     pub(crate) core: Arc<Core>,
     /// The term while this member leads.
     terms: watch::Receiver<Option<u64>>,
-    /// What runs until the server stops.
+    /// The background tasks.
     tasks: TaskTracker,
 }
 
-/// The long futures are boxed: a crate that awaits one would compile all of it anew.
+/// The large futures are boxed, because otherwise every crate that awaits one would compile it again.
 impl ApiServer {
-    /// Opens the store and the PKI; a member that leads at once makes the objects that every cluster
-    /// has, any other starts without a leader and tells by `/readyz` when it has caught up. The server
-    /// answers [`ApiServer::local`] from here on; [`ApiServer::serve`] opens it to the network.
-    ///
-    /// # Errors
-    /// What could not be opened or made.
+    /// Opens the store and the PKI. A member that leads at once creates the bootstrap objects. Any other starts without
+    /// a leader and reports through `/readyz` when it has caught up. [`ApiServer::local`] works from here on, and
+    /// [`ApiServer::serve`] serves the network.
     pub fn start(config: ApiServerConfig) -> BoxFuture<'static, Result<Arc<Self>, StartError>> {
         Self::open(config).boxed()
     }
 
-    /// Reads the settings of users and audit as a start would.
-    ///
-    /// # Errors
-    /// What is wrong with them.
+    /// Validates the authentication and audit configuration as a start would.
     pub fn check_access(config: &ApiServerConfig) -> Result<(), StartError> {
         Users::open(&config.users)?;
         config.audit.as_ref().map(Audit::open).transpose()?;
@@ -95,7 +89,7 @@ impl ApiServer {
     async fn open(config: ApiServerConfig) -> Result<Arc<Self>, StartError> {
         let users = Users::open(&config.users)?;
         let audit = config.audit.as_ref().map(Audit::open).transpose()?;
-        // The store's lock comes first: a second server must not touch the first one's files.
+        // Take the store's lock first, so that a second server cannot touch the first one's files.
         let settings = store_setup::settings(&config)?;
         let storage = Storage::open(settings).await.map_err(StartError::Store)?;
         snapshot::remove_leftovers(&config);
@@ -153,7 +147,7 @@ impl ApiServer {
         core.diagnostics.add_metrics(core.fairness.metrics());
         let leads = leader::term_of(&leadership.borrow());
         if let Some(term) = leads {
-            // The only member of its cluster, most likely: nobody else would make them.
+            // This is most likely the only member, so no other would create them.
             leader::bootstrap::make_first_objects(&core, term)
                 .await
                 .map_err(StartError::Bootstrap)?;
@@ -165,29 +159,28 @@ impl ApiServer {
         Ok(Arc::new(ApiServer { core, terms, tasks }))
     }
 
-    /// The term of this member whenever it leads: what a leader scope waits for.
+    /// The current term while this member leads, and `None` otherwise. Leader scopes wait on it.
     pub fn terms(&self) -> watch::Receiver<Option<u64>> {
         self.terms.clone()
     }
 
-    /// Tells whenever no leader was heard of for too long.
+    /// Whether this member has lost contact with the leader.
     pub fn out_of_touch(&self) -> watch::Receiver<bool> {
         self.core.contact.subscribe()
     }
 
-    /// Tells how to ask other members how they are; once.
+    /// Sets the client for the status of other members. Call it once.
     pub fn ask_peers_by(&self, peers: Arc<dyn PeerStatuses>) {
         if self.core.peers.set(peers).is_err() {
             tracing::warn!("the peer status client is already set, ignoring the new one");
         }
     }
 
-    /// The settings.
     pub fn config(&self) -> &ApiServerConfig {
         &self.core.config
     }
 
-    /// The families of addresses that the cluster was made with, if this member knows yet.
+    /// The IP families that the cluster was created with, if this member knows them yet.
     pub fn families(&self) -> Option<Dual<Family>> {
         crate::leader::first_objects::families(&self.core.storage.view())
     }
@@ -202,12 +195,12 @@ impl ApiServer {
         self.core.pki()
     }
 
-    /// What controllers need the cluster's keys for.
+    /// The signing operations that controllers need the cluster's keys for.
     pub fn authority(&self) -> Arc<dyn Authority> {
         Arc::clone(&self.core) as Arc<dyn Authority>
     }
 
-    /// Where components of the same process show their metrics and faults.
+    /// The registry for the metrics and health checks of other components in this process.
     pub fn diagnostics(&self) -> &Diagnostics {
         &self.core.diagnostics
     }
@@ -231,8 +224,8 @@ impl ApiServer {
         TcpListener::bind(address).await.map_err(|source| StartError::Listen { address, source })
     }
 
-    /// Serves HTTPS until `shutdown`; then stops accepting, ends watches and waits for the
-    /// requests in flight, at most for the configured grace. The store stays open.
+    /// Serves HTTPS until `shutdown`. Then stops accepting, ends watches, and waits up to the configured grace period
+    /// for in-flight requests. The store stays open.
     pub fn serve(&self, listener: TcpListener, shutdown: CancellationToken) -> BoxFuture<'_, ()> {
         self.accept(listener, shutdown).boxed()
     }
@@ -279,21 +272,18 @@ impl ApiServer {
         self.core.storage.shutdown().await;
     }
 
-    /// Makes a token with which any node joins, the one beside this server among them.
-    ///
-    /// # Errors
-    /// If it can't be stored.
+    /// Creates a token with which any node can join, including the one in this process.
     pub async fn create_token(&self, life: Duration) -> Result<String, ApiError> {
         join::create_token(&self.core, &NewToken::trusted(life)).await
     }
 
-    /// The store, for who carries its frames to the other members.
+    /// The store, for the peer transport that carries its Raft messages.
     pub fn store(&self) -> &Store {
         self.core.storage.store()
     }
 
-    /// Waits until the store has stopped after a fatal error, for ever if all goes well: the process
-    /// must end then. If the member was removed, its directory says so from now on.
+    /// Waits until the store stops with a fatal error, after which the process must exit. Never completes otherwise. If
+    /// the member was removed, this is recorded in its data directory.
     pub async fn failed(&self) -> StartError {
         let error = self.core.storage.store().failed().await;
         if !requests::is_removal(&error) {

@@ -1,4 +1,4 @@
-//! From a path to who answers it.
+//! Authorizes a request and routes it to its handler.
 
 use crate::audit::Notes;
 use crate::authz::Attributes;
@@ -23,7 +23,6 @@ use rkube_api::{ApiError, Reason, version};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Authorizes and routes.
 pub async fn route(
     api: &Arc<Core>,
     identity: &Identity,
@@ -83,7 +82,7 @@ pub async fn route(
         Ok(cx) => cx.audited(notes),
         Err(error) => return plain_error(&error),
     };
-    // Boxed: it is moved into what is around it, which is moved in its turn.
+    // Boxed, because it is moved into the enclosing future, which is moved again.
     let work = Box::pin(rest::dispatch(api, &cx, parts, body));
     let result = if long {
         work.await
@@ -111,7 +110,7 @@ fn parse_timeout(text: &str) -> Result<Option<Duration>, ApiError> {
     Ok(u64::try_from(nanoseconds).ok().filter(|n| *n > 0).map(Duration::from_nanos))
 }
 
-/// What everybody may ask.
+/// Serves the paths that allow anonymous requests.
 fn route_anonymous(
     api: &Core,
     info: &RequestInfo,
@@ -251,7 +250,7 @@ fn accepted_or_plain(headers: &http::HeaderMap) -> negotiate::Accepted {
     negotiate::accepted(accept).unwrap_or(PLAIN)
 }
 
-/// `readyz` and the check below it.
+/// Splits a health path into its endpoint, such as `readyz`, and an optional check name.
 fn health_path(path: &str) -> Option<(&'static str, Option<&str>)> {
     ["healthz", "livez", "readyz"].iter().find_map(|root| {
         let rest = path.strip_prefix('/')?.strip_prefix(root)?;

@@ -1,4 +1,4 @@
-//! What a token says, and whether that still holds.
+//! The claims of service account tokens, and their validation against the store.
 
 use crate::identity::{AUTHENTICATED, Identity, service_account_groups, service_account_user};
 use base64::Engine;
@@ -8,41 +8,34 @@ use rkube_store::{Key, Object, View};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// Who issues tokens that stand in Secrets and have no end.
+/// The issuer of legacy tokens, which are stored in Secrets and never expire.
 pub const LEGACY_ISSUER: &str = "kubernetes/serviceaccount";
-/// Seconds for which a token outlives the deletion of what it is bound to, and by which clocks of
-/// members may differ (as upstream).
+/// The seconds for which a token outlives the deletion of its bound object, and the allowed clock skew between members,
+/// as in upstream.
 const LEEWAY: i64 = 60;
 
-/// An object that a token names.
+/// A reference to an object that a token is bound to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Named {
-    /// Its name.
     pub name: String,
-    /// Its uid.
     pub uid: String,
 }
 
 /// The claims of a token.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Claims {
-    /// Who made it.
     pub issuer: String,
     /// The user.
     pub subject: String,
-    /// Whom it is for.
     pub audiences: Vec<String>,
-    /// Seconds since 1970; None for a token without an end.
+    /// In Unix seconds; `None` for a token that never expires.
     pub expires: Option<i64>,
-    /// Seconds since 1970.
+    /// In Unix seconds.
     pub not_before: i64,
-    /// Of this token alone.
+    /// The token's unique ID (`jti`).
     pub id: String,
-    /// The account's namespace.
     pub namespace: String,
-    /// The account's name.
     pub account: String,
-    /// The account's uid.
     pub account_uid: String,
     /// The pod that it is bound to.
     pub pod: Option<Named>,
@@ -53,7 +46,7 @@ pub struct Claims {
 }
 
 impl Claims {
-    /// From a token's JSON; None if it is not of the form that this cluster gives.
+    /// Parses a token's claims. Returns `None` if they are not in the format that this cluster issues.
     pub fn parse(claims: &Value) -> Option<Self> {
         let text = |value: &Value| value.as_str().unwrap_or("").to_owned();
         let own = &claims["kubernetes.io"];
@@ -88,7 +81,7 @@ impl Claims {
             (parsed.account, parsed.account_uid) = (account.name, account.uid);
             (parsed.pod, parsed.secret, parsed.node) =
                 (named("pod"), named("secret"), named("node"));
-            // Only a token in a Secret may go without an end.
+            // Only a legacy token may lack an expiry.
             parsed.expires?;
         }
         (parsed.subject == service_account_user(&parsed.namespace, &parsed.account))
@@ -109,7 +102,7 @@ impl Claims {
         claims
     }
 
-    /// The claims as a token has them, issued at a time.
+    /// The claims as JSON, with `issued` as `iat`.
     pub fn to_value(&self, issued: i64) -> Value {
         if self.issuer == LEGACY_ISSUER {
             return self.to_legacy_value();
@@ -134,10 +127,7 @@ impl Claims {
     }
 }
 
-/// Who shows a token, at a time, and for which of the audiences wanted it is good.
-///
-/// # Errors
-/// Why it is good for nothing.
+/// The identity of a token at `now`, and those of the requested audiences for which it is valid.
 pub fn identify(
     token: &str,
     claims: &Claims,
@@ -157,7 +147,7 @@ pub fn identify(
         return Err("service account token is not valid yet".into());
     }
     let good_for: Vec<String> = match legacy {
-        // Made before there were audiences: for this cluster's API.
+        // Legacy tokens predate audiences and are valid only for this cluster's API.
         true => audiences.iter().filter(|a| *a == issuer).cloned().collect(),
         false => audiences.iter().filter(|a| claims.audiences.contains(a)).cloned().collect(),
     };
@@ -174,11 +164,11 @@ pub fn identify(
     Ok((identity(claims), good_for))
 }
 
-/// Whether all that the token is bound to is there, with the uids it names.
+/// Checks that all objects that the token is bound to exist with the UIDs in the token.
 fn still_there(claims: &Claims, view: &View, now: i64) -> Result<(), String> {
     let namespace = claims.namespace.as_str();
     let account = Named { name: claims.account.clone(), uid: claims.account_uid.clone() };
-    // A pod's node may change its uid: the pod is what counts.
+    // For a pod-bound token only the pod is checked, because its node may be recreated with a new UID.
     let node = claims.node.as_ref().filter(|_| claims.pod.is_none());
     let bound = [
         ("serviceaccounts", namespace, Some(&account)),
@@ -201,7 +191,7 @@ fn still_there(claims: &Claims, view: &View, now: i64) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether a token without an end still stands in its Secret.
+/// Whether a legacy token is still the one stored in its Secret.
 fn is_in_secret(token: &str, claims: &Claims, view: &View) -> bool {
     let name = claims.secret.as_ref().map_or("", |s| s.name.as_str());
     let Some(secret) = view.get(&Key::new("secrets", &claims.namespace, name)) else {
@@ -212,7 +202,7 @@ fn is_in_secret(token: &str, claims: &Claims, view: &View) -> bool {
     kept.is_ok_and(|kept| kept == token.as_bytes())
 }
 
-/// Whether the object was to be gone some time ago and is only held by finalizers.
+/// Whether the object's deletion time passed more than `LEEWAY` ago, so that only finalizers keep it.
 fn is_long_gone(object: &Object, now: i64) -> bool {
     if !object.header.terminating {
         return false;

@@ -1,4 +1,4 @@
-//! The key of tokens: signs them, and tells its own from others'.
+//! The service account signing key, which signs and verifies tokens.
 
 use super::claims::Claims;
 use crate::pki::PkiError;
@@ -19,17 +19,17 @@ use sha2::{Digest, Sha256};
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// A curve that a key may be on, and what signing with it is called.
+/// A supported curve and its JWS algorithm.
 struct Curve {
     name: &'static str,
     algorithm: &'static str,
     signs: &'static EcdsaSigningAlgorithm,
     verifies: &'static EcdsaVerificationAlgorithm,
-    /// What stands before a point in a SubjectPublicKeyInfo.
+    /// The DER that precedes the point in a SubjectPublicKeyInfo.
     prefix: &'static [u8],
 }
 
-/// Ours are on the first.
+/// The supported curves. Generated keys use the first.
 static CURVES: [Curve; 2] = [
     Curve {
         name: "P-256",
@@ -52,12 +52,12 @@ static CURVES: [Curve; 2] = [
         ],
     },
 ];
-/// A longer text is no token of ours.
+/// The maximum length of a token.
 const LONGEST: usize = 16 * 1024;
-/// Tokens whose signature is known to be good, at most.
+/// The maximum number of verified tokens in the cache.
 const REMEMBERED: usize = 4096;
 
-/// The key, and the names that go into tokens.
+/// A signing key, with the key ID and issuer that go into tokens.
 pub struct TokenKey {
     curve: &'static Curve,
     pair: EcdsaKeyPair,
@@ -65,7 +65,7 @@ pub struct TokenKey {
     /// The digest of the public key.
     id: String,
     issuer: String,
-    /// Tokens that were verified, by digest: a signature that was good once is so for ever.
+    /// The claims of verified tokens, by digest. A valid signature never becomes invalid.
     good: Mutex<HashMap<[u8; 32], Arc<Claims>>>,
 }
 
@@ -74,10 +74,7 @@ fn b64(bytes: impl AsRef<[u8]>) -> String {
 }
 
 impl TokenKey {
-    /// From the PEM of a key on P-256 or P-384.
-    ///
-    /// # Errors
-    /// If it is something else.
+    /// Loads a P-256 or P-384 private key from PEM.
     pub fn new(pem: &str, cluster_domain: &str) -> Result<Self, PkiError> {
         let bad = |why: String| PkiError::Crypto { what: "failed to load sa.key".into(), why };
         let der = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|e| bad(e.to_string()))?;
@@ -96,12 +93,12 @@ impl TokenKey {
         Ok(TokenKey { curve, pair, point, id, issuer, good: Mutex::default() })
     }
 
-    /// Who issues tokens; also their audience where none is asked for.
+    /// The issuer of tokens, which is also their default audience.
     pub fn issuer(&self) -> &str {
         &self.issuer
     }
 
-    /// How tokens are signed, as a JWK has it.
+    /// The JWS algorithm name.
     pub fn algorithm(&self) -> &'static str {
         self.curve.algorithm
     }
@@ -113,10 +110,7 @@ impl TokenKey {
             "alg": self.curve.algorithm, "x": b64(x), "y": b64(y)})
     }
 
-    /// A token that says this.
-    ///
-    /// # Errors
-    /// If the machine has no random numbers.
+    /// Signs a token with these claims.
     pub fn sign(&self, claims: &Value) -> Result<String, ApiError> {
         let head = json!({"alg": self.curve.algorithm, "kid": self.id});
         let text = format!("{}.{}", b64(head.to_string()), b64(claims.to_string()));
@@ -125,7 +119,7 @@ impl TokenKey {
         Ok(format!("{text}.{}", b64(signature)))
     }
 
-    /// What a token says if this key has signed it.
+    /// The claims of a token, if this key has signed it.
     pub fn verify(&self, token: &str) -> Option<Arc<Claims>> {
         if token.len() > LONGEST {
             return None;
@@ -150,7 +144,7 @@ impl TokenKey {
             serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok()
         };
         let head = json(head)?;
-        // The token has no say in how it is verified.
+        // Never let the token's header choose how it is verified.
         if head["alg"] != self.curve.algorithm || head["kid"] != self.id.as_str() {
             return None;
         }
@@ -217,7 +211,7 @@ mod tests {
             let number = |name: &str| URL_SAFE_NO_PAD.decode(jwk[name].as_str().unwrap()).unwrap();
             assert_eq!(number("x").len(), length);
             assert_eq!([&[4][..], &number("x"), &number("y")].concat(), key.point);
-            // The id is that of the whole public key, as upstream has it.
+            // As in upstream, the key ID is the digest of the whole SubjectPublicKeyInfo.
             assert_eq!(key.id, b64(Sha256::digest(pair.subject_public_key_info())));
 
             let claims = json!({"iss": key.issuer(), "sub": "system:serviceaccount:a:b",

@@ -1,20 +1,20 @@
-//! Whether this member can say what is new: one timer for all watches, which end when it has heard
-//! of no leader for [`MAX_LEADER_SILENCE`], or can't keep what it hears, so that their clients go
-//! on elsewhere.
+//! Tracks whether this member can serve current data, with one timer for all watches. Watches end when the member has
+//! had no contact with a leader for [`MAX_LEADER_SILENCE`] or cannot persist the leader's entries, so that their
+//! clients fail over to another member.
 
 use rkube_store::MAX_LEADER_SILENCE;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Tells everybody whether this member is in touch with a leader.
+/// Broadcasts whether this member is in contact with a leader.
 pub struct Contact {
     lost: watch::Sender<bool>,
-    /// The longest silence that counts as being in touch.
+    /// The longest silence that still counts as contact.
     most: Duration,
 }
 
 impl Default for Contact {
-    /// In touch until [`Contact::keep`] finds otherwise.
+    /// Starts in contact, until [`Contact::follow`] finds otherwise.
     fn default() -> Self {
         Contact::within(MAX_LEADER_SILENCE)
     }
@@ -25,30 +25,30 @@ impl Contact {
         Contact { lost: watch::Sender::new(false), most }
     }
 
-    /// Whether no leader was heard of for too long.
+    /// Whether contact with the leader is lost.
     pub fn is_lost(&self) -> bool {
         *self.lost.borrow()
     }
 
-    /// To wait with ([`lost`]).
+    /// A receiver to pass to [`lost`].
     pub fn subscribe(&self) -> watch::Receiver<bool> {
         self.lost.subscribe()
     }
 
-    /// Says that contact is lost or regained, whatever was heard.
+    /// Overrides the contact state.
     #[cfg(test)]
     pub fn set_lost(&self, lost: bool) {
         self.lost.send_replace(lost);
     }
 
-    /// Keeps it true. `silence` says how long ago a leader was heard of, `refuses_clients` whether what
-    /// is heard finds no room here.
+    /// Keeps the state up to date. `silence` returns the time since the last contact with a leader. `rejects_clients`
+    /// is true while this member has no disk space for the leader's entries.
     pub async fn follow(
         &self,
         silence: impl Fn() -> Duration,
         mut refuses_clients: watch::Receiver<bool>,
     ) {
-        // The shortest and, while out of touch, the only pause between two looks.
+        // The minimum interval between checks, which also applies while contact is lost.
         let least = self.most / 40;
         loop {
             let silence = silence();
@@ -58,7 +58,8 @@ impl Contact {
             if changed {
                 tracing::warn!(lost, ?silence, starved, "leader contact lost or regained");
             }
-            // Whatever is heard until then moves the end further away, so this is no polling.
+            // Sleep until contact could be lost at the earliest. Any message until then postpones that time, so this is
+            // not polling.
             let pause = if lost { least } else { self.most.saturating_sub(silence).max(least) };
             tokio::select! {
                 () = tokio::time::sleep(pause) => {}
@@ -68,7 +69,7 @@ impl Contact {
     }
 }
 
-/// Waits until no leader was heard of for too long.
+/// Waits until contact with the leader is lost.
 pub async fn lost(contact: &mut watch::Receiver<bool>) {
     if contact.wait_for(|lost| *lost).await.is_err() {
         std::future::pending::<()>().await;
@@ -100,7 +101,7 @@ mod tests {
         contact.subscribe().wait_for(|lost| !lost).await.unwrap();
         assert!(!contact.is_lost());
 
-        // A full disk ends it at once, while the leader is heard well.
+        // A full disk counts as lost contact at once, even while the leader is reachable.
         let most = Duration::from_secs(3600);
         let kept = Arc::new(Contact::within(most));
         let (contact, refuses_clients) = (Arc::clone(&kept), starved.subscribe());

@@ -1,4 +1,4 @@
-//! Which pods are bound to which node and what they refer to: what a node may read. To it belong the
+//! The node authorizer's graph: which pods are bound to which node and which objects they refer to. It includes the
 //! Secrets of the Ingresses and Gateways that nodes serve.
 
 use rkube_api::gateway::{Gateway, Kind, Object, gateways};
@@ -7,7 +7,7 @@ use rkube_api::meta::metadata_str;
 use rkube_store::{Key, Scope, View};
 use serde_json::Value;
 
-/// What the rules for nodes need to know of the cluster.
+/// The relationships that the node authorizer queries.
 pub trait NodeGraph {
     /// Whether this pod is bound to the node.
     fn is_bound(&self, node: &str, namespace: &str, pod: &str) -> bool;
@@ -22,13 +22,12 @@ pub trait NodeGraph {
 pub struct Graph(View);
 
 impl Graph {
-    /// Of the cluster as this view shows it.
     pub fn new(view: View) -> Self {
         Graph(view)
     }
 
-    /// Whether there is such a pod on a node, by its name and object. Those that don't hold the text at all
-    /// are left out: looking for it is cheaper than parsing.
+    /// Whether any pod of the node in the namespace matches `is_wanted`. Pods whose JSON does not contain `text` are
+    /// skipped, because searching is cheaper than parsing.
     fn any_pod(
         &self,
         node: &str,
@@ -58,7 +57,7 @@ impl Graph {
         serde_json::from_slice(&found.json()).ok()
     }
 
-    /// Whether a pod of the node mounts the claim that has the volume.
+    /// Whether a pod of the node mounts the claim that the volume is bound to.
     fn mounts_volume(&self, node: &str, volume: &str) -> bool {
         self.get("persistentvolumes", "", volume).is_some_and(|object| {
             let claim = &object["spec"]["claimRef"];
@@ -79,8 +78,8 @@ impl Graph {
         })
     }
 
-    /// Whether the node serves an Ingress or a Gateway whose certificate the secret is. One that takes no traffic
-    /// from outside needs none.
+    /// Whether the node serves an Ingress or a Gateway that uses the Secret. A node that is excluded from external
+    /// traffic needs no such Secrets.
     fn is_certificate(&self, node: &str, namespace: &str, secret: &str) -> bool {
         (self.is_of_ingress(namespace, secret) || self.is_of_gateway(namespace, secret))
             && self
@@ -114,7 +113,7 @@ impl Graph {
         })
     }
 
-    /// The volumes that a pod's claims have.
+    /// The PersistentVolumes that a pod's claims are bound to.
     fn volumes_of(&self, pod: &Value) -> Vec<Value> {
         let text = |key: &str| metadata_str(pod, key);
         let volume = |claim: String| {
@@ -124,7 +123,7 @@ impl Graph {
         claims_of(text("name"), &pod["spec"]).into_iter().filter_map(volume).collect()
     }
 
-    /// For whom the storage drivers of a pod's volumes want tokens; empty for the API itself.
+    /// The token audiences that the CSI drivers of a pod's volumes request. An empty string means the API server.
     pub fn audiences_of_drivers(&self, pod: &Value) -> Vec<String> {
         let inline = pod["spec"]["volumes"].as_array().into_iter().flatten();
         let inline = inline.map(|volume| volume["csi"]["driver"].clone());
@@ -170,7 +169,7 @@ impl NodeGraph for Graph {
     }
 }
 
-/// The claims that a pod of this name and spec mounts; those of its ephemeral volumes bear its name.
+/// The names of the claims that a pod mounts. The claims of ephemeral volumes are named after the pod.
 fn claims_of(pod: &str, spec: &Value) -> Vec<String> {
     let volumes = spec["volumes"].as_array().into_iter().flatten();
     let claims = volumes.filter_map(|volume| match volume.get("ephemeral") {
@@ -180,7 +179,7 @@ fn claims_of(pod: &str, spec: &Value) -> Vec<String> {
     claims.collect()
 }
 
-/// Whether a pod names the ResourceClaim, or has got it from a template.
+/// Whether a pod names the ResourceClaim, or the claim was generated for it from a template.
 fn has_resource_claim(pod: &Value, claim: &str) -> bool {
     let lists = [&pod["spec"]["resourceClaims"], &pod["status"]["resourceClaimStatuses"]];
     lists.into_iter().filter_map(Value::as_array).flatten().any(|e| e["resourceClaimName"] == claim)

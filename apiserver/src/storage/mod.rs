@@ -1,4 +1,4 @@
-//! The store as the server uses it: its errors as refusals, and the rules for nodes as look-ups.
+//! The API server's interface to the store, which maps the store's errors to API errors.
 
 pub mod contact;
 pub mod graph;
@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The store.
+/// A handle to the store.
 #[derive(Clone)]
 pub struct Storage {
     store: Store,
@@ -24,10 +24,6 @@ pub struct Storage {
 }
 
 impl Storage {
-    /// Opens the store.
-    ///
-    /// # Errors
-    /// What the store says.
     pub async fn open(
         settings: StoreConfig,
     ) -> Result<Self, Box<dyn std::error::Error + Send + Sync>> {
@@ -36,20 +32,20 @@ impl Storage {
         Ok(Storage { store, leadership })
     }
 
-    /// The store itself.
     pub fn store(&self) -> &Store {
         &self.store
     }
 
-    /// Everything as this member knows it.
+    /// This member's applied state, which may be stale.
     pub fn view(&self) -> View {
         self.store.view()
     }
 
-    /// Everything, with every write that was acknowledged before the call.
+    /// Does a linearizable read: the state includes every write acknowledged before the call.
     ///
     /// # Errors
-    /// 503 without a leader, after a while; 504 if what the leader has does not come.
+    ///
+    /// 503 if no leader is found in time, 504 if this member does not catch up in time.
     pub async fn fresh_view(&self) -> Result<View, ApiError> {
         self.store.read_barrier().await.map_err(|e| store_error(&e))?;
         Ok(self.store.view())
@@ -58,7 +54,8 @@ impl Storage {
     /// A resource as it was at a revision.
     ///
     /// # Errors
-    /// If it is gone or in the future.
+    ///
+    /// If the revision is compacted or in the future.
     pub async fn view_at(&self, revision: u64, resource: &str) -> Result<View, ViewError> {
         self.store.view_at(revision, resource).await
     }
@@ -78,19 +75,19 @@ impl Storage {
 
     /// Waits until a scope may have changed since a revision.
     pub async fn changed(&self, scope: Scope, revision: u64) {
-        // A watch that fails has missed something, which is as good a reason to look again.
+        // A failed watch has missed events, which also counts as a possible change.
         if let Ok(mut changes) = self.watch(scope, revision) {
             let _ = changes.next_batch().await;
         }
         tokio::task::yield_now().await;
     }
 
-    /// Proposes writes under preconditions, in a leader's term if one is given. Callers on hot paths drop
-    /// their decoded objects first, so that the next request gets that memory while it is in the CPU's cache.
+    /// Proposes writes under preconditions, fenced by a leader term if one is given. Callers on hot paths drop their
+    /// decoded objects first, so that the next request gets that memory while it is in the CPU's cache.
     ///
     /// # Errors
-    /// 409 if the term is over, 503 and the like if the store can't; that a precondition does not
-    /// hold is no error.
+    ///
+    /// 409 if the term has ended, or the store's error, such as 503. A failed precondition is not an error.
     pub async fn propose(
         &self,
         term: Option<u64>,
@@ -98,7 +95,7 @@ impl Storage {
         writes: Vec<Write>,
     ) -> Result<Settled, ApiError> {
         if term == Some(0) {
-            // Raft's terms begin at 1, and to the store 0 is no term at all.
+            // Raft terms start at 1, and the store treats 0 as no term.
             return Err(term_is_over(0, self.store.status().term));
         }
         let request_id = crate::ids::request_id();
@@ -117,12 +114,12 @@ impl Storage {
         }
     }
 
-    /// Who leads, now and later.
+    /// A receiver for the current leader and its changes.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.leadership.clone()
     }
 
-    /// This member.
+    /// This member's identity.
     pub fn identity(&self) -> rkube_store::Identity {
         self.store.identity()
     }
@@ -132,20 +129,21 @@ impl Storage {
         self.store.members()
     }
 
-    /// Where the store stands.
+    /// The store's status.
     pub fn status(&self) -> Status {
         self.store.status()
     }
 
-    /// How far each member has the log, as the leader knows it; empty elsewhere.
+    /// The replication progress of each member. Empty unless this member leads.
     pub fn progress(&self) -> Vec<Progress> {
         self.store.progress()
     }
 
-    /// Changes the members.
+    /// Proposes a membership change.
     ///
     /// # Errors
-    /// 409 if the change makes no sense, 503 without a leader, 504 if nobody knows what came of it.
+    ///
+    /// 409 for an invalid change, 503 without a leader, 504 if the outcome is unknown.
     pub async fn change_members(&self, change: MemberChange) -> Result<(), ApiError> {
         self.store.change_members(change).await.map_err(|e| store_error(&e))
     }
@@ -155,7 +153,7 @@ impl Storage {
         self.store.leader_contact()
     }
 
-    /// Waits until the members are others than these.
+    /// Waits until the members differ from `known`.
     pub async fn members_changed(&self, known: &[Member]) {
         let mut members = self.store.watch_members();
         if members.wait_for(|members| members != known).await.is_err() {
@@ -189,26 +187,26 @@ impl Storage {
         }
     }
 
-    /// What the rules for nodes look at.
+    /// The node authorizer's graph at the local state.
     pub fn graph(&self) -> Graph {
         Graph::new(self.view())
     }
 }
 
-/// What came of a proposal.
+/// The outcome of a proposal.
 pub enum Settled {
-    /// It was applied: for each write the object put, or the one removed.
+    /// The writes were applied. Has the stored or removed object of each write.
     Applied(Vec<Option<Arc<Object>>>),
-    /// A precondition did not hold; nothing has changed.
+    /// A precondition failed, and nothing was written.
     Refused {
-        /// Its place among the preconditions.
+        /// The index of the precondition.
         precondition: usize,
-        /// What stands at its key.
+        /// The object at the precondition's key.
         current: Option<Arc<Object>>,
     },
 }
 
-/// 503 with a word on when to try again.
+/// 503 with `Retry-After`.
 fn unavailable(why: &str) -> ApiError {
     let mut refusal = ApiError::new(Reason::ServiceUnavailable, why);
     refusal.retry_after_seconds = Some(1);
@@ -222,21 +220,21 @@ fn term_is_over(term: u64, now: u64) -> ApiError {
     )
 }
 
-/// A failure of the store. What may have been done must not be repeated blindly, so there is no word
-/// on when to try again.
+/// Converts a store error to an API error. A write with an unknown outcome must not be retried blindly, so it gets no
+/// `Retry-After`.
 pub(crate) fn store_error(error: &StoreError) -> ApiError {
     match error {
         StoreError::TooLarge { .. } => ApiError::new(
             Reason::RequestEntityTooLarge,
             format!("etcdserver: request is too large: {error}"),
         ),
-        // The store has waited for an election already: who is told so can act on it, instead of a
-        // client that tries again on its own.
+        // The store has already waited for an election. Without `Retry-After`, the caller sees the error instead of its
+        // client library retrying silently.
         StoreError::NoQuorum { .. } => ApiError::new(Reason::ServiceUnavailable, error.to_string()),
         StoreError::Removed | StoreError::Closed | StoreError::DiskFull { .. } => {
             unavailable(&error.to_string())
         }
-        // Nothing was asked of it any more: another member takes it.
+        // The removed member never proposed the request, so the client can retry at another member.
         StoreError::Failed(cause) if matches!(**cause, StoreError::Removed) => {
             unavailable(&cause.to_string())
         }

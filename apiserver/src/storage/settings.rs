@@ -1,4 +1,5 @@
-//! What all members go by and an administrator changes while they run: two ConfigMaps of kube-system.
+//! Cluster-wide settings that an administrator can change at run time. They are stored in two ConfigMaps in
+//! kube-system.
 
 use crate::storage::Storage;
 use rkube_api::{ApiError, Reason};
@@ -10,16 +11,16 @@ use tokio::sync::watch;
 
 pub use rkube_store::ELECTION_TIMEOUTS;
 
-/// Where they lie.
+/// The namespace of the ConfigMaps.
 pub const NAMESPACE: &str = "kube-system";
-/// The one whose keys are the names of nodes that are shut out.
+/// The ConfigMap whose keys are the names of revoked nodes.
 pub const REVOKED_NODES: &str = "revoked-nodes";
-/// The one with the members' own settings.
+/// The ConfigMap with the control plane's settings.
 pub const CONTROL_PLANE: &str = "control-plane";
-/// A key in that one.
+/// The key of the election timeout in [`CONTROL_PLANE`].
 pub const ELECTION_TIMEOUT: &str = "election-timeout-milliseconds";
 
-/// The settings as this member knows them.
+/// This member's copy of the settings.
 pub struct Settings {
     revoked: watch::Sender<BTreeSet<String>>,
 }
@@ -29,7 +30,7 @@ impl Settings {
         Settings { revoked: watch::Sender::new(revoked(view)) }
     }
 
-    /// Refuses a node that is shut out.
+    /// Rejects a revoked node.
     pub(crate) fn check_node(&self, name: &str) -> Result<(), ApiError> {
         if !self.revoked.borrow().contains(name) {
             return Ok(());
@@ -40,15 +41,15 @@ impl Settings {
         Err(ApiError::new(Reason::Forbidden, why))
     }
 
-    /// Returns once this node is shut out; never for who is no node.
+    /// Completes once this node is revoked. Never completes for a client that is not a node.
     pub(crate) async fn revocation(&self, node: Option<&str>) {
         let Some(node) = node else { return std::future::pending().await };
         // The sender lives as long as `self`.
         let _ = self.revoked.subscribe().wait_for(|all| all.contains(node)).await;
     }
 
-    /// Follows the store. An election timeout that this member was `told` holds until the stored one changes:
-    /// with that one there may never be a leader to store another.
+    /// Keeps the settings in sync with the store. A `configured` election timeout applies until the stored one changes,
+    /// because with the stored one there may never be a leader to store a better one.
     pub(crate) async fn follow(&self, storage: &Storage, told: Option<Duration>) {
         let mut timeout = election_timeout(&storage.view());
         storage.store().set_election_timeout(told.unwrap_or(timeout));

@@ -1,29 +1,29 @@
-//! What an agent says at `/metrics/resource`, read from the text form of Prometheus.
+//! Parses a kubelet's `/metrics/resource`, which is in the Prometheus text format.
 
 use std::collections::BTreeMap;
 
-/// One look at something.
+/// One sample of a node or container.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Reading {
-    /// Milliseconds since 1970.
+    /// The sample time, in Unix milliseconds.
     pub at: i64,
-    /// When it was started; 0 if that is not known.
+    /// The container's start time; 0 if unknown.
     pub started_at: i64,
-    /// Core-seconds since then.
+    /// Cumulative CPU time in core-seconds.
     pub cpu_seconds: f64,
-    /// Bytes.
+    /// The memory working set in bytes.
     pub working_set: f64,
 }
 
 /// Namespace, pod and name of a container; all empty for the node itself.
 pub type Name = (String, String, String);
 
-/// One answer of an agent.
+/// The readings of one scrape.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Figures(pub BTreeMap<Name, Reading>);
 
 impl Figures {
-    /// Reads an answer; what has no time of its own is of `now`, in milliseconds.
+    /// Parses a response. Samples without a timestamp get `now`, in milliseconds.
     pub fn parse(text: &str, now: i64) -> Self {
         let mut figures = Figures::default();
         for sample in text.lines().filter_map(Sample::parse) {
@@ -49,13 +49,13 @@ impl Figures {
                 _ => {}
             }
         }
-        // Without a time nothing was said of the CPU.
+        // A reading without a time has no CPU sample.
         figures.0.retain(|_, reading| reading.at > 0);
         figures
     }
 }
 
-/// A line that is no comment.
+/// A sample line.
 struct Sample<'a> {
     family: &'a str,
     labels: &'a str,
@@ -76,7 +76,7 @@ impl<'a> Sample<'a> {
         Some(Sample { family, labels, value, at })
     }
 
-    /// A label's value; the names of pods and containers have nothing that is escaped.
+    /// A label's value. Escapes are not handled, because pod and container names never need them.
     fn label(&self, name: &str) -> &'a str {
         let mut pairs = self.labels.split(',').filter_map(|pair| pair.split_once('='));
         pairs.find(|(key, _)| *key == name).map_or("", |(_, value)| value.trim_matches('"'))

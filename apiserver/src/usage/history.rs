@@ -1,30 +1,30 @@
-//! The answers of one agent in the last half minute, and what follows from them: CPU is a rate over a
-//! window that ends with the newest answer.
+//! Keeps one kubelet's scrapes of the last 30 seconds and computes usage from them. CPU usage is a rate over a window
+//! that ends at the newest scrape.
 
 use super::figures::{Figures, Name, Reading};
 use std::collections::{BTreeMap, VecDeque};
 
-/// Milliseconds that a window has where there are answers enough.
+/// The target window in milliseconds, if there are enough scrapes.
 const WINDOW: i64 = 10_000;
-/// Milliseconds below which a rate says nothing.
+/// The shortest window that gives a meaningful rate, in milliseconds.
 const SHORTEST: i64 = 500;
-/// Milliseconds that a window has at most.
+/// The longest window, in milliseconds.
 const LONGEST: i64 = 30_000;
 
-/// What something uses.
+/// The resource usage of a node or container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Amount {
-    /// The end of the window, in milliseconds since 1970.
+    /// The end of the window, in Unix milliseconds.
     pub at: i64,
     /// The window, in milliseconds.
     pub window: i64,
-    /// Billionths of a core.
+    /// The CPU usage.
     pub nanocores: i64,
-    /// Bytes.
+    /// The memory working set in bytes.
     pub working_set: i64,
 }
 
-/// What a node uses, and each of its containers.
+/// The usage of a node and each of its containers.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct NodeUsage {
     amounts: BTreeMap<Name, Amount>,
@@ -46,12 +46,12 @@ impl NodeUsage {
     }
 }
 
-/// An agent's answers, the newest one first.
+/// A kubelet's scrapes, newest first.
 #[derive(Default)]
 pub struct History(VecDeque<Figures>);
 
 impl History {
-    /// Adds an answer and drops those that are too old for a window.
+    /// Adds a scrape and drops those that are too old for a window.
     pub fn add(&mut self, new: Figures) {
         let at = |figures: &Figures| figures.0.get(&Name::default()).map_or(0, |node| node.at);
         let newest = at(&new);
@@ -59,12 +59,12 @@ impl History {
         self.0.push_front(new);
     }
 
-    /// Whether an earlier answer is there to compare with.
+    /// Whether there is an earlier scrape to compute a rate from.
     pub fn has_span(&self) -> bool {
         self.usage().node().is_some()
     }
 
-    /// What follows from the answers.
+    /// Computes the current usage.
     pub fn usage(&self) -> NodeUsage {
         let Some(newest) = self.0.front() else { return NodeUsage::default() };
         let amount = |(name, reading): (&Name, &Reading)| {
@@ -75,10 +75,10 @@ impl History {
     }
 }
 
-/// Compares a reading with the first of the earlier ones that lies a window back, or with the oldest.
+/// Compares a reading with the newest earlier one that is at least a window older, or else with the oldest.
 fn amount<'a>(reading: &Reading, earlier: impl Iterator<Item = &'a Reading>) -> Option<Amount> {
     let age = |old: &Reading| reading.at - old.at;
-    // A container that was started since then began with nothing.
+    // A container's CPU time is zero at its start.
     let start = Reading { at: reading.started_at, ..Reading::default() };
     let start = Some(start).filter(|start| start.at > 0);
     let mut base = None;

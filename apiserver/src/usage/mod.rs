@@ -1,5 +1,5 @@
-//! What nodes and their containers use, as the nodes' agents say. Nobody is asked before somebody
-//! wants to know; many who want to know at once share one question.
+//! Fetches the resource usage of nodes and their containers from kubelets. A kubelet is scraped only on demand, and
+//! concurrent requests share one scrape.
 
 mod figures;
 mod history;
@@ -17,24 +17,24 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long an answer is good, be it that there was none.
+/// How long a result is cached, including a failure.
 const GOOD_FOR: Duration = Duration::from_secs(3);
-/// Between the first two questions to an agent: a rate needs two readings.
+/// The delay between the first two scrapes of a kubelet, because a rate needs two readings.
 const PAUSE: Duration = Duration::from_secs(1);
-/// An agent that takes longer is left out.
+/// A kubelet that takes longer is skipped.
 const DEADLINE: Duration = Duration::from_secs(5);
-/// What was not asked for so long is forgotten.
+/// The state of a node that was not requested for this long is evicted.
 const KEEP: Duration = Duration::from_secs(60);
-/// Some hundred bytes for each of a node's containers.
+/// The maximum size of a response, which has a few hundred bytes per container.
 const MOST_BYTES: usize = 16 << 20;
 
-/// What is known of each node that somebody asked about lately.
+/// The cached usage of each recently requested node.
 pub struct Usages {
     kubelets: Kubelets,
     nodes: Mutex<HashMap<String, Arc<Place>>>,
 }
 
-/// Held by the one who asks; the others wait for the answer.
+/// Locked by the request that scrapes; concurrent requests wait for its result.
 type Place = tokio::sync::Mutex<Known>;
 
 #[derive(Default)]
@@ -44,12 +44,11 @@ struct Known {
 }
 
 impl Usages {
-    /// Nothing yet.
     pub fn new(kubelets: Kubelets) -> Self {
         Usages { kubelets, nodes: Mutex::default() }
     }
 
-    /// What a node uses, by its agent's word of a moment ago; None if it doesn't answer.
+    /// The recent usage of a node, or `None` if its kubelet does not respond.
     pub async fn of(&self, node: &str) -> Option<Arc<NodeUsage>> {
         let place = Arc::clone(self.nodes.lock().entry(node.to_owned()).or_default());
         let mut known = place.lock().await;
@@ -95,10 +94,10 @@ impl Usages {
         Ok(Figures::parse(&String::from_utf8_lossy(&body), Timestamp::now().as_millisecond()))
     }
 
-    /// Forgets nodes that nobody asked about lately.
+    /// Evicts the nodes that were not requested recently.
     pub fn forget_old(&self) {
         let is_recent = |known: &Known| known.answer.as_ref().is_some_and(|a| a.0.elapsed() < KEEP);
-        // Who can't be looked at is being asked.
+        // A locked slot is being scraped, so keep it.
         self.nodes
             .lock()
             .retain(|_, place| place.try_lock().map_or(true, |known| is_recent(&known)));

@@ -1,4 +1,4 @@
-//! Measures the store on this machine's disk beside the disk's own floor.
+//! Benchmarks the store on this machine's disk, next to the disk's raw sync latency.
 //!
 //! `cargo run --release -p rkube-store --example bench [DIR [no-archive]]`
 

@@ -1,8 +1,8 @@
-//! Runs simulated clusters, seed after seed, for as long as told: `make soak`.
+//! Runs simulated clusters, seed after seed, for the given number of minutes: `make soak`.
 //!
-//! Each seed is a run of its own with its own faults; a failure is printed with its seed, which
-//! `RKUBE_SIM_SEED=n RKUBE_SIM_MEMBERS=m cargo test -p rkube-store clusters_keep` runs again with a
-//! log. It says how much simulated time there was for the time that passed.
+//! Each seed is a separate run with its own faults. A failure is printed with its seed, and `RKUBE_SIM_SEED=n
+//! RKUBE_SIM_MEMBERS=m cargo test -p rkube-store clusters_keep` replays it with a log. The summary compares simulated
+//! time with elapsed time.
 
 use rkube_store::sim::{Options, run};
 use std::panic::{AssertUnwindSafe, catch_unwind};

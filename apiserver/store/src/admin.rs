@@ -1,9 +1,8 @@
-//! Offline operations on a member's directory: restore from a snapshot file, and recovery of a
-//! cluster from a single surviving member.
+//! Offline operations on a member's directory: restore from a snapshot file, and recovery of a cluster from a single
+//! surviving member.
 //!
-//! Both create a new cluster. It has a new id, so members of the old one are refused, and its
-//! revisions continue far above the old ones, so that none is used twice and every watch has to
-//! start over.
+//! Both create a new cluster. It has a new id, so members of the old one are rejected, and its revisions continue far
+//! above the old ones, so that none is used twice and every watch has to start over.
 
 use crate::cipher::{KeySource, random_bytes};
 use crate::codec::{ENTRY_VERSION, Interner, Item, Reader, read_entry};
@@ -29,7 +28,7 @@ const SEGMENT_BYTES: u64 = 16 << 20;
 /// What a snapshot holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotInfo {
-    /// The cluster that it is of.
+    /// The cluster that the snapshot was taken from.
     pub cluster_id: u64,
     /// Index of the last log entry in it.
     pub index: u64,
@@ -69,7 +68,7 @@ impl Iterator for SnapshotStream {
     }
 }
 
-/// Reads a file of [`SnapshotStream`]'s chunks to its end and says what it holds.
+/// Reads and verifies a whole file of [`SnapshotStream`] chunks, and returns its summary.
 ///
 /// # Errors
 /// [`StoreError::Corrupt`] if anything in it is damaged or missing.
@@ -99,17 +98,17 @@ pub fn check_key(file: &Path) -> Result<(), StoreError> {
     source.find(&RealDisk, Path::new("")).map(drop)
 }
 
-/// Makes a new key, with which the next open encrypts log and snapshots anew. The member may be running.
+/// Adds a new key, with which the next open re-encrypts the log and snapshots. The member may be running.
 ///
 /// # Errors
-/// If the directory has no key of its own, or can't be written.
+/// If the directory has no key file, or can't be written.
 pub fn add_key(dir: &Path) -> Result<(), StoreError> {
     KeySource { file: None, random: random_bytes() }.add(&RealDisk, dir)
 }
 
-/// Creates a new cluster of one member from a snapshot file, in a directory without one; `gone` are
-/// objects that it does without. A crash may leave it incomplete, so the caller should use a temporary
-/// directory and rename it.
+/// Creates a new single-member cluster from a snapshot file, in a directory that has no member. Objects in the scopes
+/// `gone` are left out. A crash may leave the directory incomplete, so the caller should use a temporary directory and
+/// rename it.
 ///
 /// # Errors
 /// If the file is damaged, or the directory holds a member; nothing is changed then.
@@ -141,11 +140,11 @@ pub fn restore(
 /// Where a member's log ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogEnd {
-    /// Whose it is.
+    /// The member that the log belongs to.
     pub identity: Identity,
-    /// Of the last entry.
+    /// Index of the last entry.
     pub last_index: u64,
-    /// Of the last entry.
+    /// Term of the last entry.
     pub last_term: u64,
     /// Index of the last entry known to be committed.
     pub commit: u64,
@@ -153,10 +152,10 @@ pub struct LogEnd {
     pub members: Vec<Member>,
 }
 
-/// Reads where the log of a member that does not run ends.
+/// Reads the end of a stopped member's log.
 ///
 /// # Errors
-/// If the member runs, or its files are damaged.
+/// If the member is running, or its files are damaged.
 pub fn log_end(dir: &Path, key: Option<PathBuf>) -> Result<LogEnd, StoreError> {
     let _lock = DirLock::take(dir)?;
     finish_recovery(dir)?;
@@ -238,7 +237,7 @@ pub(crate) fn finish_recovery(dir: &Path) -> Result<(), StoreError> {
         .create_dir(&aside)
         .map_err(|source| StoreError::io("create directory", &aside, source))?;
     for part in ["key", "snap", "wal"] {
-        // Those that were moved before an interruption are gone.
+        // Parts that were moved before an interruption no longer exist here.
         if from.join(part).exists() {
             if dir.join(part).exists() {
                 rename(&dir.join(part), &aside.join(part))?;
@@ -287,8 +286,8 @@ fn create_member(
     state.remembered = Remembered::default();
     let disk = RealDisk;
     disk.create_dir(dir).map_err(|e| StoreError::io("create directory", dir, e))?;
-    // The log comes first, since a snapshot without one is refused. The next open finds the
-    // snapshot ahead of the log and continues after it.
+    // The log comes first, since a snapshot without one is rejected. The next open finds the snapshot ahead of the log
+    // and continues after it.
     let opened = open(dir, Bootstrap::Join(identity), key.clone())?;
     let conf_state = ConfState::from((vec![identity.member_id], vec![]));
     let snapshot = Snapshot { state, conf_state, identity };

@@ -68,7 +68,7 @@ impl KeySource {
         Ok(new)
     }
 
-    /// Puts a new key before the present one, unless that was done.
+    /// Puts a new key before the current one, unless the file already has two.
     pub(crate) fn add(&self, disk: &dyn Disk, dir: &Path) -> Result<(), StoreError> {
         match self.find(disk, dir)? {
             Found { former: Some(_), .. } => Ok(()),
@@ -113,7 +113,7 @@ impl KeySource {
 pub(crate) struct Found {
     pub(crate) path: PathBuf,
     pub(crate) cipher: Option<Arc<Cipher>>,
-    /// That of the second line.
+    /// The cipher of the previous key, from the file's second line.
     pub(crate) former: Option<Arc<Cipher>>,
 }
 

@@ -16,8 +16,8 @@ use bytes::Bytes;
 use std::collections::HashSet;
 use std::sync::Arc;
 
-/// The newest version of log entries that this program reads, and writes once all members read it.
-/// It is the first byte of every entry with items.
+/// The newest version of log entries that this binary reads, and writes once all members read it. It is the first byte
+/// of every entry with items.
 pub(crate) const ENTRY_VERSION: u8 = 2;
 /// The version assumed of members that have not published theirs.
 pub(crate) const OLDEST_ENTRY_VERSION: u8 = 2;
@@ -483,7 +483,7 @@ pub(crate) mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// An entry's data with these commands, whose sender had applied what `since` says.
+    /// An entry's data with these commands, whose sender had applied the index `since`.
     pub(crate) fn entry_data(commands: &[Command], since: u64) -> Vec<u8> {
         let mut data = Vec::new();
         for command in commands {

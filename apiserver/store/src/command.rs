@@ -3,14 +3,14 @@
 use crate::object::{Key, NewObject, Object};
 use std::sync::Arc;
 
-/// Preconditions and writes over any keys: evaluated in apply, applied at one revision, or not
-/// at all. A command that is refused or changes nothing takes no revision.
+/// Preconditions and writes over any keys: evaluated in apply, applied at one revision, or not at all. A command that
+/// is rejected or changes nothing takes no revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Command {
-    /// Unique for each request of a client; a proposal repeated with the same id is applied once.
-    /// 0 asks for no such care.
+    /// Unique for each request of a client; a proposal repeated with the same id is applied once. 0 disables
+    /// deduplication.
     pub request_id: u128,
-    /// Refuse the command unless this is the current leader term (of a leader scope).
+    /// Reject the command unless this is the current leader term (of a leader scope).
     pub term: Option<u64>,
     /// All must hold.
     pub preconditions: Vec<Precondition>,
@@ -49,8 +49,7 @@ pub enum Precondition {
 pub enum Write {
     /// Create or replace.
     Put(Key, NewObject),
-    /// Remove; no fault if the key is absent. Watchers get the last bytes with the revision of
-    /// the deletion spliced in.
+    /// Remove; an absent key is not an error. Watchers get the last bytes with the revision of the deletion spliced in.
     Delete(Key),
 }
 
@@ -77,7 +76,7 @@ pub enum Outcome {
     },
     /// A precondition did not hold; nothing has changed.
     Refused {
-        /// Its place among the preconditions.
+        /// The index of the failed precondition.
         precondition: usize,
         /// The current object at its key; for [`Precondition::NoneIndexed`] the object found.
         current: Option<Arc<Object>>,

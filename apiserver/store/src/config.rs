@@ -12,26 +12,25 @@ pub struct StoreConfig {
     pub dir: PathBuf,
     /// What to do if the directory has no member yet.
     pub bootstrap: Bootstrap,
-    /// The members that a joining one connects to: it knows no others until its first snapshot.
+    /// The members that a joining member connects to. It knows no others until its first snapshot.
     pub seeds: Vec<Member>,
-    /// A file with the key of log and snapshots, 32 bytes in hex; None: `key` in `dir`, made if
-    /// the store is new.
+    /// A file with the key for the log and snapshots, 32 bytes in hex. If `None`, the file `key` in `dir` is used, and
+    /// created if the store is new.
     pub encryption_key: Option<PathBuf>,
     /// This member's info; it is published in the cluster when it has changed.
     pub info: MemberInfo,
-    /// Most bytes of a snapshot sent to one member in a second.
+    /// Maximum snapshot bytes sent to one member per second.
     pub snapshot_bytes_per_second: usize,
     /// Size of a log file, allocated ahead.
     pub segment_bytes: u64,
     /// A snapshot is taken when the log has grown by this much since the last one, and by half
     /// the size of the state.
     pub snapshot_every_bytes: u64,
-    /// Most bytes of one log entry, and so of one batch of commands; at most a quarter of
-    /// `segment_bytes`.
+    /// Maximum size of one log entry, and so of one batch of commands; at most a quarter of `segment_bytes`.
     pub entry_bytes: usize,
-    /// Most bytes of pending proposals; further ones wait.
+    /// Maximum bytes of pending proposals; further ones wait.
     pub pending_bytes: usize,
-    /// Most bytes of objects kept for watchers to catch up.
+    /// Maximum bytes of objects kept for watchers to catch up.
     pub history_bytes: usize,
     /// How long events are kept at most.
     pub history_age: Duration,

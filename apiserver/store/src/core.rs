@@ -1,9 +1,8 @@
 //! The sans-IO core of a member: Raft and the state machine, with inputs and outputs as values.
 //!
-//! After any input the shell calls [`Core::ready`], carries out its output (sends messages, writes
-//! to the log and reports that with [`Core::persisted`]), and then calls [`Core::apply`], until
-//! both have nothing left. No clock, disk, network, thread or random source is used here, so the
-//! same inputs give the same outputs.
+//! After any input the shell calls [`Core::ready`], executes its output (sends messages, writes to the log and reports
+//! that with [`Core::persisted`]), and then calls [`Core::apply`], until both have nothing left. No clock, disk,
+//! network, thread or random source is used here, so the same inputs give the same outputs.
 
 use crate::codec::{ENTRY_VERSION, Interner, Item, read_entry};
 use crate::command::Outcome;
@@ -26,8 +25,8 @@ use std::sync::Arc;
 /// being sent a snapshot.
 const KEEP_BYTES: usize = 8 << 20;
 const KEEP_BYTES_SENDING: usize = 128 << 20;
-/// Most writes, and bytes of entries in them, that may wait to become durable. A healthy disk is
-/// never that far behind.
+/// Maximum number of writes, and of entry bytes in them, that may wait to become durable. A healthy disk is never that
+/// far behind.
 const MAX_QUEUED_WRITES: usize = 4096;
 const MAX_QUEUED_WRITE_BYTES: usize = 64 << 20;
 /// Ticks between a leader's heartbeats and the least ticks without one before an election.
@@ -85,7 +84,7 @@ struct Writing {
     number: u64,
     last_index: u64,
     term: u64,
-    /// Of the entries' data.
+    /// The size of the entries' data.
     bytes: usize,
 }
 
@@ -95,7 +94,7 @@ pub(crate) struct ExportedState {
     pub(crate) conf_state: ConfState,
 }
 
-/// What the shell has to carry out, in this order.
+/// What the shell has to execute, in this order.
 #[derive(Default)]
 pub(crate) struct Output {
     /// To be sent at once.

@@ -4,7 +4,7 @@ use crate::member::Identity;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Why a store operation failed. Cheap to clone: one failure answers many callers.
+/// Why a store operation failed. Cheap to clone, because one failure is returned to many callers.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum StoreError {
     /// Another process holds the data directory.
@@ -12,10 +12,10 @@ pub enum StoreError {
     Locked {
         /// The store's directory.
         dir: PathBuf,
-        /// Whose lock file it is, as far as it could be read.
+        /// The process id in the lock file, if it could be read.
         pid: String,
     },
-    /// The files can't be what this program wrote: nothing was changed.
+    /// The files are corrupt. Nothing was changed.
     #[error("{file} is damaged at offset {offset}: {reason}")]
     Corrupt {
         /// The damaged file.
@@ -25,7 +25,7 @@ pub enum StoreError {
         /// What is wrong there.
         reason: String,
     },
-    /// The files were written by a newer program.
+    /// The files were written by a newer release.
     #[error("{file} has format version {found}; this binary supports versions up to {known}")]
     NewerFormat {
         /// The file.
@@ -43,9 +43,9 @@ pub enum StoreError {
     OtherMember {
         /// The store's directory.
         dir: PathBuf,
-        /// Who the files say they belong to.
+        /// The member that the files belong to.
         found: Identity,
-        /// Who was expected.
+        /// The expected member.
         expected: Identity,
     },
     /// The key does not open the files: nothing was changed.
@@ -64,11 +64,11 @@ pub enum StoreError {
         operation: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// The system's word.
+        /// The operating system's error.
         source: Arc<std::io::Error>,
     },
-    /// No room for the log: this write was refused, nothing before it is lost. It may be tried
-    /// again when there is room.
+    /// The disk is full: this write was rejected, and nothing before it is lost. It may be retried once there is free
+    /// space.
     #[error("no space left for the log in {dir}")]
     DiskFull {
         /// The log's directory.
@@ -92,28 +92,28 @@ pub enum StoreError {
     /// members.
     #[error("no quorum: {reason}")]
     NoQuorum {
-        /// Who is missing, for people.
+        /// A human-readable description of the missing members.
         reason: String,
     },
     /// There was no response in time, or the request is too old to be remembered: the write may
     /// have been applied, or may still be.
     #[error("the request timed out; whether it was applied is unknown")]
     Unknown,
-    /// The change of members is refused.
+    /// The membership change was rejected.
     #[error("{0}")]
     Members(String),
     /// This member was removed from its cluster and must stop.
     #[error("this member was removed from the cluster")]
     Removed,
-    /// A Raft operation was refused.
+    /// A Raft operation failed.
     #[error("raft {operation}: {reason}")]
     Raft {
-        /// What was asked.
+        /// The operation.
         operation: &'static str,
-        /// What Raft said.
+        /// Raft's error.
         reason: String,
     },
-    /// An entry of the log can't be decoded: applying on would diverge, so the store stops.
+    /// An entry of the log can't be decoded. Applying further entries would diverge, so the store stops.
     #[error("log entry {index}: {reason}")]
     Entry {
         /// Its index.
@@ -156,17 +156,17 @@ pub(crate) fn caught<T>(
     })
 }
 
-/// The asked revision is older than what is kept.
+/// The requested revision is older than what is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("revision {asked} has been compacted; the oldest available is {oldest}")]
 pub struct Compacted {
-    /// The revision asked for.
+    /// The requested revision.
     pub asked: u64,
-    /// The oldest revision that can still be had.
+    /// The oldest available revision.
     pub oldest: u64,
 }
 
-/// Why a reader at a revision can't be had.
+/// Why a view at a revision is not available.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ViewError {
     /// Older than what is kept.
@@ -175,7 +175,7 @@ pub enum ViewError {
     /// Newer than what was applied here.
     #[error("revision {asked} is in the future; the current one is {current}")]
     Future {
-        /// The revision asked for.
+        /// The requested revision.
         asked: u64,
         /// The current revision.
         current: u64,
@@ -185,13 +185,13 @@ pub enum ViewError {
 /// Why a watch can't begin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WatchError {
-    /// Events after the asked revision are no longer kept.
+    /// Events after the requested revision are no longer kept.
     #[error("the history before revision {oldest} has been compacted")]
     Compacted {
         /// The oldest revision a watch of this resource can start from.
         oldest: u64,
     },
-    /// The asked revision is newer than what was applied here.
+    /// The requested revision is newer than what was applied here.
     #[error("the revision is in the future; the current one is {current}")]
     Future {
         /// The current revision.
@@ -199,11 +199,11 @@ pub enum WatchError {
     },
 }
 
-/// The watcher was slower than the history is long: it has missed events, so its stream must end.
+/// The watcher fell behind the retained history. It has missed events, so its stream must end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the watch fell behind: it is at revision {at}, but the history begins after {oldest}")]
 pub struct Lagged {
-    /// Up to where everything was delivered.
+    /// The revision up to which all events were delivered.
     pub at: u64,
     /// The oldest revision a new watch could start from.
     pub oldest: u64,

@@ -25,7 +25,7 @@ pub enum WatchType {
 }
 
 impl WatchType {
-    /// As it stands in the stream.
+    /// The name in the watch stream.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Added => "ADDED",
@@ -60,7 +60,7 @@ impl Event {
         Self { revision: object.revision, kind: EventKind::Delete, object, previous }
     }
 
-    /// The word for a watcher that sees every object of its scope.
+    /// The event type for a watcher that sees every object of its scope.
     pub fn watch_type(&self) -> WatchType {
         match (self.kind, &self.previous) {
             (EventKind::Delete, _) => WatchType::Deleted,

@@ -1,8 +1,8 @@
-//! Opening a member's files: log and snapshot together give the state to go on from.
+//! Opening a member's files: the log and the snapshot together give the state to resume from.
 //!
-//! First everything is read and checked, so that an error changes nothing. Then what is missing is
-//! created: the key, a new log, a log file of the current version, or one that continues after a
-//! snapshot that had just been received when the last process died.
+//! First everything is read and checked, so that an error changes nothing. Then what is missing is created: the key, a
+//! new log, a log file of the current version, or one that continues after a snapshot that had just been received when
+//! the last process died.
 
 use crate::cipher::{Cipher, KeySource};
 use crate::codec::Interner;
@@ -20,11 +20,11 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Where the log of a new cluster starts. The first member is in no entry, so those that join must
-/// get a snapshot; if the log started at 0, they would be sent entries instead.
+/// Where the log of a new cluster starts. The first member is in no entry, so joining members must get a snapshot; if
+/// the log started at 0, they would be sent entries instead.
 const FIRST_POSITION: Position = Position { index: 1, term: 1 };
 
-/// Where a member's files lie.
+/// The directories of a member's files.
 #[derive(Clone)]
 pub(crate) struct Dirs {
     pub(crate) wal: PathBuf,
@@ -42,7 +42,7 @@ impl Dirs {
 pub(crate) struct Opened {
     pub(crate) wal: Wal,
     pub(crate) core: CoreConfig,
-    /// Of the last entry that the newest snapshot contains, 0 without one.
+    /// The index of the last entry in the newest snapshot, 0 without one.
     pub(crate) snapshot_index: u64,
     /// For snapshots and the archive.
     pub(crate) cipher: Arc<Cipher>,

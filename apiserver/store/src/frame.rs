@@ -9,7 +9,7 @@ use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb::Message;
 
-/// The form of frames that this program writes; the peers' hello agrees on it.
+/// The frame version that this binary writes. Peers agree on it in their handshake.
 pub const FRAME_VERSION: u8 = 1;
 
 const RAFT: u8 = 1;
@@ -25,7 +25,7 @@ pub(crate) enum Frame {
     Raft(Message),
     /// Items for the leader to propose.
     Propose(Vec<Bytes>),
-    /// The leader refuses these requests; without a reason its disk is full.
+    /// The leader rejects these requests. No reason means that its disk is full.
     Refuse {
         ids: Vec<u128>,
         reason: Option<String>,

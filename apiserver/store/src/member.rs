@@ -1,4 +1,4 @@
-//! The members of a cluster, as the log knows them, and what they are to each other.
+//! Cluster membership: member identities, roles, changes, and the transport between members.
 
 use bytes::Bytes;
 use std::ops::RangeInclusive;
@@ -32,13 +32,13 @@ pub enum Role {
 /// A member's name, addresses and versions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberInfo {
-    /// A name for people, unique among the members.
+    /// A human-readable name, unique among the members.
     pub name: String,
     /// Host and port of its peer service.
     pub peer_address: String,
     /// The URL of its API server.
     pub api_url: String,
-    /// The version of its program.
+    /// The version of its binary.
     pub version: String,
     /// The newest version of log entries that it reads, set by the store; 0 until it is published.
     pub level: u8,
@@ -51,7 +51,7 @@ pub struct Member {
     pub id: u64,
     /// Whether it votes.
     pub role: Role,
-    /// How it is found.
+    /// Its name, addresses and versions.
     pub info: MemberInfo,
 }
 
@@ -71,23 +71,23 @@ pub enum MemberChange {
     Add {
         /// An id that no member of this cluster ever had.
         id: u64,
-        /// How it is found.
+        /// Its name, addresses and versions.
         info: MemberInfo,
     },
     /// Replaces a member's info, which it publishes after a start.
     Update {
         /// Its id.
         id: u64,
-        /// How it is found now.
+        /// The new info.
         info: MemberInfo,
     },
     /// Makes a learner a voter.
     Promote(u64),
-    /// Removes a member; its id never comes back.
+    /// Removes a member; its id is never reused.
     Remove(u64),
 }
 
-/// Who leads, as this member knows it.
+/// The current leader, as known to this member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
     /// The Raft term.
@@ -111,9 +111,9 @@ pub trait Transport: Send {
 /// ten to twenty ticks without one.
 pub const TICK: Duration = Duration::from_millis(50);
 
-/// What ten ticks may be stretched to; the shortest is the usual one.
+/// The allowed range of the election timeout (ten ticks). The shortest is the default.
 pub const ELECTION_TIMEOUTS: RangeInclusive<Duration> =
     TICK.saturating_mul(10)..=Duration::from_secs(4);
 
-/// How long a member may serve watches without hearing from a leader.
+/// How long a member may serve watches without a message from a leader.
 pub const MAX_LEADER_SILENCE: Duration = Duration::from_secs(10);

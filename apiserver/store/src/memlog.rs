@@ -11,13 +11,13 @@ pub(crate) struct MemLog {
     truncated_index: u64,
     truncated_term: u64,
     entries: VecDeque<Entry>,
-    /// Of the entries' data.
+    /// The size of the entries' data.
     bytes: usize,
     hard_state: HardState,
     conf_state: ConfState,
     /// The snapshot that Raft may send.
     offered: Option<SnapshotMetadata>,
-    /// Raft has asked for a snapshot, and there was none that is recent enough.
+    /// Raft has requested a snapshot, and there was none that is recent enough.
     snapshot_requested: Cell<bool>,
 }
 
@@ -64,8 +64,8 @@ impl MemLog {
     /// the rest has more than `keep_bytes` of data.
     pub(crate) fn truncate(&mut self, index: u64, keep_bytes: usize) {
         while let Some(first) = self.entries.front() {
-            // The cluster's first members are in no entry, so nobody can start with the first one:
-            // it is always dropped, and a snapshot sent instead.
+            // The cluster's first members are in no entry, so no member can start from the first entry: it is always
+            // dropped, and a snapshot sent instead.
             if first.index > index || (first.index > 1 && self.bytes <= keep_bytes) {
                 return;
             }
@@ -80,7 +80,7 @@ impl MemLog {
         self.offered = snapshot;
     }
 
-    /// Whether Raft has asked for a snapshot in vain since the last call.
+    /// Whether a snapshot request of Raft has failed since the last call.
     pub(crate) fn take_snapshot_request(&self) -> bool {
         self.snapshot_requested.take()
     }

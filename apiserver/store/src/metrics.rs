@@ -12,9 +12,9 @@ pub const SYNC_BUCKETS_MICROS: [u64; 12] =
 pub struct Metrics {
     /// Commands proposed.
     pub proposals: AtomicU64,
-    /// Commands applied, refused ones among them.
+    /// Commands applied, including rejected ones.
     pub applied: AtomicU64,
-    /// Commands refused by a precondition or a fence.
+    /// Commands rejected by a precondition or a fence.
     pub refused: AtomicU64,
     /// Log entries that carried commands; `applied / batches` is the mean batch.
     pub batches: AtomicU64,

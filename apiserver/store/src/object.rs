@@ -27,7 +27,7 @@ impl Key {
         Self { resource: resource.into(), namespace: namespace.into(), name: name.into() }
     }
 
-    /// What replicas have in common: their names differ behind the last dash.
+    /// The part of the key that replicas share: their names differ only after the last dash.
     fn family(&self) -> (&str, &str, &str) {
         let stem = self.name.rsplit_once('-').map_or("", |(stem, _)| stem);
         (&self.resource, &self.namespace, stem)
@@ -99,7 +99,7 @@ pub struct Header {
 pub struct NewObject {
     /// JSON, compact.
     pub json: Bytes,
-    /// Offset into `json`, right behind the opening brace of `metadata` (which is never empty).
+    /// Offset into `json`, right after the opening brace of `metadata` (which is never empty).
     pub splice_at: u32,
     /// See [`Header`].
     pub header: Header,
@@ -108,10 +108,10 @@ pub struct NewObject {
 /// Why a value can't be stored.
 #[derive(Debug, thiserror::Error)]
 pub enum EncodeError {
-    /// The value is no JSON object.
+    /// The value is not a JSON object.
     #[error("the value is not an object")]
     NotAnObject,
-    /// `metadata` is absent, no object, or has nothing but a resourceVersion.
+    /// `metadata` is absent, is not an object, or has nothing but a resourceVersion.
     #[error("metadata is missing or empty")]
     NoMetadata,
     /// The value can't be written.
@@ -178,7 +178,7 @@ fn write_metadata(
 pub struct Object {
     /// Where it lives.
     pub key: Key,
-    /// The revision of its last change; what `metadata.resourceVersion` says.
+    /// The revision of its last change: its `metadata.resourceVersion`.
     pub revision: u64,
     /// The revision of its creation.
     pub created_revision: u64,
@@ -254,8 +254,8 @@ impl Object {
         self.json.len()
     }
 
-    /// Another encoding of the object, made on first demand and kept with it. The store's user
-    /// says what the slots below [`ENCODINGS`] mean (protobuf, table row, metadata alone).
+    /// Another encoding of the object, computed on first use and cached. The store's user defines what the slots below
+    /// [`ENCODINGS`] mean (protobuf, table row, metadata only).
     pub fn encoding(&self, slot: usize, make: impl FnOnce() -> Bytes) -> &Bytes {
         let slots = self.encodings.get_or_init(Default::default);
         slots[slot].get_or_init(make)
@@ -276,7 +276,7 @@ impl Object {
         (&*before, &*after) == new.json.split_at(new.splice_at as usize)
     }
 
-    /// The bytes before and behind `"resourceVersion":"N",`.
+    /// The bytes before and after `"resourceVersion":"N",`.
     pub fn unspliced(&self) -> (Bytes, Bytes) {
         let mut before = self.json();
         let rest = before.split_off(self.splice_at as usize);

@@ -1,8 +1,8 @@
-//! Log and snapshots encrypted anew, at an open that finds two keys in the key file.
+//! Re-encrypts the log and snapshots when an open finds two keys in the key file.
 //!
-//! Records keep their length and place, and files are replaced one by one. The former key goes only once the
-//! store has opened without it, so after a crash the next open does the rest. What can't be read is left as it
-//! is, for the open to judge.
+//! Records keep their length and offset, and files are replaced one by one. The former key is removed only once the
+//! store has opened without it, so after a crash the next open does the rest. Unreadable records are left unchanged,
+//! for the open to report or discard.
 
 use crate::cipher::{Cipher, Found, SEAL};
 use crate::disk::{self, Disk};
@@ -10,7 +10,7 @@ use crate::error::StoreError;
 use crate::wal::record::{Record, read_record, write_record};
 use std::path::Path;
 
-/// Encrypts with the key what these directories hold under the former one, if there is one.
+/// Re-encrypts the files in these directories with the new key, if there is a former key.
 pub(crate) fn run(disk: &dyn Disk, dirs: [&Path; 2], key: &Found) -> Result<(), StoreError> {
     let (Some(new), Some(former)) = (&key.cipher, &key.former) else { return Ok(()) };
     // An editor may have written the new key a moment ago.

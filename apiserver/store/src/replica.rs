@@ -1,14 +1,13 @@
-//! A member as a whole, still sans-IO: its pending requests, the batching of proposals, forwarding
-//! to the leader, snapshot transfers.
+//! A member as a whole, still sans-IO: its pending requests, the batching of proposals, forwarding to the leader,
+//! snapshot transfers.
 //!
-//! Any member takes requests. A follower forwards a write to the leader as an item with its request
-//! id, and responds once it has applied the write itself, so that the caller reads its own writes.
-//! Until then it retries with the same id; the state machine applies the write once. Reads ask the
-//! leader (ReadIndex) in batches, each under a context that is never used again.
+//! Any member takes requests. A follower forwards a write to the leader as an item with its request id, and responds
+//! once it has applied the write itself, so that the caller reads its own writes. Until then it retries with the same
+//! id; the state machine applies the write once. Reads go to the leader (ReadIndex) in batches, each under a context
+//! that is never used again.
 //!
-//! The shell passes inputs in, then carries out the effects that [`Replica::step`] returns until
-//! there are none. `T` identifies a caller: a reply channel in the shell, a number in a simulation.
-//! Time is counted in ticks.
+//! The shell passes inputs in, then executes the effects that [`Replica::step`] returns until there are none. `T`
+//! identifies a caller: a reply channel in the shell, a number in a simulation. Time is counted in ticks.
 
 mod members;
 mod reads;
@@ -53,22 +52,22 @@ const MAINTENANCE_TICKS: u64 = 4;
 pub(crate) struct ReplicaConfig {
     pub(crate) identity: Identity,
     pub(crate) nonce: u64,
-    /// This member's own.
+    /// This member's info.
     pub(crate) info: MemberInfo,
-    /// Most bytes of an entry.
+    /// Maximum size of an entry.
     pub(crate) entry_bytes: usize,
-    /// Most bytes of a snapshot sent to one member in a tick.
+    /// Maximum snapshot bytes sent to one member per tick.
     pub(crate) snapshot_bytes_per_tick: usize,
     /// What the log can take now.
     pub(crate) room: Room,
 }
 
-/// See the module.
+/// A member's Raft core with its pending requests and snapshot transfers.
 pub(crate) struct Replica<T> {
     core: Core,
     config: ReplicaConfig,
     now: u64,
-    /// Only for telling how long ago something was.
+    /// Used only to convert ticks into durations.
     pub(crate) tick_length: Duration,
     requests: u64,
     /// By request id and order.
@@ -84,7 +83,7 @@ pub(crate) struct Replica<T> {
     names: Interner,
     /// Frames that may only be sent once a write is durable, by its number.
     held_frames: VecDeque<(u64, Vec<(u64, Bytes)>)>,
-    /// The shell was asked to make room in the log.
+    /// An [`Effect::Prepare`] is outstanding.
     preparing: bool,
     disk: DiskState,
     sending: BTreeMap<u64, Outbound>,
@@ -94,7 +93,7 @@ pub(crate) struct Replica<T> {
     /// The term and the leader to which pending writes were last sent.
     sent_to: (u64, u64),
     closing: bool,
-    /// Until then new writes are refused.
+    /// New writes are rejected until this tick.
     draining_until: u64,
     effects: VecDeque<Effect<T>>,
 }
@@ -132,7 +131,7 @@ pub(crate) enum WriteOutcome {
 pub(crate) enum Effect<T> {
     Send(u64, Bytes),
     Write(LogWrite),
-    /// Make room in the log, then call [`Replica::prepared`].
+    /// Allocate space in the log, then call [`Replica::prepared`].
     Prepare,
     /// The state was replaced by a snapshot; watchers and readers have to start over.
     Installed,
@@ -185,7 +184,7 @@ impl<T> Replica<T> {
 
     // Inputs.
 
-    /// A write: an item with a request id of its own.
+    /// A write: an item with a unique request id.
     pub(crate) fn propose(&mut self, item: Vec<u8>, caller: T) {
         if self.now < self.draining_until {
             return self.effects.push_back(Effect::Written(caller, Err(StoreError::Removed)));
@@ -297,7 +296,7 @@ impl<T> Replica<T> {
         }
     }
 
-    /// Refuses new requests and, as leader, hands over to the most up-to-date voter.
+    /// Rejects new requests and, as leader, hands over to the most up-to-date voter.
     pub(crate) fn begin_close(&mut self) {
         self.closing = true;
         self.transfer_leadership();
@@ -357,7 +356,7 @@ impl<T> Replica<T> {
         Leadership { term: self.core.term(), leader: self.core.leader(), leads }
     }
 
-    /// Ticks since this member last heard from a leader.
+    /// Ticks since this member last received a message from a leader.
     pub(crate) fn contact_ticks(&self) -> u64 {
         self.now - self.last_leader_contact
     }
@@ -498,7 +497,7 @@ impl<T> Replica<T> {
         self.core.leader() != 0 && self.contact_ticks() <= LEADERLESS_TICKS
     }
 
-    /// How long ago a leader was heard of.
+    /// The time since the last message from a leader.
     pub(crate) fn leader_silence(&self) -> Duration {
         self.tick_length * self.contact_ticks().try_into().unwrap_or(u32::MAX)
     }
@@ -619,8 +618,8 @@ impl<T> Replica<T> {
         let mut data = Vec::with_capacity(bytes);
         let version = self.core.entry_version();
         self.queue.items.iter().take(count).for_each(|item| put_item(&mut data, version, item));
-        // If Raft refuses, the items stay queued: too much is uncommitted, or the leadership is
-        // being transferred.
+        // If Raft rejects the proposal, the items stay queued: too much is uncommitted, or the leadership is being
+        // transferred.
         if self.core.propose(data) {
             self.queue.items.drain(..count);
         }
@@ -638,7 +637,7 @@ impl<T> Replica<T> {
                 continue;
             }
             if let Err(reason) = self.check_quorum_after(&change) {
-                // A new leader may not have heard from all members yet.
+                // A new leader may not have received a message from every member yet.
                 if self.now - received < ELECTION_TICKS as u64 {
                     return self.queue.changes.push_front((item, change, received));
                 }
@@ -652,7 +651,7 @@ impl<T> Replica<T> {
         }
     }
 
-    /// Refuses to remove a voter if those that remain and are reachable would be no quorum.
+    /// Rejects the removal of a voter if the reachable remaining voters would not form a quorum.
     fn check_quorum_after(&self, change: &MemberChange) -> Result<(), String> {
         let MemberChange::Remove(removed) = change else { return Ok(()) };
         let voters = &self.core.conf_state().voters;
@@ -672,7 +671,7 @@ impl<T> Replica<T> {
         ))
     }
 
-    /// Tells whoever requested a change why it is refused.
+    /// Rejects a membership change and reports the reason to the requesting member.
     fn refuse_change(&mut self, item: &[u8], reason: String) {
         let id = request_id(item).unwrap_or_default();
         self.queue.known.remove(&id);

@@ -13,7 +13,7 @@ use std::sync::Arc;
 #[derive(Clone, Default)]
 pub(crate) struct Root {
     pub(crate) revision: u64,
-    /// Of all objects' JSON.
+    /// The total size of all objects' JSON.
     pub(crate) bytes: u64,
     pub(crate) resources: OrdMap<Arc<str>, Resource>,
 }
@@ -30,7 +30,7 @@ impl Root {
         self.resources.get(&key.resource)?.get(&key.namespace, &key.name)
     }
 
-    /// Puts the object where its key says and returns the one it replaces.
+    /// Puts the object at its key and returns the one it replaces.
     pub(crate) fn put(&mut self, object: Arc<Object>) -> Option<Arc<Object>> {
         let resource = object.key.resource.clone();
         if !self.resources.contains_key(&resource) {
@@ -103,7 +103,7 @@ impl Resource {
         }
     }
 
-    /// The objects of the scope in key order, from behind `after` on.
+    /// The objects of the scope in key order, starting after `after`.
     pub(crate) fn range<'a>(
         &'a self,
         scope: &'a Scope,
@@ -124,7 +124,7 @@ impl Resource {
             .map(|entry| entry.0.clone())
     }
 
-    /// The objects indexed under this term, in key order, from behind `after` on.
+    /// The objects indexed under this term, in key order, starting after `after`.
     pub(crate) fn indexed<'a>(
         &'a self,
         term: &'a str,
@@ -139,7 +139,7 @@ impl Resource {
     }
 }
 
-/// False once the walk has left the scope for good.
+/// False once the iteration is past the end of the scope.
 fn within(scope: &Scope, entry: &ByKey) -> bool {
     let key = &entry.0.key;
     match (scope.namespace.as_deref(), scope.name.as_deref()) {

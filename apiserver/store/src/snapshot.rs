@@ -51,7 +51,7 @@ pub(crate) fn save(
     let temporary = path.with_extension("tmp");
     let written = write_file(disk, &temporary, cipher, snapshot);
     if written.is_err() {
-        // An unfinished file would only take room. If the removal fails the next start does it.
+        // An unfinished file would only take up space. If the removal fails the next start does it.
         let _ = disk.remove(&temporary);
     }
     let bytes = written?;
@@ -284,7 +284,7 @@ fn encode_head(out: &mut Vec<u8>, snapshot: &Snapshot) {
 /// Decodes a snapshot from its records.
 #[derive(Default)]
 struct Decoder {
-    /// Of the last log entry that the snapshot contains; 0 before the head.
+    /// The index of the last log entry that the snapshot contains; 0 before the head.
     index: u64,
     snapshot: Option<Snapshot>,
     number: u32,

@@ -65,7 +65,7 @@ impl State {
         Applied { outcome: Some(outcome), events }
     }
 
-    /// Applies a change of members, or returns why it is refused.
+    /// Applies a change of members, or returns why it is rejected.
     pub(crate) fn change_members(
         &mut self,
         change: &MemberChange,
@@ -227,7 +227,7 @@ impl StoredOutcome {
     }
 }
 
-/// Most request ids remembered, in however few entries: about 5 MB.
+/// Maximum number of remembered request ids, regardless of the number of entries: about 5 MB.
 const MAX_REMEMBERED: usize = 1 << 16;
 
 /// The request ids of the last log entries, so that a repeated proposal is applied once. They are
@@ -430,7 +430,7 @@ mod tests {
                 prop_assert_eq!(applied.outcome.as_ref().map(StoredOutcome::of), Some(expected));
                 prop_assert_eq!(state.root.revision > before, !applied.events.is_empty());
                 check(&state, &model)?;
-                // Who follows the events has the same objects.
+                // A client that follows the events has the same objects.
                 for event in &applied.events {
                     prop_assert_eq!(event.revision, before + 1);
                     let object = (event.kind == crate::EventKind::Put).then(|| event.object.clone());
@@ -462,7 +462,7 @@ mod tests {
             state.apply(command(id + 100), 12);
         }
         state.begin_entry(13, 1, 10);
-        // 6 was there as well: the oldest that had to go.
+        // Id 6 was the oldest, so it was evicted too.
         assert!(state.remembered.get(6).is_none());
         assert!(state.remembered.get(109).is_none());
         assert!(state.remembered.get(110).is_some());

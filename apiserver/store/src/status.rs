@@ -19,15 +19,15 @@ pub struct Status {
     pub last_index: u64,
     /// Revision of the last change.
     pub revision: u64,
-    /// Bytes of log behind the last snapshot, about.
+    /// The approximate size of the log since the last snapshot.
     pub log_bytes: u64,
     /// Index of the last entry that a snapshot contains, 0 without one.
     pub snapshot_index: u64,
     /// Running hash of the state at `applied_index`, the same on all members.
     pub state_hash: u64,
-    /// How long ago this member last heard from a leader of its term; zero on the leader itself.
+    /// The time since the last message from a leader of this member's term; zero on the leader itself.
     pub leader_contact: Duration,
-    /// The disk has no room for the log: writes wait or are refused.
+    /// The disk is too full for the log: writes wait or are rejected.
     pub disk_full: bool,
 }
 
@@ -38,6 +38,6 @@ pub struct Progress {
     pub id: u64,
     /// The last index that it has acknowledged.
     pub matched: u64,
-    /// It has answered within the last election timeout.
+    /// The member has responded within the last election timeout.
     pub active: bool,
 }

@@ -61,7 +61,7 @@ struct Handle {
     links: tokio::runtime::Handle,
 }
 
-/// Most bytes of frames from other members that wait to be processed.
+/// Maximum bytes of frames from other members that wait to be processed.
 const FRAME_BYTES: usize = 64 << 20;
 
 impl Handle {
@@ -103,12 +103,11 @@ impl Store {
         start(config, disk, lock, opened)
     }
 
-    /// Proposes a command and waits until it is durable and applied. Dropping the future does not
-    /// cancel the command.
+    /// Proposes a command and waits until it is durable and applied. Dropping the future does not cancel the command.
     ///
     /// # Errors
-    /// [`StoreError::NoQuorum`] and [`StoreError::DiskFull`] if it was not applied,
-    /// [`StoreError::Unknown`] if that can't be told.
+    /// [`StoreError::NoQuorum`] and [`StoreError::DiskFull`] if it was not applied, [`StoreError::Unknown`] if the
+    /// outcome is unknown.
     pub async fn propose(&self, mut command: Command) -> Result<Outcome, StoreError> {
         let handle = &*self.handle;
         if command.request_id == 0 {
@@ -173,7 +172,7 @@ impl Store {
         self.handle.shared.history.watch(interest, from_revision, self.view().revision())
     }
 
-    /// Where the store stands.
+    /// This member's current status.
     pub fn status(&self) -> Status {
         self.handle.shared.status.lock().clone()
     }
@@ -198,26 +197,25 @@ impl Store {
         self.handle.shared.members.borrow().clone()
     }
 
-    /// The members now and later.
+    /// Subscribes to the member list.
     pub fn watch_members(&self) -> watch::Receiver<Vec<Member>> {
         self.handle.shared.members.subscribe()
     }
 
-    /// Who leads, now and later.
+    /// Subscribes to leadership changes.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.handle.shared.leadership.subscribe()
     }
 
-    /// How far each member has the log, as the leader knows it; empty elsewhere.
+    /// Each member's replication progress, as the leader knows it; empty on followers.
     pub fn progress(&self) -> Vec<Progress> {
         self.handle.shared.progress.lock().clone()
     }
 
-    /// Changes the members; any member may be asked.
+    /// Changes the membership. Any member accepts the request.
     ///
     /// # Errors
-    /// [`StoreError::Members`] if the change makes no sense, [`StoreError::NoQuorum`] if there is
-    /// no leader.
+    /// [`StoreError::Members`] if the change is invalid, [`StoreError::NoQuorum`] if there is no leader.
     pub async fn change_members(&self, change: MemberChange) -> Result<(), StoreError> {
         let (reply, answer) = oneshot::channel();
         self.request(Input::Change { change, reply }, answer).await
@@ -228,14 +226,14 @@ impl Store {
         self.handle.shared.refuses_clients.subscribe()
     }
 
-    /// Slows this member's clock, so that a leader may be silent for so long ([`crate::ELECTION_TIMEOUTS`]).
-    /// Nothing but liveness rests on the members' agreeing.
+    /// Sets how long a leader may be silent ([`crate::ELECTION_TIMEOUTS`]) by changing this member's tick length. Only
+    /// liveness depends on all members using the same value.
     pub fn set_election_timeout(&self, timeout: Duration) {
         *self.handle.shared.tick.lock() = timeout / crate::core::ELECTION_TICKS as u32;
     }
 
-    /// Drains this member before it is removed: it refuses new writes for some seconds and hands
-    /// over the leadership. Returns once pending writes are done.
+    /// Drains this member before it is removed: it rejects new writes for some seconds and hands over the leadership.
+    /// Returns once pending writes are done.
     pub async fn drain(&self) {
         let (reply, done) = oneshot::channel();
         if self.handle.inputs.send(Input::Drain(reply)).is_ok() {
@@ -244,7 +242,7 @@ impl Store {
         }
     }
 
-    /// How long ago this member last heard from a leader of its term; zero on the leader itself.
+    /// The time since the last message from a leader of this member's term; zero on the leader itself.
     pub fn leader_contact(&self) -> Duration {
         self.handle.shared.status.lock().leader_contact
     }
@@ -276,7 +274,7 @@ impl Store {
         let _ = self.handle.inputs.send(Input::LinkLost(peer));
     }
 
-    /// Another member says that this one was removed: the store stops.
+    /// Stops the store because another member has reported that this one was removed.
     pub fn told_removed(&self) {
         let _ = self.handle.inputs.send(Input::Removed);
     }
@@ -314,8 +312,7 @@ impl Store {
         self.handle.shared.failure()
     }
 
-    /// Waits until the store has stopped after a fatal error and says why; for ever if all goes
-    /// well.
+    /// Waits until the store has stopped after a fatal error, and returns the error. Otherwise never returns.
     pub async fn failed(&self) -> StoreError {
         self.handle.shared.failed().await
     }
@@ -356,7 +353,7 @@ fn start(
     let view_cache = Arc::new(ViewCache::default());
     let (mut archive, reader) = start_archive(&config, &opened.cipher, &shared, &view_cache)?;
     let (identity, nonce) = (opened.core.identity, opened.core.nonce);
-    // An entry must find room in one file beside a file's head.
+    // An entry must fit into one log file after the file's head.
     let command_bytes = (config.segment_bytes / 2) as usize;
     config.entry_bytes = config.entry_bytes.min(command_bytes / 2);
     let mut wal = opened.wal;

@@ -21,7 +21,7 @@ const SLOTS: usize = 1 << 14;
 /// The newest base of each family. It lives as long as a text needs it.
 static BASES: Mutex<[Option<Weak<Bytes>>; SLOTS]> = Mutex::new([const { None }; SLOTS]);
 
-/// See the module.
+/// A JSON text, stored whole or as its difference from a shared base.
 #[derive(Debug)]
 pub(crate) struct Text {
     base: Arc<Bytes>,
@@ -80,12 +80,12 @@ mod tests {
     use crate::splitmix;
     use proptest::prelude::*;
 
-    /// Bytes that don't shrink by themselves.
+    /// Incompressible bytes.
     fn noise(mut seed: u64, len: usize) -> Vec<u8> {
         (0..len).map(|_| splitmix::next(&mut seed) as u8).collect()
     }
 
-    /// Until no other test's family has come between the two.
+    /// Tries several families, because a concurrent test may evict the base from its slot.
     fn share_a_base(first: &[u8], second: &[u8]) -> bool {
         (0..8).any(|family| {
             let [a, b] = [first, second].map(|t| Text::new(("test", family), t.to_vec().into()));

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use raft::eraftpb::Message;
 use std::iter::Peekable;
 
-/// Most unacknowledged chunks.
+/// Maximum number of unacknowledged chunks.
 const WINDOW: u64 = 4;
 /// A transfer without progress for this long is dropped. The sync of a large snapshot may take a
 /// while.

@@ -53,9 +53,9 @@ pub(crate) fn written_bytes<'a>(entries: impl IntoIterator<Item = &'a Entry>) ->
     entries.into_iter().map(|entry| entry.data.len() as u64 + 64).sum()
 }
 
-/// True if a member that has been closing for so many ticks may stop: the leadership is handed over
-/// and all pending writes are done, or it has waited long enough. It always waits for a write to
-/// the log, unless the disk is full: there may never be room.
+/// True if a member that has been closing for so many ticks may stop: the leadership is handed over and all pending
+/// writes are done, or it has waited long enough. It always waits for a write to the log, unless the disk is full:
+/// space may never be freed.
 pub(crate) fn may_end<T>(replica: &Replica<T>, ticks: u32, disk_full: bool) -> bool {
     let keeps_waiting = ticks < CLOSE_TICKS && !replica.core().is_single_member();
     let settled = !replica.is_transferring_leadership() && replica.is_idle();

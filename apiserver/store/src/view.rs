@@ -20,7 +20,7 @@ impl View {
         self.0.get(key).cloned()
     }
 
-    /// The objects of the scope in key order, from behind `after` on.
+    /// The objects of the scope in key order, starting after `after`.
     pub fn range<'a>(
         &'a self,
         scope: &'a Scope,
@@ -44,7 +44,7 @@ impl View {
         self.indexed_after(resource, term, None)
     }
 
-    /// [`View::indexed`] from behind `after` on.
+    /// [`View::indexed`], starting after `after`.
     pub fn indexed_after<'a>(
         &'a self,
         resource: &str,

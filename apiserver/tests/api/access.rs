@@ -1,4 +1,4 @@
-//! Who gets in, who may do what, and what the doors do with bad visitors.
+//! Authentication and authorization: anonymous requests, users, nodes, join tokens and malformed paths.
 
 use crate::common::{Harness, MAPS, PODS, config_map, node, pod};
 use http::Method;
@@ -78,7 +78,7 @@ async fn a_node_is_held_to_its_own() {
     ] {
         let patch = json!({"metadata": taken});
         let answer = n1.patch(&format!("{PODS}/p/status"), merge, &patch).await;
-        // Refused, or taken without the change.
+        // The patch is either denied or accepted without the change.
         if answer.status != 403 {
             let metadata = answer.expect(200)["metadata"].clone();
             assert_eq!(
@@ -97,7 +97,7 @@ async fn a_node_is_held_to_its_own() {
     h.stop().await;
 }
 
-/// Each node serves every Ingress of our class, so it reads their certificates, and nothing for that sake.
+/// Each node serves every Ingress of rkube's class, so it may read their certificates, but no other Secret.
 #[tokio::test]
 async fn a_node_reads_the_certificates_of_ingresses_that_it_serves() {
     let h = Harness::start().await;
@@ -149,7 +149,7 @@ async fn a_node_reads_the_certificates_of_ingresses_that_it_serves() {
     h.stop().await;
 }
 
-/// What an agent needs for volumes of storage drivers.
+/// The permissions that an agent needs for CSI volumes.
 #[tokio::test]
 async fn a_node_reads_and_says_what_its_volumes_need() {
     let h = Harness::start().await;
@@ -197,7 +197,7 @@ async fn a_node_reads_and_says_what_its_volumes_need() {
     let lost = json!({"status": {"phase": "Lost"}});
     n1.patch(&status, merge, &lost).await.refused(403, "Forbidden");
 
-    // A token for the audience that the volume's driver names, and for no other.
+    // A node gets a token only for the audience that the volume's driver specifies.
     let uid = admin.get(&format!("{PODS}/p")).await.expect(200)["metadata"]["uid"].clone();
     let token = |audience: &str| {
         let bound = json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": uid});

@@ -1,4 +1,4 @@
-//! IPAddresses: one for every address that a Service has, and none beside those of others.
+//! IPAddress objects: every cluster IP has one, and those of other owners are left alone.
 
 use crate::common::{Client, Harness};
 use serde_json::{Value, json};
@@ -11,7 +11,7 @@ fn service(name: &str, address: Option<&str>) -> Value {
     json!({"metadata": {"name": name}, "spec": {"clusterIP": address, "ports": [{"port": 80}]}})
 }
 
-/// Waits until the address is told to be this Service's, or nobody's.
+/// Waits until the IPAddress has this parent, or does not exist if `service` is `None`.
 async fn told(admin: &Client, address: &str, service: Option<&str>) {
     let name = service.map(Value::from);
     let until_told = async {
@@ -42,7 +42,7 @@ async fn the_addresses_of_services_are_told() {
     assert_eq!(object["spec"]["parentRef"]["resource"], "services");
     assert_eq!(object["spec"]["parentRef"]["namespace"], "default");
 
-    // Made again when somebody deletes it, another's when the Service is.
+    // The IPAddress is recreated if deleted, and passes to the next Service that gets the address.
     admin.delete(&format!("{ADDRESSES}/{address}")).await.expect(200);
     told(&admin, &address, Some("web")).await;
     admin.delete(&format!("{SERVICES}/web")).await.expect(200);
@@ -69,7 +69,7 @@ async fn an_address_that_somebody_put_aside_is_not_given_out() {
     let refused = admin.post(SERVICES, &service("other", Some(&address))).await;
     let message = refused.refused(422, "Invalid");
     assert!(message.contains("provided IP is already allocated"), "{message}");
-    // Nobody takes it away either.
+    // The reservation is not deleted either.
     let made = admin.post(SERVICES, &service("last", None)).await.expect(201);
     told(&admin, made["spec"]["clusterIP"].as_str().unwrap(), Some("last")).await;
     told(&admin, &address, Some("g")).await;

@@ -1,4 +1,4 @@
-//! Versions of groups that another server serves.
+//! API aggregation: group versions that an extension API server serves.
 
 use crate::common::hooks::HookServer;
 use crate::common::{Client, Harness};
@@ -11,7 +11,7 @@ const SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 const AGGREGATED: &str =
     "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json";
 
-/// An extension server: what it serves, and an echo of what it was told about the user.
+/// An extension API server that serves discovery and OpenAPI, and otherwise echoes the request and its user headers.
 fn sample(request: Request<Bytes>) -> Response<Full<Bytes>> {
     let texts = |name: &str| -> Vec<String> {
         let all = request.headers().get_all(name).iter();
@@ -64,7 +64,7 @@ pub async fn until(admin: &Client, name: &str, status: &str, reason: &str) -> Va
 }
 
 pub async fn front_proxy_ca(admin: &Client) -> String {
-    // The list of Local ones is made after it.
+    // The local APIServices are created after the ConfigMap.
     until(admin, "v1.apps", "True", "Local").await;
     let path = "/api/v1/namespaces/kube-system/configmaps/extension-apiserver-authentication";
     let map = admin.get(path).await.expect(200);
@@ -125,7 +125,7 @@ async fn requests_go_to_the_server_behind_the_service() {
             "ports": [{"port": server.port()}]}});
     admin.post("/api/v1/namespaces/default/services", &external).await.expect(201);
     until(&admin, name, "True", "Passed").await;
-    // The user stands in headers, whatever the client says there.
+    // The user is passed in headers, which replace any that the client sent.
     let headers = [
         ("x-remote-user", "forged"),
         ("x-remote-extra-scopes", "all"),
@@ -143,9 +143,9 @@ async fn requests_go_to_the_server_behind_the_service() {
     let headers = [("impersonate-user", "Jörg"), ("impersonate-group", "system:masters")];
     let answer = admin.send(Method::GET, path, &headers, "").await.expect(200);
     assert_eq!(answer["user"], json!(["Jörg"]));
-    // Whoever may do nothing is not handed on.
+    // An unauthorized request is not proxied.
     harness.user("nobody", None).get(path).await.refused(403, "Forbidden");
-    // It is in discovery and OpenAPI.
+    // The group appears in discovery and OpenAPI.
     let groups = admin.get("/apis").await.expect(200);
     let groups = groups["groups"].as_array().unwrap().clone();
     assert!(groups.iter().any(|g| g["name"] == "sample.rkube.test"));
@@ -174,7 +174,7 @@ async fn requests_go_to_the_server_behind_the_service() {
     assert!(both["paths"]["/apis/sample.rkube.test/v1/flunders"].is_object());
     assert!(both["definitions"]["test.rkube.Flunder"].is_object());
     assert!(both["paths"]["/api/v1/pods"].is_object());
-    // Without its APIService it is gone.
+    // Deleting the APIService removes the group.
     admin.delete(&format!("{SERVICES}/{name}")).await.expect(200);
     assert_eq!(admin.get(path).await.status, StatusCode::NOT_FOUND);
     let groups = admin.get("/apis").await.text();

@@ -1,4 +1,4 @@
-//! The audit log of a real server. It is read once the server has stopped: then all must be there.
+//! The audit log of a real server. Tests read it after the server has stopped, when it must be complete.
 
 use crate::common::hooks::{HookServer, allowed};
 use crate::common::{Harness, MAPS, PODS, config_map, pod, soon};

@@ -1,5 +1,4 @@
-//! HorizontalPodAutoscalers against the API: the controllers run, the test plays the nodes and the
-//! server of metrics.
+//! HorizontalPodAutoscalers with real controllers. The tests simulate the nodes and the metrics server.
 
 use crate::aggregation::{front_proxy_ca, until as until_service};
 use crate::common::hooks::HookServer;
@@ -20,7 +19,7 @@ const RESOURCES: &str = "/apis/metrics.k8s.io/v1beta1/namespaces/default/pods";
 const CUSTOM: &str = "/apis/custom.metrics.k8s.io/v1beta1/namespaces/default";
 const EXTERNAL: &str = "/apis/external.metrics.k8s.io/v1beta1/namespaces/default";
 
-/// A cluster whose metrics the test makes up.
+/// A cluster with fake metrics.
 struct World {
     harness: Harness,
     admin: Client,
@@ -50,7 +49,7 @@ impl World {
         World { harness, admin, server, metrics }
     }
 
-    /// Has a group of metrics served by the test.
+    /// Registers the fake server for a metrics API group.
     async fn serve(&self, group: &str) {
         let name = format!("v1beta1.{group}");
         let service = json!({"apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService",
@@ -70,7 +69,7 @@ impl World {
         self.metrics.lock().insert(path.to_owned(), items);
     }
 
-    /// Every pod uses so much cpu.
+    /// Sets the CPU usage of every pod.
     async fn use_cpu(&self, amount: &str) {
         let pods = self.admin.get(PODS).await.expect(200);
         let usage = |pod: &Value| {
@@ -81,8 +80,8 @@ impl World {
         self.say(RESOURCES, pods["items"].as_array().unwrap().iter().map(usage).collect());
     }
 
-    /// Has a deployment's pods made, says for their node that they work, and waits until its
-    /// controllers have seen that, and so has the autoscaler's cache.
+    /// Waits for a Deployment's pods, marks them ready as their kubelet would, and waits until the controllers and the
+    /// autoscaler's cache have observed that.
     async fn run(&self, replicas: i64) {
         let is_new = |pod: &Value| pod["status"]["phase"] == "Pending";
         self.admin.until(PODS, |pods| pods.len() as i64 == replicas).await;
@@ -111,7 +110,7 @@ impl World {
         self.run(replicas).await;
     }
 
-    /// Makes an autoscaler of the deployment that follows its metrics down at once.
+    /// Creates an autoscaler for the Deployment that scales down without a stabilization window.
     async fn autoscale(&self, name: &str, spec: Value) {
         let mut all = json!({"maxReplicas": 10, "scaleTargetRef":
             {"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"},
@@ -126,13 +125,13 @@ impl World {
         made.expect(201);
     }
 
-    /// Changes an autoscaler, so that it is looked at without delay.
+    /// Patches an autoscaler, which triggers an immediate reconcile.
     async fn change(&self, name: &str, spec: Value) {
         let path = format!("{AUTOSCALERS}/{name}");
         self.admin.patch(&path, MERGE, &json!({"spec": spec})).await.expect(200);
     }
 
-    /// Waits for an autoscaler's status that is of its latest spec.
+    /// Waits for a matching status of the autoscaler's latest generation.
     async fn until_status(&self, name: &str, fits: impl Fn(&Value) -> bool) -> Value {
         let of = |all: &[Value]| all.iter().find(|a| a["metadata"]["name"] == name).cloned();
         let arrived = |all: &[Value]| {
@@ -238,13 +237,13 @@ async fn two_autoscalers_of_the_same_pods_stand_still() {
     world.until_status("one", |s| active(s) == "AmbiguousSelector").await;
 
     world.admin.delete(&format!("{AUTOSCALERS}/two")).await.expect(200);
-    // The controller hears of that before it hears of the change.
+    // The controller observes the deletion before the change.
     world.change("one", json!({"maxReplicas": 8})).await;
     world.until_status("one", |s| active(s) == "ValidMetricFound").await;
     world.harness.stop().await;
 }
 
-/// A kind of one's own whose number of pods stands under other names.
+/// Defines a custom resource whose scale subresource has non-standard replica paths.
 async fn define_workers(admin: &Client) {
     let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
     let scale = json!({"specReplicasPath": ".spec.size", "statusReplicasPath": ".status.size",
@@ -290,7 +289,7 @@ async fn a_custom_kind_sleeps_without_work_and_wakes_with_it() {
     world.until_status("w", |s| s["desiredReplicas"] == 3).await;
     assert_eq!(size().await, 3);
 
-    // What somebody else switches off stays off.
+    // A target that was scaled to zero manually stays at zero.
     world
         .admin
         .patch(&format!("{workers}/w"), MERGE, &json!({"spec": {"size": 0}}))

@@ -1,4 +1,4 @@
-//! Services of type LoadBalancer, with the tests as nodes.
+//! Services of type LoadBalancer. The tests simulate the nodes.
 
 use crate::common::{Client, Harness, node};
 use serde_json::{Value, json};
@@ -13,7 +13,7 @@ fn balancer(name: &str, spec: Value) -> Value {
     service
 }
 
-/// Makes a node ready at an address, or not.
+/// Sets a node's address and `Ready` condition.
 async fn set_ready(admin: &Client, name: &str, ip: &str, ready: &str) {
     let condition = json!({"type": "Ready", "status": ready, "lastHeartbeatTime": null,
         "lastTransitionTime": "2026-01-02T03:04:05Z"});
@@ -22,7 +22,7 @@ async fn set_ready(admin: &Client, name: &str, ip: &str, ready: &str) {
     admin.patch(&format!("/api/v1/nodes/{name}/status"), MERGE, &status).await.expect(200);
 }
 
-/// Waits until a Service has these addresses, all of them its nodes' own, and a condition with this reason.
+/// Waits until a Service has these node addresses as its ingress, and a condition with this reason.
 async fn until(admin: &Client, name: &str, addresses: &[&str], reason: Option<&str>) {
     let ingress: Vec<Value> =
         addresses.iter().map(|ip| json!({"ip": ip, "ipMode": "Proxy"})).collect();
@@ -50,7 +50,7 @@ async fn nodes_serve_load_balancers_one_service_a_port() {
     until(&admin, "second", &[], Some("PortInUse")).await;
     set_ready(&admin, "n2", "10.0.0.2", "Unknown").await;
     until(&admin, "first", &["10.0.0.1"], Some("Served")).await;
-    // One that is no load balancer any more lets go of its port, and of its status.
+    // A Service that is no longer a LoadBalancer releases its port, and its status is cleared.
     let plain = json!({"spec": {"type": "ClusterIP"}});
     admin.patch(&format!("{SERVICES}/first"), MERGE, &plain).await.expect(200);
     until(&admin, "first", &[], None).await;

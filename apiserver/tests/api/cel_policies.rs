@@ -1,4 +1,4 @@
-//! Policies in CEL against a real server: what they refuse, warn of and change.
+//! CEL admission policies against a real server: denials, warnings and mutations.
 
 use crate::common::{Client, Harness, MAPS, config_map};
 use serde_json::{Value, json};
@@ -105,7 +105,7 @@ async fn parameters_and_failures_decide() {
     admin.post(secrets, &secret("abc")).await.expect(201);
     let refused = admin.post(secrets, &secret("abcd")).await.refused(422, "Invalid");
     assert!(refused.contains("failed expression: int(params.data.most)"), "{refused}");
-    // What can't be evaluated refuses, unless the policy says otherwise.
+    // An evaluation error denies the request unless `failurePolicy` is `Ignore`.
     let merge = "application/merge-patch+json";
     let broken = json!({"data": {"most": "many"}});
     admin.patch(&format!("{MAPS}/limits"), merge, &broken).await.expect(200);

@@ -1,4 +1,4 @@
-//! Which client certificates are believed, and what the others are told.
+//! Client certificates: which are accepted, and how the others are rejected.
 
 use crate::common::{self, Client, Harness, PODS};
 use bytes::Bytes;
@@ -23,7 +23,7 @@ use tokio_rustls::TlsConnector;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// An administrator's certificate, valid from a day ago to a time, for these purposes.
+/// Issues an administrator's certificate that is valid from a day ago to `until`, with these extended key usages.
 fn issue(ca: &Pair, until: SystemTime, purposes: Vec<ExtendedKeyUsagePurpose>) -> Pair {
     let ca_key = KeyPair::from_pem(&ca.key).unwrap();
     let issuer = Issuer::from_ca_cert_pem(&ca.certificate, ca_key).unwrap();
@@ -38,7 +38,7 @@ fn issue(ca: &Pair, until: SystemTime, purposes: Vec<ExtendedKeyUsagePurpose>) -
     Pair { certificate, key: key.serialize_pem() }
 }
 
-/// Another authority, which goes by a name of its own.
+/// An unrelated CA with a different name.
 fn other_authority() -> Pair {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, "other-ca");
@@ -48,7 +48,7 @@ fn other_authority() -> Pair {
     Pair { certificate, key: key.serialize_pem() }
 }
 
-/// Shows one pair's certificate and signs with another's key.
+/// Presents one pair's certificate and signs with another pair's key.
 #[derive(Debug)]
 struct Shows(Arc<CertifiedKey>);
 
@@ -71,7 +71,7 @@ impl ResolvesClientCert for Shows {
     }
 }
 
-/// A client's settings with one version of TLS.
+/// A client configuration that is limited to one TLS version.
 fn config(
     h: &Harness,
     version: &'static SupportedProtocolVersion,
@@ -90,7 +90,7 @@ fn client(h: &Harness, version: &'static SupportedProtocolVersion, shows: Shows)
     Client::with(h.address, config(h, version, shows))
 }
 
-/// Writes a long request, the end of it when the log says that the handshake failed, and reads.
+/// Writes a long request, finishes it once the failed handshake is logged, and reads the response.
 async fn insist(
     h: &Harness,
     config: Arc<rustls::ClientConfig>,
@@ -117,7 +117,7 @@ async fn get(sender: &mut SendRequest<Full<Bytes>>, path: &str) -> (u16, String)
     (head.status.as_u16(), String::from_utf8(bytes.to_vec()).unwrap())
 }
 
-/// A log in memory, of what happens on this thread.
+/// Captures this thread's log in memory.
 #[derive(Clone, Default)]
 struct Log(Arc<Mutex<Vec<u8>>>);
 
@@ -153,7 +153,7 @@ async fn the_clusters_certificates_are_believed() {
     let ca = &h.server.pki().ca_pair();
     let tomorrow = SystemTime::now() + DAY;
     let client_use = issue(ca, tomorrow, vec![ExtendedKeyUsagePurpose::ClientAuth]);
-    // Without purposes it is good for all.
+    // A certificate without extended key usages is valid for any usage.
     for pair in [client_use, issue(ca, tomorrow, Vec::new())] {
         h.client(Some(pair.clone())).get(PODS).await.expect(200);
         for version in [&TLS12, &TLS13] {
@@ -191,7 +191,7 @@ async fn others_get_401_everywhere() {
         }
     }
     h.admin().get(PODS).await.expect(200);
-    // And the other way round: a client that knows another authority does not believe the server.
+    // Conversely, a client that trusts another CA rejects the server.
     let wrong = Client::new(h.address, &namesake.server.ca_pem(), None);
     assert!(wrong.try_send(Method::GET, "/version", &[], "").await.is_err());
     namesake.stop().await;
@@ -209,7 +209,7 @@ async fn a_certificate_without_its_key_is_worth_nothing() {
         let attempt = insist(&h, config(&h, version, stolen), &log);
         let answer = tokio::time::timeout(Duration::from_secs(20), attempt).await.expect("an end");
         let told = answer.expect_err("the handshake fails").to_string();
-        // Whatever else it has written, it gets to read why.
+        // The client receives the TLS alert even though it kept writing.
         assert!(told.contains("DecryptError"), "{version:?}: {told}");
         let lines = log.lines("TLS handshake failed");
         assert!(lines.len() == 1 && lines[0].contains("BadSignature"), "{lines:?}");
@@ -238,7 +238,7 @@ async fn the_log_says_why_once_a_connection() {
 async fn a_certificate_that_expires_takes_its_connection_along() {
     let h = Harness::start().await;
     let (log, _guard) = Log::start();
-    // Long enough for a busy machine to be let in first.
+    // Long enough for the first request to succeed on a busy machine.
     let soon = SystemTime::now() + Duration::from_secs(6);
     let pair = issue(&h.server.pki().ca_pair(), soon, Vec::new());
     let mut sender = h.client(Some(pair)).open().await.unwrap();

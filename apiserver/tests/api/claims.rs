@@ -1,4 +1,5 @@
-//! Claims and volumes against the API: the binder runs, the test plays users, scheduler and nodes.
+//! PersistentVolumeClaims and PersistentVolumes with the real binder. The tests simulate users, the scheduler and
+//! nodes.
 
 use crate::common::kubelet::played;
 use crate::common::{Client, Harness, PODS, node, pod};
@@ -69,7 +70,7 @@ async fn volumes_are_bound_released_and_lost() {
     let volume = until_phase(&admin, VOLUMES, "right", "Bound").await;
     assert_eq!(volume["spec"]["claimRef"]["uid"], bound["metadata"]["uid"]);
 
-    // What is in use outlives its deletion; what is retained is nobody else's.
+    // A retained volume outlives its claim and is not bound to another one.
     admin.delete(&format!("{CLAIMS}/data")).await.expect(200);
     until_phase(&admin, VOLUMES, "right", "Released").await;
     admin.post(CLAIMS, &claim("data", json!({}))).await.expect(201);
@@ -106,10 +107,10 @@ async fn the_default_class_is_there_and_reaches_older_claims() {
     until_told(&admin, "WaitForFirstConsumer").await;
 }
 
-/// The folders of a node, by the names of their volumes.
+/// The sizes of a node's volume directories, by volume name.
 type Folders = Arc<Mutex<BTreeMap<String, i64>>>;
 
-/// A node with room for one folder of 10 GiB.
+/// Creates a fake node that accepts volumes of up to 10 GiB.
 async fn node_with_folders(h: &Harness) -> Folders {
     let folders = Folders::default();
     let kept = Arc::clone(&folders);
@@ -142,7 +143,7 @@ async fn node_with_folders(h: &Harness) -> Folders {
     folders
 }
 
-/// The scheduler has chosen the node for a claim.
+/// Selects the node for a claim, as the scheduler would.
 async fn select_node(admin: &Client, claim: &str) {
     let chosen = json!({"metadata": {"annotations": {"volume.kubernetes.io/selected-node": "n1"}}});
     admin.patch(&format!("{CLAIMS}/{claim}"), MERGE, &chosen).await.expect(200);
@@ -179,7 +180,7 @@ async fn a_volume_is_made_on_the_chosen_node_grows_and_goes() {
     until(&admin, CLAIMS, "data", has("7Gi")).await;
     assert_eq!(folders.lock().unwrap().get(&name), Some(&(7 * GIB)));
     until_told(&admin, "VolumeResizeSuccessful").await;
-    // More than there is: the user may ask for less again, though not for less than there was.
+    // After a failed expansion the user may lower the request again, but not below the current capacity.
     admin.patch(&path, MERGE, &asks_for("20Gi")).await.expect(200);
     assert!(until_told(&admin, "VolumeResizeFailed").await.ends_with("10 GiB are free"));
     let refused = admin.patch(&path, MERGE, &asks_for("6Gi")).await.refused(422, "Invalid");

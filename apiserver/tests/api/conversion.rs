@@ -1,4 +1,4 @@
-//! Versions of custom objects that a webhook converts.
+//! Conversion webhooks for custom resources.
 
 use crate::common::hooks::HookServer;
 use crate::common::{self, Client, Harness};
@@ -78,7 +78,7 @@ async fn a_webhook_converts_what_is_read_and_written() {
     let made = admin.post(two, &second).await.expect(201);
     assert_eq!((&made["apiVersion"], &made["port"]), (&json!("net.example.com/v2"), &json!("2")));
     assert_eq!(admin.get(&format!("{one}/b")).await.expect(200)["host"], "b:2");
-    // A list of objects of which each was made in another version.
+    // Lists objects that were created in different versions.
     let list = admin.get(two).await.expect(200);
     let ports: Vec<&Value> = list["items"].as_array().unwrap().iter().map(|i| &i["port"]).collect();
     assert_eq!(ports, ["1", "2"]);
@@ -88,7 +88,7 @@ async fn a_webhook_converts_what_is_read_and_written() {
     let merge = "application/merge-patch+json";
     admin.patch(&format!("{two}/a"), merge, &port).await.expect(200);
     assert_eq!(admin.get(&format!("{one}/a")).await.expect(200)["host"], "a:3");
-    // A webhook that is away is named.
+    // The error names the unreachable webhook.
     drop(hook);
     let message = admin.get(&format!("{two}/a")).await.refused(500, "InternalError");
     assert!(

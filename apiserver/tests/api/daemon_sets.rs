@@ -1,4 +1,4 @@
-//! DaemonSets. The tests play the scheduler, which has nothing to decide, and the kubelets.
+//! DaemonSets. The tests simulate the kubelets and the scheduler, which has nothing to decide.
 
 use crate::common::{Client, Harness, PODS, node};
 use serde_json::{Value, json};
@@ -21,7 +21,7 @@ fn daemon_set(max_surge: i32) -> Value {
     })
 }
 
-/// The node that a pod is tied to.
+/// The node that a pod's affinity pins it to.
 fn node_of(pod: &Value) -> &str {
     let term = "/spec/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms/0";
     pod.pointer(&format!("{term}/matchFields/0/values/0")).and_then(Value::as_str).unwrap()
@@ -33,7 +33,7 @@ fn nodes_of(pods: &[Value]) -> Vec<&str> {
     nodes
 }
 
-/// A node that is ready: the API server takes it for one that is not until somebody says so.
+/// Creates a node and removes the not-ready taint that the API server adds to new nodes.
 async fn join(admin: &Client, name: &str) {
     admin.post(NODES, &node(name)).await.expect(201);
     let untainted = json!({"spec": {"taints": null}});
@@ -46,11 +46,11 @@ async fn told(admin: &Client, pod: &Value, phase: &str, ready: &str) {
     let status = json!({"status": {"phase": phase, "conditions": [
         {"type": "Ready", "status": ready, "lastTransitionTime": "2026-01-01T00:00:00Z"}]}});
     let answer = admin.patch(&path, STRATEGIC, &status).await;
-    // The pod may have gone meanwhile.
+    // The pod may have been deleted in the meantime.
     assert!(matches!(answer.status.as_u16(), 200 | 404), "{}", answer.text());
 }
 
-/// Lets every pod serve until the set's status shows this.
+/// Marks pending pods ready until the DaemonSet's status satisfies `holds`.
 async fn serve_until(admin: &Client, holds: impl Fn(&Value) -> bool) -> Value {
     let mut sets = admin.watch(&format!("{SETS}?watch=1&resourceVersion=0"), "*/*").await;
     let mut pods_change = admin.watch(&format!("{PODS}?watch=1&resourceVersion=0"), "*/*").await;
@@ -93,7 +93,7 @@ async fn every_node_has_its_pod() {
     let set = serve_until(&admin, all_updated(2, 1)).await;
     assert_eq!(set["status"]["numberReady"], 2);
     assert_eq!(set["status"]["numberUnavailable"], Value::Null);
-    // A pod that fails is told of and replaced.
+    // A failed pod is reported in an event and replaced.
     told(&admin, &pods[0], "Failed", "False").await;
     let failed = pods[0]["metadata"]["uid"].clone();
     let replaced =
@@ -107,7 +107,7 @@ async fn every_node_has_its_pod() {
     let events = "/api/v1/namespaces/default/events";
     let reason = |events: &[Value]| events.iter().any(|e| e["reason"] == "FailedDaemonPod");
     admin.until(events, reason).await;
-    // What nobody has bound ends with its node.
+    // An unbound pod is deleted with its node.
     admin.delete(&format!("{NODES}/n1")).await.expect(200);
     let left = admin.until(PODS, |pods| pods.len() == 1).await;
     assert_eq!(nodes_of(&left), ["n2"]);

@@ -1,4 +1,4 @@
-//! CustomResourceDefinitions: made, served, changed and removed, as clients see it.
+//! CustomResourceDefinitions as clients see them: creation, serving, updates and deletion.
 
 use crate::common::{self, Client, Harness};
 use http::Method;
@@ -61,7 +61,7 @@ fn tab(version: &str, name: &str, spec: Value) -> Value {
         "metadata": {"name": name}, "spec": spec})
 }
 
-/// Waits until a definition says so.
+/// Waits until a definition is `Established`.
 async fn established(client: &Client, name: &str) -> Value {
     let path = format!("{DEFINITIONS}?watch=1&fieldSelector=metadata.name={name}");
     let mut events = client.watch(&path, "application/json").await;
@@ -74,7 +74,7 @@ async fn established(client: &Client, name: &str) -> Value {
     }
 }
 
-/// Waits until something holds of a watched definition or it is gone.
+/// Waits until a definition is deleted.
 async fn gone(client: &Client, name: &str) {
     let path = format!("{DEFINITIONS}?watch=1&fieldSelector=metadata.name={name}");
     let mut events = client.watch(&path, "application/json").await;
@@ -150,7 +150,7 @@ async fn a_definition_comes_and_goes() {
     admin.patch(&format!("{TABS}/held"), MERGE, &release).await.expect(200);
     gone(&admin, "crontabs.stable.example.com").await;
     admin.get(TABS).await.refused(404, "NotFound");
-    // Made again, it has none of the old objects.
+    // A recreated definition has none of the old objects.
     let again = definition(json!([version("v1", true, spec())]));
     admin.post(DEFINITIONS, &again).await.expect(201);
     established(&admin, "crontabs.stable.example.com").await;
@@ -359,7 +359,7 @@ async fn versions_are_views_of_one_object() {
     assert_eq!(events.next().await.unwrap()["type"], "DELETED");
     let groups = admin.get("/apis/stable.example.com").await.expect(200);
     assert_eq!(groups["preferredVersion"]["version"], "v1");
-    // The storage version moves; the old one is remembered, and can't go.
+    // The storage version changes. The old one stays in `storedVersions` and cannot be removed.
     let definition = format!("{DEFINITIONS}/crontabs.stable.example.com");
     let swap = json!({"spec": {"versions": [version("v1", false, spec()), version("v1beta1", true, spec())]}});
     let moved = admin.patch(&definition, MERGE, &swap).await.expect(200);
@@ -376,7 +376,7 @@ async fn versions_are_views_of_one_object() {
         ),
         "{message}"
     );
-    // No longer served, no longer told of.
+    // A version with `served: false` returns 404.
     let mut hidden = version("v1", false, spec());
     hidden["served"] = false.into();
     let swap = json!({"spec": {"versions": [hidden, version("v1beta1", true, spec())]}});
@@ -429,7 +429,7 @@ async fn names_that_are_taken_are_not_given_again() {
         (&json!("Established"), &json!("False"))
     );
     admin.get("/apis/stable.example.com/v1/tabs").await.refused(404, "NotFound");
-    // The first goes, the second gets its names.
+    // Once the first definition is deleted, the second gets the names.
     admin.delete(&format!("{DEFINITIONS}/crontabs.stable.example.com")).await.expect(200);
     established(&admin, "tabs.stable.example.com").await;
     admin.get("/apis/stable.example.com/v1/tabs").await.expect(200);
@@ -531,7 +531,7 @@ async fn a_watch_ends_when_its_kind_is_defined_anew() {
     let mut events = watch_from_now(&admin).await;
     admin.post(TABS, &tab("v1", "a", json!({"color": "red"}))).await.expect(201);
     assert_eq!(events.next().await.expect("an event")["type"], "ADDED");
-    // What only tells how a definition is does not change what it defines.
+    // A metadata change to the definition does not end the watch.
     let told = json!({"metadata": {"labels": {"told": "yes"}}});
     admin.patch(&path, MERGE, &told).await.expect(200);
     admin.post(TABS, &tab("v1", "b", json!({}))).await.expect(201);
@@ -585,7 +585,7 @@ async fn versions_that_are_defined_have_api_services() {
     let label = &made["metadata"]["labels"]["kube-aggregator.kubernetes.io/automanaged"];
     assert_eq!(label, "true");
     assert_eq!(made["status"]["conditions"][0]["reason"], "Local");
-    // Whoever changes or deletes it finds it as it was.
+    // The APIService is restored after an update or a deletion.
     let patch = json!({"spec": {"versionPriority": 7}});
     admin.patch(SERVICE, MERGE, &patch).await.expect(200);
     for priority in [7, 100] {

@@ -1,4 +1,4 @@
-//! Deployments against the API: the controller runs, and the name that it wants for a set is taken.
+//! Deployments with the real controller, when the name of the new ReplicaSet is already taken.
 
 use crate::common::{Harness, deployment};
 use serde_json::{Value, json};
@@ -7,7 +7,7 @@ const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const SETS: &str = "/apis/apps/v1/namespaces/default/replicasets";
 const MERGE: &str = "application/merge-patch+json";
 
-/// Changes the first set of a new Deployment, and expects a second one in its place.
+/// Patches the first ReplicaSet of a new Deployment, and expects a second one to replace it.
 async fn is_replaced_after(change: Value) {
     let harness = Harness::with_controllers(&["deployment"]).await;
     let admin = harness.admin();

@@ -1,4 +1,4 @@
-//! Endpoints of Services: written for those that select pods, mirrored as slices for the others.
+//! Endpoints: generated for Services with a selector, and mirrored to EndpointSlices for the others.
 
 use crate::common::{Client, Harness, PODS, pod};
 use serde_json::{Value, json};
@@ -18,7 +18,7 @@ fn endpoints(name: &str, ip: &str) -> Value {
         "subsets": [{"addresses": [{"ip": ip}], "ports": [{"port": 9090}]}]})
 }
 
-/// The object of this name, once this holds.
+/// Waits until the named Endpoints object satisfies `holds`, and returns it.
 async fn until(admin: &Client, name: &str, holds: impl Fn(&Value) -> bool) -> Value {
     let named = |all: &[Value]| all.iter().find(|o| o["metadata"]["name"] == name).cloned();
     let all = admin.until(ENDPOINTS, |all| named(all).is_some_and(|o| holds(&o))).await;
@@ -29,7 +29,7 @@ async fn until_gone(admin: &Client, name: &str) {
     admin.until(ENDPOINTS, |all| all.iter().all(|o| o["metadata"]["name"] != name)).await;
 }
 
-/// The addresses of the slices that mirror Endpoints of this name, once there are so many slices.
+/// Waits until the slices that mirror the named Endpoints have these addresses.
 async fn mirrored(admin: &Client, name: &str, addresses: &[&str]) {
     let of_name = |slice: &&Value| {
         let labels = &slice["metadata"]["labels"];
@@ -88,10 +88,10 @@ async fn a_service_that_selects_pods_has_endpoints() {
     assert_eq!(full["metadata"]["annotations"][trigger], "2026-01-01T00:00:00Z");
     admin.patch(&status, MERGE, &serves("False")).await.expect(200);
     until(&admin, "web", |o| o["subsets"][0]["notReadyAddresses"].is_array()).await;
-    // What somebody else makes of the object does not last.
+    // A deleted Endpoints object is recreated.
     admin.delete(&format!("{ENDPOINTS}/web")).await.expect(200);
     until(&admin, "web", |o| o["metadata"]["uid"] != full["metadata"]["uid"]).await;
-    // Endpoints without a Service are nobody's matter, before and after.
+    // Endpoints without a Service are left alone.
     admin.post(ENDPOINTS, &endpoints("alone", "10.0.0.1")).await.expect(201);
     admin.delete(&format!("{SERVICES}/web")).await.expect(200);
     until_gone(&admin, "web").await;

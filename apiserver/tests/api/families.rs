@@ -1,4 +1,4 @@
-//! Services in clusters of IPv4, of IPv6, and of both.
+//! Services in IPv4, IPv6 and dual-stack clusters.
 
 use crate::common::{Answer, Client, Harness};
 use serde_json::{Value, json};
@@ -17,7 +17,7 @@ fn service(name: &str, mut spec: Value) -> Value {
     json!({"metadata": {"name": name}, "spec": spec})
 }
 
-/// The families of what was written, then those of its addresses; or why it was refused.
+/// Formats a Service's IP families and the prefixes of its cluster IPs, or returns the validation error.
 fn outcome(answer: Answer) -> String {
     if answer.status == 422 {
         return answer.refused(422, "Invalid");
@@ -60,7 +60,7 @@ async fn a_cluster_of_one_family_gives_no_other() {
         (json!({}), "[IPv6 fd00]"),
         (json!({"clusterIP": "None"}), "[IPv6 IPv4 None]"),
         (json!({"clusterIP": "None", "selector": {"a": "b"}}), "[IPv6 None]"),
-        // That of the Service `kubernetes`, spelt otherwise.
+        // The address of the `kubernetes` Service in a different notation.
         (json!({"clusterIP": "FD00:43:0::01"}), "already allocated"),
         (json!({"clusterIP": "fd00:44::5"}), "The range of valid IPs is fd00:43::/112"),
     ];

@@ -1,4 +1,4 @@
-//! The Gateway API: kinds that come late, and what nodes may read for it.
+//! The Gateway API: CRDs that are installed after startup, and the Secrets that nodes may read.
 
 use crate::common::{Client, Harness, node};
 use rkube_api::gateway::{GROUP, Kind, list};
@@ -15,7 +15,7 @@ fn holds(object: &Value, kind: &str) -> bool {
     list(&object["status"]["conditions"]).iter().any(|c| c["type"] == kind && c["status"] == "True")
 }
 
-/// Defines kinds, and waits for them and for our class.
+/// Creates the CRDs, and waits for them and for rkube's GatewayClass.
 async fn install(admin: &Client, kinds: &[Kind]) {
     for kind in kinds {
         admin.post(DEFINITIONS, &kinds::definition(*kind)).await.expect(201);
@@ -24,7 +24,7 @@ async fn install(admin: &Client, kinds: &[Kind]) {
     admin.until(CLASSES, |all| all.iter().any(|class| holds(class, "Accepted"))).await;
 }
 
-/// A Gateway whose certificate is the Secret of its own name in a namespace.
+/// A Gateway whose certificate is the Secret of the same name in `namespace`.
 fn gateway(name: &str, class: &str, namespace: &str) -> Value {
     let listener = json!({"name": "l", "port": 443, "protocol": "HTTPS", "hostname": name,
         "tls": {"certificateRefs": [{"namespace": namespace, "name": name}]}});

@@ -1,4 +1,4 @@
-//! Jobs and CronJobs from their creation to their end, with the tests as the pods' kubelet.
+//! Jobs and CronJobs from creation to completion. The tests simulate the kubelet.
 
 use crate::common::{Client, Harness, PODS};
 use serde_json::{Value, json};
@@ -18,7 +18,7 @@ fn job(name: &str, spec: Value) -> Value {
     job
 }
 
-/// The object once this holds; null once it is gone.
+/// Waits until the object satisfies `holds` and returns it. A deleted object is null.
 async fn until(
     admin: &Client,
     collection: &str,
@@ -41,7 +41,7 @@ async fn until(
     }
 }
 
-/// The first pods of a job that this holds for, so many of them.
+/// Waits for `count` pods of a Job that satisfy `holds`, and returns them sorted by name.
 async fn pods(
     admin: &Client,
     job: &str,
@@ -160,7 +160,7 @@ async fn a_job_that_is_gone_holds_no_pods() {
     let pod = pods(&admin, "gone", 1, is_new).await.remove(0);
     admin.delete(&format!("{JOBS}/gone?propagationPolicy=Background")).await.expect(200);
     until(&admin, PODS, name_of(&pod), Value::is_null).await;
-    // Orphans stay, and nothing holds them.
+    // Orphaned pods remain, without finalizers or owners.
     admin.post(JOBS, &job("left", json!({}))).await.expect(201);
     let pod = pods(&admin, "left", 1, is_new).await.remove(0);
     admin.delete(&format!("{JOBS}/left?propagationPolicy=Orphan")).await.expect(200);

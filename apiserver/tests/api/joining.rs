@@ -1,11 +1,11 @@
-//! What a token for nodes buys: a certificate for the node's own name and addresses.
+//! Node join tokens: a node gets a certificate only for its own name and addresses.
 
 use crate::common::{Answer, Harness};
 use http::Method;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
-/// Joins with a new token that is wanted like this.
+/// Creates a token from the request body `wanted` and joins with it.
 async fn join(h: &Harness, wanted: Value, name: &str, address: &str) -> Answer {
     let made = h.admin().post("/rkube/v1/tokens", &wanted).await.expect(201);
     let bearer = format!("Bearer {}", made["token"].as_str().unwrap().split(':').next().unwrap());
@@ -30,7 +30,7 @@ async fn a_node_is_nobody_else() {
     let h = Harness::start().await;
     let node = || json!({"role": "node"});
     join(&h, node(), "n1", "192.0.2.11").await.expect(201);
-    // Nobody is a Service, whatever the token.
+    // No token allows the name or address of a Service.
     for wanted in [node(), json!({}), json!({"role": "node", "node": "kubernetes.default.svc"})] {
         join(&h, wanted, "kubernetes.default.svc", "192.0.2.11").await.refused(403, "Forbidden");
     }

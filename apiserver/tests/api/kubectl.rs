@@ -1,4 +1,4 @@
-//! Every real kubectl on this machine against the server.
+//! Runs every kubectl that is installed on this machine against the server.
 
 use crate::common::Harness;
 use rkube_testing::kubectls::kubectls;
@@ -50,7 +50,7 @@ impl Kubectl<'_> {
             .unwrap()
     }
 
-    /// Runs a line of words; it must succeed.
+    /// Runs kubectl with whitespace-separated arguments, asserts success and returns stdout.
     async fn ok(&self, line: &str) -> String {
         let words: Vec<&str> = line.split_whitespace().collect();
         let output = self.run(&words).await;

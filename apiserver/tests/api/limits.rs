@@ -1,4 +1,4 @@
-//! What one user may take of a server, and what is left for the others.
+//! Per-user request limits, the body size limit and heartbeat batching.
 
 use crate::common::hooks::HookServer;
 use crate::common::{Harness, MAPS, config_map, soon};
@@ -26,7 +26,7 @@ async fn a_user_with_too_many_requests_is_refused_and_nobody_else() {
         .expect(201);
     let mut held = JoinSet::new();
     for name in ["a", "b"] {
-        // The second time as a webhook would that calls back: the only seat must be free.
+        // In the second round this is like a webhook that calls back: the only seat must be free.
         jane.get(MAPS).await.expect(200);
         let jane = jane.clone();
         held.spawn(async move { jane.post(MAPS, &config_map(name)).await });
@@ -64,7 +64,7 @@ async fn heartbeats_wait_for_each_other_only_in_a_crowd_and_never_when_late() {
     let harness = Harness::start().await;
     let (admin, own) = (harness.admin(), harness.node("n0"));
     admin.post(LEASES, &json!({"metadata": {"name": "n0"}})).await.expect(201);
-    // Whether all of some renewals waited, of a lease of this age: a slow machine only adds time.
+    // Whether all ten renewals of a lease of this age were delayed. A slow machine only adds time.
     let waits = async |age: i64| {
         for _ in 0..10 {
             let time = format!("{:.6}", Timestamp::now() - SignedDuration::from_secs(age));

@@ -1,4 +1,4 @@
-//! The server under kube's client in the same process.
+//! The in-process service with the `kube` client.
 
 use crate::common::Harness;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace};

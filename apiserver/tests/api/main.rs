@@ -1,5 +1,5 @@
-//! The server as its clients meet it: over TLS, or in the same process. One binary, since every
-//! further one would link the whole server again.
+//! Integration tests of the API server, over TLS or in process. They form one binary, because each further binary would
+//! link the whole server again.
 
 mod access;
 mod addresses;

@@ -1,4 +1,4 @@
-//! Who may join the control plane, who may remove from it, and who gets a snapshot.
+//! Authorization for joining the control plane, removing members and downloading snapshots.
 
 use crate::common::{self, Client, Harness};
 use http::Method;
@@ -45,7 +45,7 @@ async fn joining_takes_a_token_for_members() {
     other.settings.service_cidr = "10.9.0.0/16".into();
     let said = ask(&nobody, &any, &other).await.refused(400, "BadRequest");
     assert!(said.contains("10.9.0.0/16") && said.contains("10.43.0.0/16"), "{said}");
-    // Nobody could reach this one: it has no peer port.
+    // This server has no peer port, so no member could reach it.
     let said = ask(&nobody, &any, &good).await.refused(503, "ServiceUnavailable");
     assert!(said.contains("peer port"), "{said}");
     nobody.get(PATH).await.refused(405, "MethodNotAllowed");

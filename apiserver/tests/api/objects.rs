@@ -1,4 +1,4 @@
-//! Objects: created, read, changed, deleted; and what is refused.
+//! Creating, reading, updating and deleting objects, and the requests that are rejected.
 
 use crate::common::{Harness, MAPS, PODS, config_map, node, pod};
 use http::Method;
@@ -211,7 +211,7 @@ async fn four_kinds_of_patches() {
 async fn dry_runs_leave_nothing_behind() {
     let h = Harness::start().await;
     let admin = h.admin();
-    // Only these: what the server makes for itself after its start takes revisions too.
+    // Compare only the items: the server's own writes after startup also advance the revision.
     let before = admin.get(MAPS).await.expect(200)["items"].clone();
     assert_eq!(before[0]["metadata"]["name"], "kube-root-ca.crt");
     admin.post(&format!("{MAPS}?dryRun=All"), &config_map("d")).await.expect(201);

@@ -1,4 +1,4 @@
-//! Quotas, limits, priorities and pod security as a client meets them.
+//! Admission of ResourceQuotas, LimitRanges, PriorityClasses and Pod Security.
 
 use crate::common::{self, Answer, Client, Harness, MAPS, PODS, config_map, pod};
 use serde_json::{Value, json};
@@ -19,13 +19,13 @@ fn quota(name: &str, spec: Value) -> Value {
     json!({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": name}, "spec": spec})
 }
 
-/// Makes a quota and waits until its status says what is used.
+/// Creates a quota and waits until the controller has written its status.
 async fn with_quota(admin: &Client, name: &str, spec: Value) {
     admin.post(QUOTAS, &quota(name, spec.clone())).await.expect(201);
     until_used(admin, name, |status| status["hard"] == spec["hard"]).await;
 }
 
-/// Waits until a quota's status is as wanted; gives it.
+/// Waits until a quota's status satisfies `fits`, and returns the status.
 async fn until_used(admin: &Client, name: &str, fits: impl Fn(&Value) -> bool) -> Value {
     let path = format!("{QUOTAS}?fieldSelector=metadata.name={name}");
     let list = admin.get(&path).await.expect(200);
@@ -58,7 +58,7 @@ async fn a_quota_counts_what_lives() {
     let hard = json!({"configmaps": "4", "pods": "2", "requests.cpu": "1", "services": "1",
         "services.nodeports": "1", "count/deployments.apps": "1"});
     with_quota(&admin, "q", json!({"hard": hard})).await;
-    // The cluster's own kube-root-ca.crt is one of them, as upstream.
+    // `kube-root-ca.crt` counts too, as upstream.
     let status = until_used(&admin, "q", |s| s["used"]["configmaps"] == "2").await;
     assert_eq!(status["used"]["pods"], "0");
     let message = admin.post(PODS, &pod("silent")).await.refused(403, "Forbidden");
@@ -78,12 +78,12 @@ async fn a_quota_counts_what_lives() {
     admin.post(PODS, &pod_with("b", asks("400m"))).await.expect(201);
     let message = admin.post(PODS, &pod_with("c", asks("0"))).await.refused(403, "Forbidden");
     assert!(message.contains("requested: pods=1, used: pods=2, limited: pods=2"), "{message}");
-    // The charge is in the status at once, and what is deleted comes back.
+    // Usage appears in the status immediately, and a deletion releases it.
     let used = admin.get(&format!("{QUOTAS}/q")).await.expect(200)["status"]["used"].clone();
     assert_eq!((&used["pods"], &used["requests.cpu"]), (&json!("2"), &json!("1")));
     admin.delete(&format!("{PODS}/a")).await.expect(200);
     until_used(&admin, "q", |s| s["used"]["requests.cpu"] == "400m").await;
-    // A deployment is counted by its own name, a service by its ports.
+    // Deployments are counted as `count/deployments.apps`, and Services also by their node ports.
     let deployments = "/apis/apps/v1/namespaces/default/deployments";
     admin.post(deployments, &common::deployment("one")).await.expect(201);
     let message =
@@ -95,7 +95,7 @@ async fn a_quota_counts_what_lives() {
     let services = "/api/v1/namespaces/default/services";
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "s"},
         "spec": {"type": "NodePort", "ports": [{"name": "a", "port": 1}, {"name": "b", "port": 2}]}});
-    // The namespace default has the service kubernetes already.
+    // The `default` namespace already has the `kubernetes` Service.
     let message = admin.post(services, &service).await.refused(403, "Forbidden");
     assert!(
         message.contains("services=1, services.nodeports=2")
@@ -119,7 +119,7 @@ async fn creates_side_by_side_never_exceed_a_quota() {
         let answer: Answer = create.await.unwrap();
         codes.push(answer.status.as_u16());
     }
-    // Ten beside kube-root-ca.crt.
+    // Ten in addition to `kube-root-ca.crt`.
     assert_eq!(codes.iter().filter(|code| **code == 201).count(), 10, "{codes:?}");
     assert!(codes.iter().all(|code| matches!(code, 201 | 403)), "{codes:?}");
     let list = admin.get(MAPS).await.expect(200);
@@ -146,16 +146,16 @@ async fn scopes_choose_what_a_quota_is_about() {
     assert!(message.contains("exceeded quota: best-effort"), "{message}");
     admin.delete(&format!("{PODS}/plain")).await.expect(200);
     until_used(&admin, "best-effort", |s| s["used"]["pods"] == "0").await;
-    // A quota can be raised, and it is shown as a table.
+    // A quota can be raised.
     let patch = json!({"spec": {"hard": {"pods": "3"}}});
     let merge = "application/merge-patch+json";
     admin.patch(&format!("{QUOTAS}/best-effort"), merge, &patch).await.expect(200);
     until_used(&admin, "best-effort", |s| s["hard"]["pods"] == "3").await;
     let status = json!({"status": {"hard": {"pods": "7"}}});
     admin.patch(&format!("{QUOTAS}/best-effort/status"), merge, &status).await.expect(200);
-    // What a client writes there is put right.
+    // The controller corrects a status that a client wrote.
     until_used(&admin, "best-effort", |s| s["hard"]["pods"] == "3").await;
-    // A limit that is taken away is counted no more.
+    // A removed limit is no longer tracked.
     let other = json!({"spec": {"hard": {"pods": null, "count/pods": "5"}}});
     admin.patch(&format!("{QUOTAS}/best-effort"), merge, &other).await.expect(200);
     until_used(&admin, "best-effort", |s| {
@@ -368,7 +368,7 @@ async fn a_claim_in_use_outlives_its_deletion() {
     let from = going["metadata"]["resourceVersion"].as_str().unwrap();
     let path = format!("{claims}?watch=true&resourceVersion={from}");
     let mut events = admin.watch(&path, "application/json").await;
-    // Still there: an update of something else is the next that is seen of it.
+    // The claim still exists: its next event is an unrelated update.
     let label = json!({"metadata": {"labels": {"a": "b"}}});
     admin.patch(&format!("{claims}/c"), "application/merge-patch+json", &label).await.expect(200);
     assert_eq!(events.step().await.0, "MODIFIED");

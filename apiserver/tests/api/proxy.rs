@@ -1,4 +1,4 @@
-//! Logs and upgraded connections go through to the kubelet of the pod's node, and only to it.
+//! Log requests and upgraded connections are proxied to the kubelet of the pod's node, and only to it.
 
 use crate::common::hooks::{HookServer, denied};
 use crate::common::kubelet::{kubelet, with_pod};
@@ -39,7 +39,7 @@ async fn a_path_at_a_node_stays_a_path() {
     for path in ["/../exec", "/%2e%2e/exec", "/exec%2F..%2Fpods", "/exec%2F%2e%2e/pods"] {
         h.admin().get(&format!("{root}{path}")).await.refused(400, "BadRequest");
     }
-    // The node reads a slash that is encoded as part of a segment, as it was sent.
+    // An encoded slash reaches the node as it was sent, as part of a segment.
     let answer = h.admin().get(&format!("{root}/exec%2Fdefault/p/c")).await;
     assert_eq!(answer.text(), "GET /exec%2Fdefault/p/c");
     h.stop().await;
@@ -118,7 +118,7 @@ async fn a_webhook_in_a_pod_is_reached_through_its_node() {
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "hook"},
         "spec": {"ports": [{"port": 443}]}});
     admin.post("/api/v1/namespaces/default/services", &service).await.expect(201);
-    // Addresses for documentation lead nowhere: only the agent can reach the pod.
+    // Documentation addresses are not routable, so only the agent can reach the pod.
     let slice = json!({"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
         "metadata": {"name": "hook", "labels": {"kubernetes.io/service-name": "hook"}},
         "addressType": "IPv4", "ports": [{"name": "", "port": hook.port()}],

@@ -1,4 +1,4 @@
-//! Roles and bindings over the whole server: what they give, and that nobody gives more than he has.
+//! RBAC through the whole server: roles, bindings, escalation prevention, impersonation and access reviews.
 
 use crate::common::{Client, Harness, MAPS, PODS, config_map, pod};
 use http::Method;
@@ -27,7 +27,7 @@ fn in_default(plural: &str) -> String {
     format!("{RBAC}/namespaces/default/{plural}")
 }
 
-/// Gives a user a default role in the namespace `default`.
+/// Binds a user to a default ClusterRole in the namespace `default`.
 async fn give(admin: &Client, user: &str, role: &str) {
     let object = binding("RoleBinding", &format!("{user}-{role}"), ("ClusterRole", role), user);
     admin.post(&in_default("rolebindings"), &object).await.expect(201);
@@ -54,7 +54,7 @@ async fn a_binding_gives_and_its_deletion_takes() {
     );
     jane.get("/api/v1/namespaces/kube-system/configmaps").await.refused(403, "Forbidden");
     jane.get("/api/v1/configmaps").await.refused(403, "Forbidden");
-    // A role without which a binding stands says so.
+    // The denial names the binding's missing role.
     admin.delete(&format!("{}/readers", in_default("roles"))).await.expect(200);
     let why = jane.get(MAPS).await.refused(403, "Forbidden");
     assert_eq!(
@@ -83,10 +83,10 @@ async fn the_default_roles_are_there_whole_and_kept() {
     edda.get(&in_default("roles")).await.refused(403, "Forbidden");
     let admins = admin.get(&format!("{RBAC}/clusterroles/admin")).await.expect(200);
     let rules = admins["rules"].as_array().unwrap();
-    // What view gathers reaches admin over edit.
+    // The rules of `view` are aggregated into `admin` through `edit`.
     assert!(rules.iter().any(|r| r["resources"] == json!(["pods/eviction"])), "{rules:?}");
     assert!(rules.iter().any(|r| r["resources"] == json!(["endpointslices"])), "{rules:?}");
-    // Anybody's role with the label is gathered.
+    // Any ClusterRole with the label is aggregated.
     let mut more = role("ClusterRole", "more", json!([rule("widgets", &["get"])]));
     more["metadata"]["labels"] = json!({"rbac.authorization.k8s.io/aggregate-to-view": "true"});
     admin.post(&format!("{RBAC}/clusterroles"), &more).await.expect(201);
@@ -145,7 +145,7 @@ async fn nobody_gives_away_more_than_he_has() {
     let (admin, mallory) = (h.admin(), h.user("mallory", None));
     give(&admin, "mallory", "admin").await;
     let roles = in_default("roles");
-    // What she holds she may give on.
+    // A user may grant permissions that they hold.
     let fine = role("Role", "fine", json!([rule("pods", &["get", "list"])]));
     mallory.post(&roles, &fine).await.expect(201);
     let more = role("Role", "more", json!([rule("nodes", &["get", "list"])]));
@@ -157,7 +157,7 @@ async fn nobody_gives_away_more_than_he_has() {
     let json = "application/json-patch+json";
     let widen = json!([{"op": "add", "path": "/rules/-", "value": rule("*", &["*"])}]);
     mallory.patch(&format!("{roles}/fine"), json, &widen).await.refused(403, "Forbidden");
-    // Nor by an apply that creates.
+    // A server-side apply that creates the role is denied too.
     let apply = "application/apply-patch+yaml";
     mallory
         .patch(&format!("{roles}/more?fieldManager=m"), apply, &more)
@@ -172,7 +172,7 @@ async fn nobody_gives_away_more_than_he_has() {
     mallory.post(&bindings, &to("same", "edit")).await.expect(201);
     let cluster = binding("ClusterRoleBinding", "top", ("ClusterRole", "view"), "mallory");
     mallory.post(&format!("{RBAC}/clusterrolebindings"), &cluster).await.refused(403, "Forbidden");
-    // `bind` and `escalate` are how it is let through.
+    // The `bind` and `escalate` verbs allow it.
     let verbs = json!([
         {"apiGroups": [GROUP], "resources": ["clusterroles"], "verbs": ["bind"], "resourceNames": ["cluster-admin"]},
         {"apiGroups": [GROUP], "resources": ["roles"], "verbs": ["escalate"]},
@@ -226,7 +226,7 @@ async fn acting_as_somebody_else() {
         info,
         json!({"username": "joe", "uid": "7", "groups": ["a", "system:authenticated"], "extra": {"why": ["b"]}})
     );
-    // The admin's rights are gone while he is joe.
+    // The admin's permissions do not apply while impersonating joe.
     let as_joe = [("impersonate-user", "joe")];
     let why = admin.send(Method::GET, PODS, &as_joe, "").await.refused(403, "Forbidden");
     assert!(why.contains("User \"joe\" cannot list"), "{why}");
@@ -243,7 +243,7 @@ async fn acting_as_somebody_else() {
     let object = binding("ClusterRoleBinding", "as-joe", ("ClusterRole", "as-joe"), "jane");
     admin.post(&format!("{RBAC}/clusterrolebindings"), &object).await.expect(201);
     ask(&jane, &as_joe).await.expect(201);
-    // Each part has to be allowed.
+    // Each impersonated attribute needs its own permission.
     for more in [
         ("impersonate-group", "system:masters"),
         ("impersonate-uid", "7"),

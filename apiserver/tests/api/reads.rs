@@ -25,9 +25,9 @@ async fn pages_are_one_consistent_list() {
     let admin = h.admin();
     fill(&h, 10).await;
     let first = admin.get(&format!("{MAPS}?limit=4")).await.expect(200);
-    // Ten of ours and the root CA.
+    // The test's ten ConfigMaps and the root CA.
     assert_eq!(first["metadata"]["remainingItemCount"], 7);
-    // Who takes any state takes it whole.
+    // `resourceVersion=0` ignores the limit.
     let whole = admin.get(&format!("{MAPS}?limit=4&resourceVersion=0")).await.expect(200);
     assert_eq!((names(&whole).len(), &whole["metadata"]["continue"]), (11, &Value::Null));
     admin.post(MAPS, &config_map("m05x")).await.expect(201);
@@ -260,7 +260,7 @@ async fn protobuf_goes_in_and_out() {
     assert!(one.bytes.starts_with(b"k8s\0"));
     admin.delete(&format!("{PODS}/p?gracePeriodSeconds=0")).await.expect(200);
     let both = [("accept", protobuf), ("content-type", protobuf)];
-    // What a server gave out has a resourceVersion, which a create must not have.
+    // An object from the server has a `resourceVersion`, which a create must not have.
     admin.send(Method::POST, PODS, &both, one.bytes.clone()).await;
     let list = admin.send(Method::GET, PODS, &accept, "").await;
     assert!(list.bytes.starts_with(b"k8s\0"));

@@ -1,4 +1,4 @@
-//! Certificate requests: from asking to a certificate that opens what it should.
+//! CertificateSigningRequests from creation to a usable certificate; also request timeouts and metrics.
 
 use crate::common::{Client, Harness};
 use base64::Engine;
@@ -11,7 +11,7 @@ const PATH: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
 const KUBELET: &str = "kubernetes.io/kube-apiserver-client-kubelet";
 
-/// A request for a key of its own: the key, and the object.
+/// Generates a key and returns it with a CertificateSigningRequest for it.
 fn ask(name: &str, signer: &str, user: &str, group: &str) -> (KeyPair, Value) {
     let key = rkube_apiserver::pki::private_key::generate().unwrap();
     let mut params = CertificateParams::default();
@@ -28,7 +28,7 @@ fn ask(name: &str, signer: &str, user: &str, group: &str) -> (KeyPair, Value) {
     (key, object)
 }
 
-/// What the watch of one request shows once this holds.
+/// Waits until a CertificateSigningRequest satisfies `holds`, and returns it.
 async fn until(admin: &Client, name: &str, holds: impl Fn(&Value) -> bool) -> Value {
     let path = format!("{PATH}?watch=1&resourceVersion=0&fieldSelector=metadata.name%3D{name}");
     let mut watch = admin.watch(&path, "application/json").await;
@@ -67,7 +67,7 @@ async fn an_approved_request_becomes_a_user() {
         who["status"]["userInfo"],
         json!({"username": "jane", "groups": ["team", "system:authenticated"]})
     );
-    // The admin's groups are written down, not those that were sent.
+    // The server records the admin's actual groups, not those in the request.
     assert_eq!(csr["spec"]["groups"], json!(["system:masters", "system:authenticated"]));
     let mut later = csr.clone();
     later["status"]["conditions"] = json!([]);
@@ -83,7 +83,7 @@ async fn nobody_gets_what_nobody_gave() {
     let (_, master) = ask("master", CLIENT, "jane", "system:masters");
     let why = admin.post(PATH, &master).await.refused(403, "Forbidden");
     assert!(why.contains("signer with system:masters group is not allowed"), "{why}");
-    // Who may write requests can't approve or sign them.
+    // Permission to write requests does not allow approving or signing them.
     let group = "rbac.authorization.k8s.io";
     let rules = json!([{"apiGroups": ["certificates.k8s.io"], "verbs": ["*"],
         "resources": ["certificatesigningrequests", "certificatesigningrequests/approval", "certificatesigningrequests/status"]}]);
@@ -109,7 +109,7 @@ async fn nobody_gets_what_nobody_gave() {
     signed["status"] = json!({"certificate": "eA=="});
     let why = jane.put(&format!("{PATH}/own/status"), &signed).await.refused(403, "Forbidden");
     assert!(why.contains("user not permitted to sign requests"), "{why}");
-    // Nor by the main resource.
+    // An approval that is written to the main resource is ignored.
     let same = jane.put(&format!("{PATH}/own"), &approved(made)).await.expect(200);
     assert!(same["status"]["conditions"].is_null(), "{same}");
     let (_, mut rubbish) = ask("rubbish", CLIENT, "x", "y");
@@ -128,11 +128,10 @@ async fn nodes_renew_their_certificates_alone() {
     assert_eq!(csr["status"]["conditions"][0]["reason"], "AutoApproved");
     let renewed = h.client(Some(pair(&csr, &key)));
     renewed.get("/api/v1/nodes/n1").await.refused(404, "NotFound");
-    // Another node's name is not approved, nor does a user get a node's.
+    // A request for another node's name is not approved.
     let (_, object) = ask("other", KUBELET, "system:node:n2", "system:nodes");
     node.post(PATH, &object).await.expect(201);
-    // Requests are looked at in the order of names, in one round: when this one is signed, the other
-    // was passed over.
+    // Requests are processed in name order in one pass, so once this one is signed, the other has been skipped.
     let (_, object) = ask("zlast", KUBELET, "system:node:n1", "system:nodes");
     node.post(PATH, &object).await.expect(201);
     until(&admin, "zlast", |csr| csr["status"]["certificate"].is_string()).await;

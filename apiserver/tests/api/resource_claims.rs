@@ -1,4 +1,4 @@
-//! Claims for devices against the API: their controller runs, the test plays scheduler and nodes.
+//! ResourceClaims with the real controller. The tests simulate the scheduler and the nodes.
 
 use crate::common::{Client, Harness, PODS, pod};
 use serde_json::{Value, json};
@@ -16,7 +16,7 @@ fn one_device() -> Value {
     json!({"devices": {"requests": [{"name": "r", "exactly": {"deviceClassName": "gpu"}}]}})
 }
 
-/// Makes a pod on node n1.
+/// Creates a pod on node n1.
 async fn run(admin: &Client, name: &str, entry: Value) {
     let mut pod = pod(name);
     pod["spec"]["nodeName"] = "n1".into();

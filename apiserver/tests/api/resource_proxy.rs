@@ -1,4 +1,4 @@
-//! The proxies of pods, services and nodes: what reaches the server behind them, and what comes back.
+//! The `proxy` subresource of pods, Services and nodes: what reaches the backend, and what is returned.
 
 use crate::common::kubelet::{kubelet, with_pod};
 use crate::common::{Client, Harness, PODS, node, pod};
@@ -18,10 +18,10 @@ use tokio_rustls::TlsAcceptor;
 
 const SERVICES: &str = "/api/v1/namespaces/default/services";
 const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
-/// An address for documentation: it leads nowhere, so that only the node's agent can reach the pod.
+/// A documentation address. It is not routable, so only the node's agent can reach the pod.
 const POD_IP: &str = "192.0.2.77";
 
-/// A server in a pod: it tells what it was asked, as JSON; some paths do other things.
+/// Starts a backend that describes each request as JSON. A few paths behave differently.
 async fn backend(tls: bool) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -95,7 +95,7 @@ async fn answer(mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>,
     Ok(response.unwrap())
 }
 
-/// A cluster with a pod `p` behind a node's agent; its address is good.
+/// A cluster with a pod `p` that has a valid IP and is reachable through its node's agent.
 async fn cluster() -> Harness {
     let h = Harness::start().await;
     let agent = kubelet(&h, "n1").await;
@@ -106,7 +106,7 @@ async fn cluster() -> Harness {
     h
 }
 
-/// What leads to the pod's port by a Service; `target` is the pod it is said to be.
+/// Creates a Service and an EndpointSlice for the pod's port. `target` is the endpoint's `targetRef`.
 async fn service(admin: &Client, name: &str, port: u16, target: Value) {
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name},
         "spec": {"ports": [{"name": "main", "port": 80}, {"name": "other", "port": 81}]}});
@@ -155,7 +155,7 @@ async fn a_request_reaches_the_pod_without_what_is_secret() {
     assert_eq!((head.status, head.bytes.len()), (StatusCode::OK, 0));
     let trace = admin.send(Method::TRACE, &format!("{proxy}/"), &[], "").await;
     assert_eq!(trace.status, StatusCode::METHOD_NOT_ALLOWED);
-    // Bodies are passed on as they come, however long.
+    // Bodies of any size are streamed through.
     let large = vec![b'x'; 8 * 1024 * 1024];
     let told = admin.send(Method::POST, &format!("{proxy}/"), &[], large).await.expect(200);
     assert_eq!(told["length"], 8 * 1024 * 1024);
@@ -194,7 +194,7 @@ async fn services_lead_to_their_pods() {
         let told = admin.get(&format!("{SERVICES}/{name}/proxy/x")).await.expect(200);
         assert_eq!(told["uri"], "/x", "{name}");
     }
-    // The very same address, which is not that pod's own.
+    // The same address, but with a `targetRef` to a pod that does not own it.
     service(&admin, "stray", port, json!({"kind": "Pod", "namespace": "other", "name": "p"})).await;
     service(&admin, "gone", port, json!({"kind": "Pod", "namespace": "default", "name": "q"}))
         .await;
@@ -234,11 +234,11 @@ async fn some_addresses_are_nobodys_to_reach() {
     admin.get(&format!("{PODS}/p:name/proxy/")).await.refused(400, "BadRequest");
     let answer = admin.get(&format!("/api/v1/nodes/n1:{port}/proxy/")).await;
     assert_eq!(answer.refused(400, "BadRequest"), "address not allowed");
-    // Nobody listens on this port.
+    // Nothing listens on this port.
     let free = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().port();
     let status = json!({"status": {"podIP": POD_IP, "podIPs": [{"ip": POD_IP}]}});
     admin.patch(&format!("{PODS}/p/status"), merge, &status).await.expect(200);
-    // This agent knows no failures but ends the connection.
+    // The fake agent has no error handling and just closes the connection.
     let answer = admin.get(&format!("{PODS}/p:{free}/proxy/")).await;
     let message = answer.refused(503, "ServiceUnavailable");
     assert!(message.starts_with("error trying to reach service: "), "{message}");
@@ -282,7 +282,7 @@ async fn a_nodes_agent_is_asked_by_its_own_name() {
     let port = &node["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"];
     let told = admin.get(&format!("/api/v1/nodes/https:n1:{port}/proxy/pods")).await;
     assert_eq!(told.text(), "GET /pods");
-    // Who may only read does not run commands by an upgrade.
+    // A read-only user cannot run commands through an upgrade.
     let role = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole",
         "metadata": {"name": "reader"},
         "rules": [{"apiGroups": [""], "resources": ["nodes/proxy"], "verbs": ["get"]}]});
@@ -314,7 +314,7 @@ async fn an_agent_that_is_away_is_said_to_be() {
     let answer = admin.get("/api/v1/nodes/n1/proxy/pods").await;
     let message = answer.refused(503, "ServiceUnavailable");
     assert!(message.starts_with("error trying to reach service: "), "{message}");
-    // An API server that a node claims to be is not asked.
+    // A node that claims the API server's port is not proxied to.
     let mut claims = node("n2");
     claims["status"]["daemonEndpoints"] = json!({"kubeletEndpoint": {"Port": h.address.port()}});
     admin.post("/api/v1/nodes", &claims).await.expect(201);

@@ -1,53 +1,53 @@
-//! The classes of attacks that have hit API servers, each with what stops it and the test that is
-//! there for it. The tests of this file that look at a guard of ours were seen to fail with the guard
-//! taken out; what a library refuses by itself (old TLS, packed bodies) has no guard to take out, so
-//! those say only that it stays so. Tests without a file's name stand below; `src` is `apiserver/src`.
+//! Known classes of attacks on API servers, each with its guard and its test. Each test in this file that covers one of
+//! our guards was verified to fail with the guard removed. Where a library rejects the input (old TLS, compressed
+//! bodies) there is no guard to remove, so those tests only detect regressions. Tests without a file name are in this
+//! file; `src` is `apiserver/src`.
 //!
 //! | Class | Guard | Test |
 //! |---|---|---|
-//! | Archives that leave their folder (CVE-2018-1002100, 2019-11249) | kubectl/src/archive.rs | archive::no_way_out, archive::hostile_archives_stay_inside |
-//! | Symlinks in sub paths, logs (2017-1002101, 2021-25741) | kubelet/src/pod/volumes/subpath.rs, server/logs.rs | subpath's own, e2e a_sub_path_does_not_leave_its_volume |
-//! | Redirects and other places (2018-1002102, 2022-3172) | src/http/forward.rs `refused_redirect`, src/outbound/kubelets.rs `check_peer` | backends_do_not_send_clients_elsewhere, proxy.rs only_the_node_itself_is_talked_to |
-//! | Endpoints at this machine (2020-8555) | api/src/registry/endpoint*.rs | endpoints_are_elsewhere |
-//! | Smuggling behind an upgrade (2018-1002105) | src/proxy/kubelet.rs: only a 101 joins two connections | proxy.rs a_refused_upgrade_comes_back_as_it_is |
-//! | exec by GET | src/proxy/kubelet.rs `authorize_create` | reading_is_not_running |
-//! | Paths at a node (`%3F`, `%2F`, `..`) | src/http/request_info.rs `segments`; what follows `proxy` goes on as it was sent | proxy.rs a_path_at_a_node_stays_a_path, access.rs paths_mean_one_thing_only |
+//! | Archive path traversal (CVE-2018-1002100, 2019-11249) | kubectl/src/archive.rs | archive::destination_rejects_paths_outside_the_root, archive::hostile_archives_stay_inside |
+//! | Symlinks in subpaths and logs (2017-1002101, 2021-25741) | kubelet/src/pod/volumes/subpath.rs, server/logs.rs | unit tests of subpath.rs, e2e a_sub_path_does_not_leave_its_volume |
+//! | Redirects and spoofed backends (2018-1002102, 2022-3172) | src/http/forward.rs `reject_redirect`, src/outbound/kubelets.rs `check_peer` | backend_redirects_are_blocked, proxy.rs a_kubelet_with_another_nodes_certificate_is_rejected |
+//! | Endpoints with loopback or link-local addresses (2020-8555) | api/src/registry/endpoint*.rs | endpoints_with_local_addresses_are_rejected |
+//! | Request smuggling after an upgrade (2018-1002105) | src/proxy/kubelet.rs: only a 101 joins two connections | proxy.rs a_rejected_upgrade_is_returned_unchanged |
+//! | exec by GET | src/proxy/kubelet.rs `authorize_create` | get_permission_does_not_allow_exec |
+//! | Path injection in the node proxy (`%3F`, `%2F`, `..`) | src/http/request_info.rs `segments`; what follows `proxy` is forwarded unchanged | proxy.rs node_proxy_keeps_escapes_and_rejects_traversal, access.rs ambiguous_and_unknown_paths_are_rejected |
 //! | Authorized for one object, given another (2019-11247, 2022-3162) | src/http/request_info.rs | request_info: the_authorizers_input_is_the_storage_key |
 //! | Deleted objects, read at an old revision | src/storage/retention.rs | retention.rs |
-//! | Names that are paths | api/src/registry/names.rs | names_are_no_paths |
-//! | Parser bombs (2019-11253, 2019-11254, 2019-1002100) | api/src/yaml, schema/decode.rs, patch/json.rs, schema/protobuf.rs | scenario bad_input, patch::json bombs_are_refused, fuzz/ |
-//! | Compressed bodies | none is unpacked | compressed_bodies_are_not_unpacked |
-//! | Bodies without end, slow ones | src/http/body.rs, `request_timeout` | scenario bad_input bodies, a_slow_body_is_given_up |
-//! | Heads without end | src/server/connection.rs `MAX_HEADER_BYTES`, hyper | heads_have_an_end |
-//! | Streams reset at once, frames without end (2023-44487, 2024-24786) | h2 | floods_of_frames_end_the_connection |
-//! | Connections that say nothing, too many | src/server/connection.rs `HANDSHAKE_DEADLINE`, permits | silent_connections_give_up_their_place, connections_have_a_limit |
-//! | One user's flood | src/fairness | its own, limits.rs |
-//! | Old TLS | rustls | old_tls_is_refused |
+//! | Names that are paths | api/src/registry/names.rs | names_that_are_paths_are_rejected |
+//! | Parser bombs (2019-11253, 2019-11254, 2019-1002100) | api/src/yaml, schema/decode.rs, patch/json.rs, schema/protobuf.rs | scenario bad_input, patch::json oversized_patches_are_rejected, fuzz/ |
+//! | Compressed bodies | never decompressed | compressed_bodies_are_not_unpacked |
+//! | Endless or slow bodies | src/http/body.rs, `request_timeout` | scenario bad_input bodies, a_slow_body_times_out |
+//! | Endless headers | src/server/connection.rs `MAX_HEADER_BYTES`, hyper | oversized_headers_get_431 |
+//! | HTTP/2 rapid reset and CONTINUATION floods (2023-44487, 2024-24786) | h2 | floods_of_frames_end_the_connection |
+//! | Silent or too many connections | src/server/connection.rs `HANDSHAKE_TIMEOUT`, permits | silent_connections_are_closed, connections_have_a_limit |
+//! | One user's flood | src/fairness | its unit tests, limits.rs |
+//! | Old TLS | rustls | old_tls_is_rejected |
 //! | Wrong, expired, stolen certificates | src/pki/tls.rs | certificates.rs |
-//! | Expensive expressions and patterns | api/cel/src/cost.rs, regex' own limit | definitions.rs, cel_policies.rs, expensive_patterns_are_refused |
-//! | Headers of a proxy that is none (x-remote-user) | not read | scenario bad_input strangers |
-//! | Headers that come twice | src/authn/bearer.rs, hyper | headers_that_come_twice |
-//! | Credentials that travel on | src/server/filters.rs `recognize`, src/aggregation/proxy.rs | credentials_stay_here |
-//! | Acting as others | src/authn/impersonate.rs | rbac.rs acting_as_somebody_else |
-//! | More rights than one has (bind, escalate, aggregation) | src/authz/rbac/escalation.rs | rbac.rs nobody_gives_away_more_than_he_has, aggregation_takes_everything |
-//! | system:masters by a request to sign, approving one's own | src/admission/certificates.rs | requests.rs nobody_gets_what_nobody_gave |
-//! | A node beyond its own (2025-4563, 2025-5187), mirror pods | src/authz/mod.rs, src/admission/nodes.rs | authz: a_node_reaches_its_own_only, access.rs a_node_is_held_to_its_own, a_node_makes_no_pods |
-//! | Secrets for who serves Ingresses, all of them | src/storage/graph.rs `is_certificate` | access.rs a_node_reads_the_certificates_of_ingresses_that_it_serves |
-//! | Secrets of other namespaces by way of a Gateway | src/storage/graph.rs `is_of_gateway` | gateways.rs a_node_reads_the_certificates_that_our_gateways_may_use |
-//! | Smuggling and claims of clients at an Ingress | kubelet/ingress/src/headers.rs, hyper | rkube-ingress: no_request_hides_in_another, what_concerns_one_connection_stays_there_and_claims_are_dropped |
-//! | Ingresses that lead to the node's own programs (2021-25742's kind) | kubelet/ingress/src/upstream.rs | rkube-ingress: nothing_leads_to_the_node_itself |
-//! | Tokens: other audiences, other keys, `alg: none`, what they are bound to is gone | src/service_account | tokens.rs |
-//! | The same of an issuer's tokens; addresses that nobody verified | src/authn/users | users.rs |
-//! | Guessed join tokens | src/authn/join_token.rs, 128 bits, compared in constant time | access.rs joining_takes_a_token |
-//! | Webhooks that lock themselves out | src/admission/webhook/mod.rs | webhooks_are_not_asked_about_webhooks |
-//! | Ephemeral containers past the pod rules (2023-2727) | src/admission/pod_security | policies.rs |
+//! | Expensive expressions and patterns | api/cel/src/cost.rs, regex' own limit | definitions.rs, cel_policies.rs, expensive_patterns_are_rejected |
+//! | Forged front proxy headers (x-remote-user) | not read | scenario bad_input invalid_credentials |
+//! | Duplicate headers | src/authn/bearer.rs, hyper | duplicate_headers_are_unambiguous |
+//! | Credentials forwarded to backends | src/server/filters.rs `authenticate`, src/aggregation/proxy.rs | credentials_are_not_forwarded |
+//! | Impersonation | src/authn/impersonate.rs | rbac.rs impersonation_requires_permission |
+//! | Privilege escalation (bind, escalate, aggregation) | src/authz/rbac/escalation.rs | rbac.rs users_cannot_grant_permissions_they_lack, an_aggregation_rule_requires_cluster_admin |
+//! | system:masters through a CSR, self-approval | src/admission/certificates.rs | requests.rs certificates_require_authorized_approval_and_signing |
+//! | A node accessing objects of other nodes (2025-4563, 2025-5187), mirror pods | src/authz/mod.rs, src/admission/nodes.rs | authz: node_can_access_only_its_own_objects, access.rs a_node_is_restricted_to_its_own_objects, a_node_cannot_create_pods |
+//! | Reading arbitrary Secrets as a node that serves Ingresses | src/storage/graph.rs `is_certificate` | access.rs a_node_reads_the_certificates_of_ingresses_that_it_serves |
+//! | Secrets of other namespaces through a Gateway | src/storage/graph.rs `is_of_gateway` | gateways.rs a_node_reads_the_certificates_that_our_gateways_may_use |
+//! | Request smuggling and forged headers at an Ingress | kubelet/ingress/src/headers.rs, hyper | rkube-ingress: requests_cannot_be_smuggled, hop_by_hop_and_client_forwarding_headers_are_dropped |
+//! | Ingresses that reach the node's own processes (similar to 2021-25742) | kubelet/ingress/src/upstream.rs | rkube-ingress: node_local_addresses_are_never_endpoints |
+//! | Tokens: other audiences, other keys, `alg: none`, deleted bound objects | src/service_account | tokens.rs |
+//! | The same for OIDC tokens; unverified email addresses | src/authn/users | users.rs |
+//! | Guessed join tokens | src/authn/join_token.rs, 128 bits, compared in constant time | access.rs joining_requires_a_valid_token |
+//! | Webhooks that block their own removal | src/admission/webhook/mod.rs | webhook_configurations_bypass_webhooks |
+//! | Ephemeral containers that bypass Pod Security (2023-2727) | src/admission/pod_security | policies.rs |
 //! | Secrets in logs (2019-11250, 2020-8563) | nothing logs bodies or headers | scenario secrets |
 //! | Credentials in the audit log | src/audit/policy.rs `is_confidential` | audit.rs no_policy_gets_credentials_into_the_log |
 //! | Secrets on disk | store: sealed envelopes; files 0600 | store tests, pki.rs |
-//! | Profiling, debug pages (2019-11248) | there are none | access.rs strangers_see_health_and_version_only |
+//! | Profiling, debug pages (2019-11248) | there are none | access.rs anonymous_clients_see_only_health_and_version |
 //!
-//! Not here because there is nothing to attack: gitRepo volumes, a read-only port, `localhost` host
-//! ports, static token files.
+//! Not listed because rkube does not have them: gitRepo volumes, a read-only port, `localhost` host ports, static token
+//! files.
 
 use crate::common::hooks::{HookServer, allowed};
 use crate::common::kubelet::with_pod;
@@ -66,7 +66,7 @@ use tokio_rustls::client::TlsStream;
 /// Longer than anything here takes on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A bare connection as the administrator.
+/// Opens a raw TLS connection as the administrator.
 async fn raw(h: &Harness, protocol: &[u8]) -> TlsStream<TcpStream> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let (chain, key) = h.server.pki().admin.pair().der().unwrap();
@@ -82,7 +82,7 @@ async fn raw(h: &Harness, protocol: &[u8]) -> TlsStream<TcpStream> {
     TlsConnector::from(Arc::new(config)).connect(name, stream).await.unwrap()
 }
 
-/// Says all this and gives what comes back until the other side closes.
+/// Sends the bytes and returns everything received until the server closes the connection.
 async fn say(mut stream: TlsStream<TcpStream>, bytes: Vec<u8>) -> Vec<u8> {
     let (mut reader, mut writer) = tokio::io::split(&mut stream);
     let work = async {
@@ -102,7 +102,7 @@ async fn http1(h: &Harness, text: impl Into<Vec<u8>>) -> String {
     String::from_utf8_lossy(&heard).into_owned()
 }
 
-/// A frame of HTTP/2.
+/// Builds an HTTP/2 frame.
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
     let head = [&length[1..], &[kind, flags], &stream.to_be_bytes()].concat();
@@ -120,7 +120,7 @@ fn preface() -> Vec<u8> {
     [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(), frame(SETTINGS, 0, 0, &[])].concat()
 }
 
-/// The errors of the GOAWAY frames in what a server said.
+/// The error codes of the GOAWAY frames that the server sent.
 fn goodbyes(mut heard: &[u8]) -> Vec<u32> {
     let mut found = Vec::new();
     while let Some((head, rest)) = heard.split_first_chunk::<9>() {
@@ -148,7 +148,7 @@ async fn floods_of_frames_end_the_connection() {
     let heard =
         say(raw(&h, b"h2").await, preface().into_iter().chain(reset_at_once).collect()).await;
     assert_eq!(goodbyes(&heard).last(), Some(&ENHANCE_YOUR_CALM), "{} bytes", heard.len());
-    // A head that goes on for ever, in pieces of nothing and in large ones.
+    // An endless header block, in empty and in large CONTINUATION frames.
     for piece in [Vec::new(), [0x40, 1, b'x', 1, b'y'].repeat(3000)] {
         let mut flood = preface();
         flood.extend(frame(HEADERS, END_STREAM, 1, &request));
@@ -175,7 +175,7 @@ async fn heads_have_an_end() {
 #[tokio::test]
 async fn headers_that_come_twice() {
     let h = Harness::start().await;
-    // Two lengths: a proxy before this server might believe the other one.
+    // Two content lengths: a proxy in front of this server might use the other one.
     let body = config_map("a").to_string();
     let text = format!(
         "POST {MAPS} HTTP/1.1\r\nhost: a\r\ncontent-length: {}\r\ncontent-length: 5\r\n\r\n{body}",
@@ -183,7 +183,7 @@ async fn headers_that_come_twice() {
     );
     let heard = http1(&h, text).await;
     assert!(heard.starts_with("HTTP/1.1 400 "), "{heard:?}");
-    // Of two tokens, and of two users to be, the first counts; the others are not seen by anybody.
+    // With two tokens or two impersonated users, only the first is used.
     let nobody = h.anonymous();
     let token = h.server.create_token(Duration::from_secs(60)).await.unwrap();
     let good = format!("Bearer {}", token.split(':').next().unwrap());
@@ -229,7 +229,7 @@ async fn old_tls_is_refused() {
     let h = Harness::start().await;
     for minor in [0, 1, 2] {
         let version = [3, minor];
-        // A greeting with one cipher of that time.
+        // A ClientHello with one cipher suite of that era.
         let body = [&version[..], &[7; 32], &[0, 0, 2, 0, 0x2f, 1, 0]].concat();
         let length = u8::try_from(body.len()).unwrap();
         let hello = [&[1, 0, 0, length][..], &body].concat();
@@ -238,7 +238,7 @@ async fn old_tls_is_refused() {
         stream.write_all(&record).await.unwrap();
         let mut heard = [0; 7];
         tokio::time::timeout(PATIENCE, stream.read_exact(&mut heard)).await.unwrap().unwrap();
-        // A fatal alert: protocol_version, or handshake_failure where only that is left to say.
+        // A fatal alert: `protocol_version` or `handshake_failure`.
         assert_eq!((heard[0], heard[5]), (21, 2), "{heard:?}");
     }
     h.stop().await;
@@ -272,7 +272,7 @@ fn role(name: &str, rules: Value) -> Value {
         "metadata": {"name": name}, "rules": rules})
 }
 
-/// A user who may do this to these resources everywhere, and nothing else.
+/// A user who has only these verbs on these resources, cluster-wide.
 async fn user_who_may(h: &Harness, verbs: &[&str], resources: &[&str]) -> Client {
     const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
     let rules = json!([{"apiGroups": [""], "resources": resources, "verbs": verbs}]);
@@ -339,12 +339,12 @@ async fn names_are_no_paths() {
             admin.post(path, &object).await.refused(422, "Invalid");
         }
     }
-    // Nor are a ConfigMap's keys, which become files.
+    // The same goes for ConfigMap keys, which become file names.
     for key in ["..", ".", "a/b", "..data", "x\0y"] {
         let mut map = config_map("m");
         map["data"] = json!({key: "x"});
         let answer = admin.post(MAPS, &map).await;
-        // Upstream takes no name that begins with two dots.
+        // Upstream rejects keys that begin with two dots.
         assert_eq!(answer.status, 422, "{key:?}: {}", answer.text());
     }
     h.stop().await;
@@ -359,7 +359,7 @@ async fn a_node_makes_no_pods() {
     mirror["spec"]["nodeName"] = "n1".into();
     mirror["metadata"]["annotations"] = json!({"kubernetes.io/config.mirror": "x"});
     n1.post(PODS, &mirror).await.refused(403, "Forbidden");
-    // Owners would let the garbage collector delete for it.
+    // Owner references would let the node delete objects through the garbage collector.
     let merge = "application/merge-patch+json";
     let owner = json!({"metadata": {"ownerReferences": [
         {"apiVersion": "v1", "kind": "ConfigMap", "name": "x", "uid": "u"}]}});
@@ -390,7 +390,7 @@ async fn expensive_patterns_are_refused() {
     h.stop().await;
 }
 
-/// Asks until an APIService is available.
+/// Polls until an APIService is available.
 async fn available(admin: &Client, name: &str) {
     let path = format!("/apis/apiregistration.k8s.io/v1/apiservices/{name}");
     let started = Instant::now();
@@ -400,8 +400,8 @@ async fn available(admin: &Client, name: &str) {
     }
 }
 
-/// A server behind the group `sample.rkube.test` that sends on who asks for `/away`, and otherwise
-/// tells which headers it got.
+/// Starts a server for the group `sample.rkube.test`. It redirects requests for `/away`, and otherwise returns the
+/// request's headers.
 async fn aggregated(h: &Harness) -> HookServer {
     let admin = h.admin();
     available(&admin, "v1.apps").await;
@@ -496,7 +496,7 @@ async fn webhooks_are_not_asked_about_webhooks() {
     };
     h.admin().post(path, &hook(server.by_url("/"))).await.expect(201);
     h.admin().post(MAPS, &config_map("a")).await.expect(403);
-    // The way back: a webhook that refuses everything, or that nobody answers for, can be removed.
+    // Recovery: a webhook that denies everything or is unreachable can still be removed.
     drop(server);
     h.admin().post(MAPS, &config_map("a")).await.refused(500, "InternalError");
     h.admin().delete(&format!("{path}/all")).await.expect(200);

@@ -1,4 +1,4 @@
-//! StatefulSets against the API: the controller runs, the test plays the nodes.
+//! StatefulSets with the real controller. The tests simulate the nodes.
 
 use crate::common::{Client, Harness, PODS};
 use serde_json::{Value, json};
@@ -8,7 +8,7 @@ const REVISIONS: &str = "/apis/apps/v1/namespaces/default/controllerrevisions";
 const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
 const MERGE: &str = "application/merge-patch+json";
 
-/// A set whose pods have a node from the start, so that they end only when it says so.
+/// A StatefulSet whose pods are bound from the start, so that their deletion waits for the node.
 fn set(replicas: i64) -> Value {
     let claim = json!({"metadata": {"name": "data"}, "spec": {"accessModes": ["ReadWriteOnce"],
         "resources": {"requests": {"storage": "1Gi"}}}});
@@ -36,7 +36,7 @@ async fn until_status(admin: &Client, fits: impl Fn(&Value) -> bool) -> Value {
     sets[0]["status"].clone()
 }
 
-/// The node says that a pod runs and is ready.
+/// Reports a pod as running and ready, as its kubelet would.
 async fn ready(admin: &Client, pod: &str) {
     let condition =
         json!({"type": "Ready", "status": "True", "lastTransitionTime": "2026-01-01T00:00:00Z"});
@@ -44,12 +44,12 @@ async fn ready(admin: &Client, pod: &str) {
     admin.patch(&format!("{PODS}/{pod}/status"), MERGE, &status).await.expect(200);
 }
 
-/// The node says that a pod has ended.
+/// Completes a pod's deletion, as its kubelet would.
 async fn ended(admin: &Client, pod: &str) {
     admin.delete(&format!("{PODS}/{pod}?gracePeriodSeconds=0")).await.expect(200);
 }
 
-/// Plays a node on which all goes well, until the set is as asked.
+/// Simulates a healthy node until the StatefulSet's status satisfies `fits`.
 async fn run_until(admin: &Client, fits: impl Fn(&Value) -> bool) {
     let arrived = |sets: &[Value]| {
         let status = &sets[0]["status"];
@@ -97,7 +97,7 @@ async fn pods_come_in_order_with_their_claims_and_never_twice() {
     let status = until_status(&admin, |status| status["readyReplicas"] == 2).await;
     assert_eq!(status["currentRevision"], status["updateRevision"]);
 
-    // Its node is cut off: the pod is to go, and nobody says that it has.
+    // The node is partitioned: the pod is terminating, but no kubelet confirms the deletion.
     admin.delete(&format!("{PODS}/web-1")).await.expect(200);
     until_status(&admin, |status| status["currentReplicas"] == 1).await;
     let pods = admin.until(PODS, |_| true).await;
@@ -165,7 +165,7 @@ async fn claims_go_with_the_pod_or_the_set_as_the_policy_says() {
     let path = format!("{SETS}/web");
     admin.patch(&path, MERGE, &json!({"spec": {"replicas": 1}})).await.expect(200);
     run_until(&admin, |status| status["replicas"] == 1).await;
-    // What holds a claim back is another controller's, which the test plays.
+    // The claim's finalizer belongs to another controller, which the test simulates.
     let let_go = json!({"metadata": {"finalizers": null}});
     let is_going = |claim: &Value| claim["metadata"]["deletionTimestamp"].is_string();
     let claims = admin.until(CLAIMS, |claims| claims.iter().any(is_going)).await;

@@ -1,4 +1,4 @@
-//! Tokens of service accounts and of those who join: what they open, and when they stop to.
+//! Service account tokens and bootstrap tokens: what they authenticate as, and when they become invalid.
 
 use crate::common::{Answer, Client, Harness, PODS, pod};
 use base64::Engine;
@@ -22,7 +22,7 @@ async fn token(client: &Client, account: &str, spec: Value) -> String {
     answer["status"]["token"].as_str().unwrap().to_owned()
 }
 
-/// Who a token is said to be.
+/// Sends a SelfSubjectReview with the token.
 async fn show(h: &Harness, token: &str) -> Answer {
     let who = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
     let bearer = format!("Bearer {token}");
@@ -71,7 +71,7 @@ async fn a_token_is_its_account() {
     );
     let id = format!("JTI={}", said["jti"].as_str().unwrap());
     assert_eq!(info["extra"]["authentication.kubernetes.io/credential-id"], json!([id]));
-    // It may do what is bound to it, and no more.
+    // The token has only the permissions that are bound to its account.
     let bearer = format!("Bearer {token}");
     let headers = [("authorization", bearer.as_str())];
     let list = async || h.anonymous().send(Method::GET, PODS, &headers, "").await;
@@ -85,7 +85,7 @@ async fn a_token_is_its_account() {
         .await
         .expect(201);
     list().await.expect(200);
-    // Gone with the account, and not back with another of its name.
+    // The token is invalid once the account is deleted, even if the account is recreated.
     admin.delete(&format!("{ACCOUNTS}/robot")).await.expect(200);
     list().await.refused(401, "Unauthorized");
     account(&admin, "robot").await;
@@ -114,7 +114,7 @@ async fn what_is_no_token_opens_nothing() {
         elsewhere.clone(),
     ] {
         show(&h, &bad).await.refused(401, "Unauthorized");
-        // Even where strangers may ask.
+        // Even on paths that allow anonymous requests.
         let bearer = format!("Bearer {bad}");
         let headers = [("authorization", bearer.as_str())];
         let answer = h.anonymous().send(Method::GET, "/version", &headers, "").await;
@@ -205,7 +205,7 @@ async fn a_node_gets_tokens_for_its_own_pods_only() {
     spec["audiences"] = json!(["vault"]);
     let why = request(&n1, "default", spec).await.refused(403, "Forbidden");
     assert!(why.contains("audience \"vault\" not found in pod spec volume"), "{why}");
-    // The pod is another node's from here on.
+    // A pod of another node.
     let mut q = pod("q");
     q["spec"]["nodeName"] = "n2".into();
     let q = admin.post(PODS, &q).await.expect(201);

@@ -1,4 +1,4 @@
-//! What nodes and pods use: metrics.k8s.io, from what agents say or from a server that is installed.
+//! The `metrics.k8s.io` API, served from the agents' metrics or by an installed metrics server.
 
 use crate::common::kubelet::{played, with_pod};
 use crate::common::{Client, Harness, PODS, node};
@@ -13,8 +13,8 @@ const GROUP: &str = "/apis/metrics.k8s.io/v1beta1";
 const POD_METRICS: &str = "/apis/metrics.k8s.io/v1beta1/namespaces/default/pods";
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
 
-/// A cluster whose only node has used half a core and its pod a quarter, by an agent that counts how
-/// often it is asked. Ten seconds go by for it each time.
+/// A cluster whose node uses half a core and whose pod uses a quarter. The agent counts its scrapes, and its clock
+/// advances ten seconds with each.
 async fn cluster() -> (Harness, Arc<AtomicI64>) {
     let h = Harness::start().await;
     let asked = Arc::new(AtomicI64::new(0));
@@ -33,7 +33,7 @@ async fn cluster() -> (Harness, Arc<AtomicI64>) {
         ready(Ok(Response::new(Full::from(text))))
     });
     with_pod(&h, port.await).await;
-    // This one has no agent.
+    // This node has no agent.
     h.admin().post("/api/v1/nodes", &node("n2")).await.expect(201);
     (h, asked)
 }
@@ -119,7 +119,7 @@ async fn who_may_view_pods_may_see_what_they_use() {
     h.stop().await;
 }
 
-/// The versions of the group that discovery tells of.
+/// The versions of the group that discovery lists.
 async fn versions(admin: &Client) -> Value {
     let groups = admin.get("/apis").await.expect(200);
     let mut groups = groups["groups"].as_array().unwrap().iter();
@@ -143,7 +143,7 @@ async fn a_server_that_is_installed_takes_precedence() {
             "groupPriorityMinimum": 100, "versionPriority": 100,
             "service": {"namespace": "kube-system", "name": "metrics-server"}}});
     let services = "/apis/apiregistration.k8s.io/v1/apiservices";
-    // The name is free, so that installers need not take anything over.
+    // The APIService name is unused, so installers need not take over an existing object.
     admin.post(services, &service).await.expect(201);
     let answer = admin.get(&format!("{GROUP}/nodes")).await;
     assert_eq!((answer.status.as_u16(), answer.text().trim()), (503, "service unavailable"));

@@ -1,4 +1,4 @@
-//! Users of an issuer of OpenID Connect and of a token webhook, both served here.
+//! Authentication through an OpenID Connect issuer and a token webhook, both served by the tests.
 
 use crate::common::hooks::HookServer;
 use crate::common::{Answer, Harness};
@@ -20,7 +20,7 @@ async fn who(harness: &Harness, token: &str) -> Answer {
     harness.anonymous().send(Method::POST, &path, &[("authorization", &bearer)], "{}").await
 }
 
-/// Why a token is not believed.
+/// Returns the error of a TokenReview for the token.
 async fn fault(harness: &Harness, token: &str, audiences: &[&str]) -> String {
     let review = json!({"spec": {"token": token, "audiences": audiences}});
     let review = harness.admin().post(&format!("{GROUP}/tokenreviews"), &review).await.expect(201);
@@ -38,7 +38,7 @@ struct Issuer {
 }
 
 impl Issuer {
-    /// One, and a server that believes it under these rules.
+    /// Starts an issuer, and an API server that trusts it with this `jwt` configuration.
     async fn start(mut jwt: Value) -> (Self, Harness) {
         let key = Arc::new(Mutex::new(new_key()));
         let published = Arc::clone(&key);
@@ -116,7 +116,7 @@ async fn tokens_of_an_issuer_count_as_long_as_their_key() {
     *issuer.key.lock() = new_key();
     let new = issuer.token("ES256", json!({}));
     who(&harness, &new).await.expect(201);
-    // The old token has the server look in vain, and what it knew stays.
+    // The old token triggers a key refresh, which fails. The cached keys remain.
     drop(issuer);
     who(&harness, &good).await.expect(401);
     who(&harness, &new).await.expect(201);

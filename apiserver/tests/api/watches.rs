@@ -1,5 +1,5 @@
-//! Watches from revisions that can't be served: after the request was read and allowed, clients are
-//! told by 200 and one ERROR event, as upstream does, and list anew.
+//! Watches from revisions that cannot be served. Once the request is parsed and authorized, the client gets 200 and one
+//! ERROR event, as upstream, and must relist.
 
 use crate::common::{Client, Harness, MAPS, config_map};
 use http::{Method, StatusCode};
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 
-/// A server that forgets changes at once.
+/// A server that compacts its watch history immediately.
 async fn forgetful() -> Harness {
     Harness::with(|config| config.watch_history = Duration::from_millis(1)).await
 }
@@ -17,7 +17,7 @@ async fn in_time<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(Duration::from_secs(20), future).await.expect("in time")
 }
 
-/// A revision of ConfigMaps from which no watch can go on any more.
+/// Returns a ConfigMap revision that is too old to watch from.
 async fn gone(admin: &Client) -> String {
     admin.post(MAPS, &config_map("busy")).await.expect(201);
     let list = admin.get(MAPS).await.expect(200);
@@ -105,7 +105,7 @@ async fn a_revision_of_the_future_never_leaves_a_client_waiting() {
     let h = Harness::start().await;
     let admin = h.admin();
     let future = "resourceVersion=999999999";
-    // Nobody was ever told this revision here.
+    // This cluster never issued this revision.
     assert_eq!(only_event(&admin, future, "*/*").await["code"], 410);
     let all = format!(
         "{future}&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true"
@@ -113,7 +113,7 @@ async fn a_revision_of_the_future_never_leaves_a_client_waiting() {
     let status = only_event(&admin, &all, "*/*").await;
     assert_eq!(status["code"], 504);
     assert_eq!(status["details"]["causes"][0]["reason"], "ResourceVersionTooLarge");
-    // What can't be read is refused outright.
+    // Invalid options are rejected with an HTTP error.
     for (query, code) in [
         ("resourceVersion=abc", 400),
         ("resourceVersion=1&resourceVersionMatch=Exact", 422),

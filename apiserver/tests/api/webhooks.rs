@@ -1,4 +1,4 @@
-//! Admission webhooks against real HTTPS servers: what they are asked, and what comes of it.
+//! Admission webhooks on real HTTPS servers: the reviews that they receive, and the effect of their responses.
 
 use crate::common::hooks::{HookServer, allowed, denied, patched};
 use crate::common::{self, Answer, Client, Harness, MAPS, config_map};
@@ -14,7 +14,7 @@ fn rule(operations: &[&str], resource: &str) -> Value {
         "resources": [resource]})
 }
 
-/// Replaces a configuration, which has to be done by its revision.
+/// Replaces a configuration, which requires its current `resourceVersion`.
 async fn replace(admin: &Client, name: &str, config: &Value) -> Answer {
     let path = format!("{VALIDATING}/{name}");
     let mut config = config.clone();
@@ -29,7 +29,7 @@ fn configuration(kind: &str, name: &str, server: &HookServer, change: Value) -> 
         "name": format!("{name}.rkube.test"), "admissionReviewVersions": ["v1"],
         "sideEffects": "None", "clientConfig": server.by_url("/"),
         "rules": [rule(&["CREATE"], "configmaps")],
-        // The cluster's own objects are not for these tests to hold up.
+        // The tests' webhooks must not block the cluster's own objects.
         "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "default"}},
     });
     for (key, value) in change.as_object().unwrap() {
@@ -115,7 +115,7 @@ async fn a_pod_is_mutated_and_defaulted_afterwards() {
     let added = &pod["spec"]["initContainers"][0];
     assert_eq!(added["terminationMessagePolicy"], "File");
     assert_eq!(added["imagePullPolicy"], "IfNotPresent");
-    // A patch that makes the object bad is found by the kind's own rules.
+    // Validation catches a patch that makes the object invalid.
     let server = HookServer::start(|review| {
         patched(&review, &json!([{"op": "add", "path": "/data/not ok", "value": "x"}]))
     })
@@ -129,7 +129,7 @@ async fn a_pod_is_mutated_and_defaulted_afterwards() {
 async fn webhooks_see_each_others_changes_again_if_they_want() {
     let harness = Harness::start().await;
     let admin = harness.admin();
-    // The first one writes down how many keys it saw; the second one adds a key behind its back.
+    // The first webhook records how many keys it saw. The second one then adds a key.
     let count = HookServer::start(|review| {
         let keys = review["request"]["object"]["data"].as_object().map_or(0, |d| d.len());
         patched(&review, &json!([{"op": "add", "path": "/metadata/labels", "value": {"keys": keys.to_string()}}]))
@@ -166,7 +166,7 @@ async fn failures_and_slowness_are_met_as_the_policy_says() {
     replace(&admin, "slow", &slow("Ignore")).await.expect(200);
     admin.post(MAPS, &config_map("m")).await.expect(201);
     admin.delete(&format!("{VALIDATING}/slow")).await.expect(200);
-    // Nobody is there, and the CA is another one.
+    // First a closed port, then the wrong CA.
     let mut closed = validating("closed", &server, json!({}));
     closed["webhooks"][0]["clientConfig"]["url"] = "https://localhost:1/".into();
     admin.post(VALIDATING, &closed).await.expect(201);
@@ -178,7 +178,7 @@ async fn failures_and_slowness_are_met_as_the_policy_says() {
     replace(&admin, "closed", &closed).await.expect(200);
     let message = admin.post(MAPS, &config_map("n")).await.refused(500, "InternalError");
     assert!(message.contains("x509: certificate signed by unknown authority"), "{message}");
-    // A configuration that stops everything can still be removed.
+    // A configuration that blocks everything can still be removed.
     let mut all = closed.clone();
     all["webhooks"][0]["rules"] = json!([rule(&["*"], "*/*")]);
     all["webhooks"][0]["namespaceSelector"] = json!({});
@@ -206,7 +206,7 @@ async fn selectors_scopes_and_dry_run_choose_what_is_asked() {
     );
     // Another namespace is not selected.
     admin.post("/api/v1/namespaces/kube-public/configmaps", &held).await.expect(201);
-    // Its own sort is never asked about.
+    // Only the selected object was sent to the webhook.
     assert_eq!(server.calls(), 1);
     config["webhooks"][0]["objectSelector"] = json!({});
     config["webhooks"][0]["rules"] = json!([rule(&["*"], "*")]);
@@ -218,7 +218,7 @@ async fn selectors_scopes_and_dry_run_choose_what_is_asked() {
     let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n"}});
     admin.post("/api/v1/nodes?dryRun=All", &node).await.expect(400);
     assert_eq!(server.last()["request"]["dryRun"], true);
-    // A webhook that can't be asked on a dry run refuses it.
+    // A webhook with side effects is invalid.
     let mut unsafe_hook = config.clone();
     unsafe_hook["webhooks"][0]["sideEffects"] = "Some".into();
     let message = replace(&admin, "held", &unsafe_hook).await.refused(422, "Invalid");
@@ -269,7 +269,7 @@ async fn subresources_are_admitted_as_what_is_sent_to_them() {
         "target": {"kind": "Node", "name": "n1"}});
     admin.post(&format!("{pods}/p/binding"), &binding).await.expect(201);
     assert_eq!(server.last_for("binding")["object"]["target"]["name"], "n1");
-    // There is no such node, but the stream is admitted before it is looked for.
+    // The node does not exist, but admission runs before the node is looked up.
     admin.post(&format!("{pods}/p/attach?stdout=true"), &Value::Null).await;
     let request = server.last_for("attach");
     assert_eq!(

@@ -1,9 +1,9 @@
-//! Exponential delays.
+//! Exponential backoff.
 
 pub use rkube_process::backoff::{Backoff, Exponential, RECONNECT};
 use std::time::Duration;
 
-/// How a work queue's keys back off: 5 ms, doubling, to 1,000 s, as in Kubernetes' controllers.
+/// Per-key backoff of a work queue: from 5 ms, doubling up to 1,000 s, as in Kubernetes' controllers.
 pub const PER_KEY: Exponential =
     Exponential { base: Duration::from_millis(5), max: Duration::from_secs(1000) };
 

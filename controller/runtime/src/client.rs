@@ -1,8 +1,7 @@
-//! The narrow port through which a component writes.
+//! The client through which components write.
 //!
-//! Every answer goes into the kind's store at once (if it has one), so what a component did is in
-//! the view of its next reconcile whether or not the watch has said so yet. The caller gets it
-//! as the store has it: trimmed.
+//! Every response goes straight into the kind's store (if there is one), so a component's next reconcile sees its own
+//! writes even before the watch delivers them. The caller gets the trimmed object, as the store holds it.
 
 use crate::{Cached, Caches, Metrics, ObjectKey, cache::Trimmed, decode};
 use http::{HeaderName, HeaderValue, Request};
@@ -38,7 +37,7 @@ pub struct ClientError {
 }
 
 impl ClientError {
-    /// What the failure of a call for an object of this kind is told as.
+    /// Returns a function that wraps the error of a request for an object of this kind.
     pub fn of<K: Cached>(
         verb: &'static str,
         key: &ObjectKey,
@@ -51,12 +50,12 @@ impl ClientError {
         }
     }
 
-    /// The object is not there.
+    /// The object does not exist.
     pub fn is_not_found(&self) -> bool {
         self.reason() == "NotFound"
     }
 
-    /// An object of that name is there already.
+    /// An object of that name already exists.
     pub fn is_already_exists(&self) -> bool {
         self.reason() == "AlreadyExists"
     }
@@ -66,7 +65,7 @@ impl ClientError {
         self.reason() == "Conflict"
     }
 
-    /// The namespace is going away and takes nothing new.
+    /// The namespace is terminating and accepts no new objects.
     pub fn is_namespace_terminating(&self) -> bool {
         let causes = match self.source.as_ref() {
             kube::Error::Api(status) => status.details.as_ref().map(|d| d.causes.as_slice()),
@@ -83,7 +82,7 @@ impl ClientError {
         }
     }
 
-    /// What the API server said, in its own words.
+    /// The API server's error message.
     pub fn message(&self) -> String {
         message(&self.source)
     }
@@ -110,17 +109,17 @@ impl Client {
         Client { kube, caches, manager: manager.into() }
     }
 
-    /// The same under another field manager's name.
+    /// A clone that uses another field manager.
     pub fn managed_by(&self, manager: &str) -> Self {
         Client { manager: manager.into(), ..self.clone() }
     }
 
-    /// The name under which its writes stand in `managedFields`.
+    /// The field manager name that appears in `managedFields`.
     pub fn manager(&self) -> &str {
         &self.manager
     }
 
-    /// What it writes through, for calls that have no method here.
+    /// The underlying client, for calls that have no method here.
     pub fn kube(&self) -> &kube::Client {
         &self.kube
     }
@@ -157,8 +156,7 @@ impl Client {
         self.write(request).await.map_err(ClientError::of::<K>("patch status of", key))
     }
 
-    /// Deletes an object. That it is gone already is an error of its own
-    /// ([`is_not_found`](ClientError::is_not_found)).
+    /// Deletes an object. A missing object is an error ([`is_not_found`](ClientError::is_not_found)).
     pub async fn delete<K: Cached>(
         &self,
         key: &ObjectKey,
@@ -166,7 +164,7 @@ impl Client {
     ) -> Result<(), ClientError> {
         let request = self.requests::<K>(key).delete(&key.name, params);
         let answer = self.send(request).await.map_err(ClientError::of::<K>("delete", key))?;
-        // The answer may be a Status instead.
+        // The response may be a `Status` instead of the object.
         if let Ok(object) = K::read_trimmed(&answer)
             && object.object_meta().deletion_timestamp.is_some()
         {
@@ -175,7 +173,7 @@ impl Client {
         Ok(())
     }
 
-    /// Reads an object from the API server, past the cache.
+    /// Reads an object from the API server, bypassing the cache.
     pub async fn get_live<K: Cached>(&self, key: &ObjectKey) -> Result<Option<K>, ClientError> {
         let api = K::api(self.kube.clone(), &key.namespace);
         match decode::get(api, &key.name).await.map_err(ClientError::of::<K>("get", key)) {

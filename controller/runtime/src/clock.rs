@@ -1,16 +1,15 @@
-//! The time of day as an input.
+//! An injectable wall clock.
 
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
 
-/// Says what time it is.
+/// A source of wall-clock time.
 pub trait Clock: Send + Sync + 'static {
-    /// The time of day.
+    /// The current time.
     fn now(&self) -> Timestamp;
 
-    /// How long a timer runs until so much time of day has passed. Less where a simulation's day is
-    /// shorter.
+    /// The timer duration that corresponds to `span` of wall-clock time. Shorter if a simulation speeds up time.
     fn timer(&self, span: Duration) -> Duration {
         span
     }
@@ -26,17 +25,16 @@ impl Clock for SystemClock {
     }
 }
 
-/// A clock that stands still until it is told to move; for tests and simulations.
+/// A clock that only moves when it is advanced; for tests and simulations.
 #[derive(Clone, Debug)]
 pub struct ManualClock(Arc<Mutex<Timestamp>>);
 
 impl ManualClock {
-    /// Stands at `now`.
+    /// A clock set to `now`.
     pub fn at(now: Timestamp) -> Self {
         ManualClock(Arc::new(Mutex::new(now)))
     }
 
-    /// Moves on.
     pub fn advance(&self, by: SignedDuration) {
         let mut now = self.0.lock();
         *now = now.saturating_add(by).unwrap_or(Timestamp::MAX);

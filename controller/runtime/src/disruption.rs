@@ -1,14 +1,11 @@
-//! How the control plane ends a pod that somebody may have wanted to keep.
+//! Evicts pods on behalf of the control plane and sets their `DisruptionTarget` condition.
 
 use crate::{Client, ClientError, ObjectKey, Pod};
 use jiff::Timestamp;
 use kube::api::{DeleteParams, Patch, Preconditions};
 use serde_json::{Value, json};
 
-/// Deletes the pod of this uid and says in its status why. That it is gone already is as good.
-///
-/// # Errors
-/// The API server's refusal, or that it did not answer.
+/// Sets the `DisruptionTarget` condition of the pod with this uid, then deletes it. A missing pod counts as success.
 pub async fn evict(
     client: &Client,
     (key, uid): (&ObjectKey, &str),
@@ -27,8 +24,7 @@ pub async fn evict(
     }
 }
 
-/// The status patch that says why the control plane ends the pod of this uid, and gives it `phase` if
-/// there is nobody else to.
+/// The status patch that sets `DisruptionTarget` on the pod with this uid, and also `phase` if no kubelet will.
 pub fn disrupted(
     uid: Option<&str>,
     (reason, message): (&str, &str),

@@ -1,7 +1,7 @@
-//! Events as users see them in `kubectl describe`: recorded off the caller's path, the same event
-//! counted rather than repeated, similar ones combined, and each object's share limited.
+//! Records Kubernetes Events asynchronously. Repeated events are counted, similar ones are combined, and each object is
+//! rate limited.
 //!
-//! [`Correlator`] decides without I/O; a [`Recorder`] hands occurrences to one task that writes.
+//! [`Correlator`] decides without I/O; a [`Recorder`] sends occurrences to one writer task.
 
 use crate::{Cached, Caches, Client, Metrics, ObjectKey};
 use futures::FutureExt;
@@ -17,12 +17,12 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
-/// How many occurrences may wait to be written: a burst of a thousand pods' events; what comes on
-/// top is dropped and counted, since events are a courtesy and must not slow their source.
+/// Capacity of the write queue: enough for a burst from a thousand pods. Further events are dropped and counted, since
+/// events are best effort and must not slow their source.
 const WAITING: usize = 1024;
 /// Similar events within this time are combined.
 const WINDOW: SignedDuration = SignedDuration::from_mins(10);
-/// So many different messages of one kind are told apart within the window.
+/// How many distinct messages of one kind are recorded within the window before they are combined.
 const SIMILAR: usize = 10;
 /// An object may have this many events at once …
 const BURST: f64 = 25.0;
@@ -31,7 +31,7 @@ const REFILL_SECONDS: f64 = 300.0;
 /// How many event sources are remembered.
 const REMEMBERED: usize = 4096;
 
-/// How grave an event is.
+/// The severity of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum EventType {
     /// For information.
@@ -53,17 +53,15 @@ impl EventType {
 /// Something that happened to an object.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Occurrence {
-    /// To what.
+    /// The object the event is about.
     pub involved: ObjectReference,
-    /// How grave.
     pub kind: EventType,
-    /// In one word: `ScalingReplicaSet`.
+    /// A CamelCase reason, such as `ScalingReplicaSet`.
     pub reason: String,
-    /// For people.
+    /// The human-readable message.
     pub message: String,
-    /// When.
     pub at: Timestamp,
-    /// Who says so, if not the recorder's own component.
+    /// The reporting component, if it is not the recorder's.
     pub component: Option<Arc<str>>,
 }
 
@@ -76,8 +74,8 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// Records as `component` (on `host`, empty for components of the cluster) through `client`,
-    /// with a task of its own that ends with the last clone.
+    /// Records as `component` (on `host`, empty for control plane components) through `client`. The writer task ends
+    /// when the last clone is dropped.
     pub fn new(client: Client, component: &str, host: &str, metrics: Metrics) -> Self {
         let (recorder, receiver) = Self::channel(metrics.clone());
         let correlator = Correlator::new(component, host);
@@ -85,7 +83,7 @@ impl Recorder {
         recorder
     }
 
-    /// The same for a component that writes nothing else.
+    /// Like `new`, for a component that writes nothing else.
     pub fn alone(client: kube::Client, component: &str, host: &str) -> Self {
         let client = Client::new(client.clone(), Caches::new(client), component);
         Self::new(client, component, host, Metrics::default())
@@ -97,7 +95,7 @@ impl Recorder {
         (Recorder { sender, metrics, component: None }, receiver)
     }
 
-    /// The same recorder for what another component says.
+    /// A clone that reports as another component.
     pub fn named(&self, component: &Arc<str>) -> Self {
         Recorder { component: Some(component.clone()), ..self.clone() }
     }
@@ -143,7 +141,7 @@ pub fn reference<K: Resource<DynamicType = ()>>(object: &K) -> ObjectReference {
     }
 }
 
-/// A reference to a node. Its uid is its name: whoever describes a node asks for that.
+/// A reference to a node. Its uid is the node name, which `kubectl describe node` selects events by.
 pub fn node_reference(name: &str) -> ObjectReference {
     ObjectReference {
         kind: Some("Node".into()),
@@ -170,7 +168,7 @@ async fn write_all(
                 Record::Count { event, key } => count(&client, &key, &event).await,
             }
         };
-        // One that makes this panic is lost, and no other.
+        // A panic loses only this event.
         match AssertUnwindSafe(write).catch_unwind().await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::debug!(%error, "failed to record event"),
@@ -179,7 +177,7 @@ async fn write_all(
     }
 }
 
-/// Counts a recorded event on; if it has expired it is recorded anew.
+/// Updates the count of a recorded event, or recreates the event if it has expired.
 async fn count(client: &Client, key: &ObjectKey, event: &Event) -> Result<(), crate::ClientError> {
     let patch = json!({
         "count": event.count,
@@ -195,20 +193,20 @@ async fn count(client: &Client, key: &ObjectKey, event: &Event) -> Result<(), cr
 /// What to do about an occurrence.
 #[derive(Debug, PartialEq)]
 pub enum Record {
-    /// The object has used up its share.
+    /// The object has exceeded its rate limit.
     Drop,
     /// Write this event.
     Create(Box<Event>),
-    /// The event `key` has happened again; `event` is how it reads now.
+    /// The event `key` has occurred again.
     Count {
         /// The recorded event.
         key: ObjectKey,
-        /// As it reads now.
+        /// The updated event.
         event: Box<Event>,
     },
 }
 
-/// Tells new events from repeated and similar ones, and limits each object's share.
+/// Distinguishes new events from repeated and similar ones, and rate limits each object.
 pub struct Correlator {
     component: String,
     host: String,
@@ -293,7 +291,7 @@ impl Correlator {
         enough
     }
 
-    /// The message to write and what tells this event from its like.
+    /// Returns the message to write and the key that distinguishes this event from similar ones.
     fn combine(&mut self, kind: &Kind, occurrence: &Occurrence) -> (String, String) {
         let at = occurrence.at;
         let new = || Similar { messages: HashSet::new(), last: at };
@@ -314,9 +312,9 @@ impl Correlator {
         self.known.len().max(self.similar.len()).max(self.shares.len())
     }
 
-    /// Keeps the memory bounded: what is older than the window goes first, then everything.
+    /// Bounds memory: drops entries older than the window, then everything if that is not enough.
     fn forget_old(&mut self, now: Timestamp) {
-        // Not for each event: this looks at all of them.
+        // Only done at twice the limit, because it scans all entries.
         if self.remembered() < 2 * REMEMBERED {
             return;
         }
@@ -377,7 +375,7 @@ fn event(component: &str, host: &str, o: &Occurrence, known: &Known, message: St
     }
 }
 
-/// Times of the API are whole seconds.
+/// Truncates to whole seconds, the precision of API timestamps.
 pub(crate) fn seconds(at: Timestamp) -> Timestamp {
     Timestamp::from_second(at.as_second()).unwrap_or(at)
 }

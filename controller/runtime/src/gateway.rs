@@ -1,6 +1,6 @@
-//! Follows the objects of the Gateway API, whose kinds come and go with their CustomResourceDefinitions.
+//! Watches Gateway API objects, whose kinds are added and removed with their CustomResourceDefinitions.
 //!
-//! Until GatewayClass is defined, a watch of that one definition by its name is all there is.
+//! Until GatewayClass is defined, only that one definition is watched, by name.
 
 use crate::list_watch::{Event, ListWatch};
 use futures::FutureExt;
@@ -12,16 +12,16 @@ use rkube_api::gateway::{GROUP, Kind, Object, Objects, list};
 use rkube_api::meta::api_version;
 use serde_json::Value;
 
-/// Where the objects of a kind are, in one of its versions.
+/// The API resource of a kind at a version.
 pub fn resource(kind: Kind, version: &str) -> ApiResource {
     let names = GroupVersionKind::gvk(GROUP, version, kind.name());
     ApiResource::from_gvk_with_plural(&names, kind.plural())
 }
 
-/// The watches, and what they have told.
+/// The watches and the objects they have delivered.
 pub struct GatewayWatch {
     client: Client,
-    /// As [`Kind::ALL`].
+    /// In the order of [`Kind::ALL`].
     kinds: [KindWatch; Kind::ALL.len()],
     namespaces: ListWatch<Namespace>,
     are_namespaces_listed: bool,
@@ -33,7 +33,7 @@ struct KindWatch {
     definition: ListWatch<DynamicObject>,
     /// The version that is read; None while the kind is not defined.
     served: Option<(String, ListWatch<DynamicObject>)>,
-    /// It is known which objects there are, or that there can be none.
+    /// The objects have been listed, or the kind is known not to be defined.
     is_complete: bool,
 }
 
@@ -43,7 +43,7 @@ enum News {
 }
 
 impl GatewayWatch {
-    /// Asks nothing before it is asked.
+    /// Sends no request until `next` is called.
     pub fn new(client: Client) -> Self {
         GatewayWatch {
             kinds: Kind::ALL.map(|kind| KindWatch::new(&client, kind)),
@@ -54,8 +54,8 @@ impl GatewayWatch {
         }
     }
 
-    /// All objects after the next change. Never a part of them: a grant that is still to be listed would look
-    /// revoked. Who drops the future and asks again loses nothing.
+    /// Returns all objects after the next change. Never returns a partial set, in which a grant not yet listed would
+    /// look revoked. Cancellation safe.
     pub async fn next(&mut self) -> Objects {
         loop {
             self.step().await;

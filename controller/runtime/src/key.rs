@@ -1,9 +1,9 @@
-//! What names an object within its kind.
+//! The key that identifies an object within its kind.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use std::fmt;
 
-/// Namespace and name of an object; the namespace is empty for objects of the cluster.
+/// Namespace and name of an object; the namespace is empty for cluster-scoped objects.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ObjectKey {
     /// Empty for kinds without a namespace.
@@ -18,7 +18,7 @@ impl ObjectKey {
         ObjectKey { namespace: namespace.into(), name: name.into() }
     }
 
-    /// An object of the cluster.
+    /// A cluster-scoped object.
     pub fn cluster(name: impl Into<String>) -> Self {
         ObjectKey { namespace: String::new(), name: name.into() }
     }

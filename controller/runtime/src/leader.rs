@@ -1,9 +1,8 @@
-//! Work that must run once in the cluster runs in a leader scope.
+//! Leader election, for work that must run only once in the cluster.
 //!
-//! [`acquire`](LeaderScope::acquire) waits until this process leads and answers with a [`Term`];
-//! when the term is lost its token is cancelled, and [`lead`] drops the work with all of its tasks.
-//! A term's number goes out with every write, so that an API server can refuse a late request of a
-//! former leader.
+//! [`acquire`](LeaderScope::acquire) waits until this process is the leader and returns a [`Term`]. When leadership is
+//! lost the term's token is cancelled, and [`lead`] drops the work with all of its tasks. Every write carries the term
+//! number, so that the API server can reject a late request from a former leader.
 
 use crate::{Client, Metrics, ObjectKey};
 use async_trait::async_trait;
@@ -18,23 +17,23 @@ use std::{future::Future, time::Duration};
 use tokio::{sync::watch, task::JoinHandle, time::Instant};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// How long giving up a term may hold up the end of a process.
+/// How long releasing a term may delay process exit.
 const GIVE_UP: Duration = Duration::from_secs(2);
 
-/// A time of leading.
+/// A period of leadership.
 pub struct Term {
-    /// Grows from leader to leader.
+    /// Increases with each new leader.
     pub number: u64,
-    /// Cancelled when this process leads no more.
+    /// Cancelled when this process loses leadership.
     pub lost: CancellationToken,
-    /// Dropped with the term: tells who keeps it that it is given up.
+    /// Dropped with the term; signals `keeper` to release it.
     given_up: Option<DropGuard>,
-    /// The task that keeps the term; it ends once the term is given up.
+    /// The task that maintains the term; it ends once the term is released.
     keeper: Option<JoinHandle<()>>,
 }
 
 impl Term {
-    /// Gives the term up and waits, for a short while, until others can have it.
+    /// Releases the term and waits briefly until another process can acquire it.
     pub async fn give_up(mut self) {
         self.lost.cancel();
         drop(self.given_up.take());
@@ -46,14 +45,14 @@ impl Term {
     }
 }
 
-/// Says who leads.
+/// A source of leadership.
 #[async_trait]
 pub trait LeaderScope: Send + Sync + 'static {
-    /// Waits until this process leads.
+    /// Waits until this process is the leader.
     async fn acquire(&self) -> Term;
 }
 
-/// Runs `work` whenever this process leads, until `shutdown`. Losing the term drops the work.
+/// Runs `work` whenever this process is the leader, until `shutdown`. Losing the term drops the work.
 pub async fn lead<F, Fut>(
     name: &str,
     scope: &dyn LeaderScope,
@@ -82,7 +81,7 @@ pub async fn lead<F, Fut>(
     }
 }
 
-/// Leads always: there is one process.
+/// Always the leader, for a single process.
 #[derive(Clone, Copy, Debug)]
 pub struct AlwaysLeader {
     /// The only term.
@@ -96,13 +95,12 @@ impl LeaderScope for AlwaysLeader {
     }
 }
 
-/// Leads in a term that somebody else acquired, for components that share one: none of them
-/// outlives it, and none gets it again.
+/// A term that was acquired elsewhere and is shared by several components. None of them outlives it, and it cannot be
+/// acquired again once lost.
 #[derive(Clone, Debug)]
 pub struct HeldTerm {
-    /// The term.
     pub number: u64,
-    /// Cancelled at its end.
+    /// Cancelled when the term ends.
     pub lost: CancellationToken,
 }
 
@@ -117,11 +115,10 @@ impl LeaderScope for HeldTerm {
     }
 }
 
-/// Leads while a channel holds a term; a Raft driver feeds it.
+/// The leader while a channel holds a term number; the Raft driver feeds the channel.
 pub struct TermScope(watch::Receiver<Option<u64>>);
 
 impl TermScope {
-    /// Leads while `terms` holds a number.
     pub fn new(terms: watch::Receiver<Option<u64>>) -> Self {
         TermScope(terms)
     }
@@ -134,7 +131,7 @@ impl LeaderScope for TermScope {
         let term = terms.wait_for(Option::is_some).await.ok().and_then(|term| *term);
         let number = match term {
             Some(number) => number,
-            // Whoever decides is gone: nobody leads from here.
+            // The sender is gone, so this process never becomes the leader.
             None => std::future::pending().await,
         };
         let (lost, given_up) = (CancellationToken::new(), CancellationToken::new());
@@ -149,14 +146,14 @@ impl LeaderScope for TermScope {
     }
 }
 
-/// How a lease is held, with the times of Kubernetes' components.
+/// Lease timings; the defaults are those of Kubernetes' components.
 #[derive(Clone, Debug)]
 pub struct LeaseTimes {
     /// Others may take a lease that has not been renewed for this long.
     pub duration: Duration,
     /// A leader that could not renew for this long gives up.
     pub renew_deadline: Duration,
-    /// Between two tries.
+    /// Interval between attempts.
     pub retry_period: Duration,
 }
 
@@ -170,7 +167,7 @@ impl Default for LeaseTimes {
     }
 }
 
-/// Leads while it holds a Lease: for API servers that are not ours.
+/// The leader while it holds a Lease; for API servers other than rkube's.
 #[derive(Clone)]
 pub struct LeaseScope {
     client: Client,
@@ -185,7 +182,7 @@ impl LeaseScope {
         LeaseScope { client, key, identity: identity.into(), times }
     }
 
-    /// Tries once to create, take or renew the lease; answers the lease that was written.
+    /// Tries once to create, acquire or renew the lease; returns the lease that was written.
     async fn attempt(&self, seen: &mut Seen) -> Option<Lease> {
         let live = match self.client.get_live::<Lease>(&self.key).await {
             Ok(live) => live,
@@ -228,7 +225,7 @@ impl LeaseScope {
         }
     }
 
-    /// Carries the resource version that was read, so that one of several takers wins.
+    /// Carries the resource version that was read, so that only one of several candidates wins.
     fn patch(
         &self,
         live: Option<&Lease>,
@@ -265,7 +262,7 @@ impl LeaseScope {
         }
     }
 
-    /// Lets the next one take over at once.
+    /// Clears the holder, so that another candidate can take over immediately.
     async fn release(&self) {
         let test = json_patch_of(json!([
             { "op": "test", "path": "/spec/holderIdentity", "value": self.identity },
@@ -301,7 +298,7 @@ impl LeaderScope for LeaseScope {
     }
 }
 
-/// When a lease was last seen to change, by this machine's own clock: others' clocks don't count.
+/// When a lease was last observed to change, by the local clock; other machines' clocks are not trusted.
 #[derive(Default)]
 struct Seen {
     version: Option<String>,

@@ -1,13 +1,12 @@
-//! The one reconcile loop: caches, queue, runner, back-off, events, leader scope.
+//! The controller runtime: caches, work queue, runner, backoff, events and leader election.
 //!
-//! A component decides in a pure [`Reconcile`] and leaves the doing to a shell. What the shell needs
-//! stands here: [`Caches`] decode each object once per process and hand out `Arc`s of it; a
-//! [`WorkQueue`] holds each key once and keeps one plan per key in flight; [`run`] builds a view,
-//! plans, carries out the actions in order through a [`Client`], stops at the first failure and backs
-//! off. A write's answer goes into the cache at once, so a controller sees what it did before the
-//! watch says so and never does it twice. [`LeaderScope`] bounds what must run once in the cluster.
+//! A component decides in a pure [`Reconcile`] and performs I/O in a [`Controller`]. [`Caches`] decode each object once
+//! per process and hand out `Arc`s of it; a [`WorkQueue`] holds each key once and keeps one plan per key in flight;
+//! [`run`] builds a view, plans, executes the actions in order through a [`Client`], stops at the first failure and
+//! backs off. A write's response goes straight into the cache, so a controller sees its own writes before the watch
+//! delivers them and never repeats them. [`LeaderScope`] bounds work that must run only once in the cluster.
 //!
-//! Nothing here knows our own API server: a `kube::Client` of any Kubernetes API server will do.
+//! Nothing here depends on rkube's API server: a `kube::Client` of any Kubernetes API server will do.
 
 pub mod backoff;
 pub mod cache;

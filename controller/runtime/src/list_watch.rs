@@ -1,7 +1,7 @@
-//! Lists a kind, then watches it, for ever.
+//! Lists a kind, then watches it indefinitely (a reflector).
 //!
-//! Every list is complete and comes with its revision, so that whoever follows can tell what is gone,
-//! and whether the API went back in time. Between lists changes come one by one and in order.
+//! Every list is complete and comes with its revision, so that the consumer can detect deletions and a revision that
+//! went backwards. Between lists, changes arrive one by one and in order.
 //!
 //! An object that cannot be decoded is reported by name, and the list or watch continues.
 
@@ -21,15 +21,14 @@ use serde::de::{DeserializeOwned, Error as _};
 use serde_json::value::RawValue;
 use tokio::time::Instant;
 
-/// Objects in one answer of a list.
+/// Objects per page of a list.
 const PAGE: u32 = 500;
 
 /// What happened to the objects of a kind.
 #[derive(Debug)]
 pub enum Event<K> {
-    /// These are all that there are.
+    /// A complete list.
     Listed {
-        /// The objects.
         items: Vec<K>,
         /// Objects that exist too, but cannot be decoded. The caller keeps what it knows of them.
         skipped: Skipped,
@@ -42,15 +41,15 @@ pub enum Event<K> {
     Deleted(K),
     /// An object is new or has changed, and cannot be decoded. The failure is already logged.
     Undecodable(Undecodable),
-    /// The API server did not answer, or refused; it is asked again.
+    /// A request failed or was rejected; it will be retried.
     Failed(kube::Error),
 }
 
 impl<K> Event<K> {
-    /// The objects that it says are there.
+    /// The objects that the event reports as existing.
     ///
     /// # Errors
-    /// If the API server did not answer, or if no object could be decoded: neither means that there is none.
+    /// If the request failed or no object could be decoded; neither means that there are no objects.
     pub fn applied(self) -> kube::Result<Vec<K>> {
         let undecodable = |object: &Undecodable| {
             let why = format!("cannot decode {:?}", object.name);
@@ -121,7 +120,7 @@ impl Collection {
         self.client.request_text(request.map_err(kube::Error::BuildRequest)?).await
     }
 
-    /// Everything that there is, page by page.
+    /// Lists all objects, page by page.
     async fn list<K: DeserializeOwned>(self, mut params: ListParams) -> kube::Result<List<K>> {
         let (mut items, mut skipped) = (Vec::new(), Skipped::default());
         loop {
@@ -154,28 +153,28 @@ impl Collection {
     }
 }
 
-/// What is under way.
+/// The request in progress.
 enum State<K> {
     Listing(BoxFuture<'static, kube::Result<List<K>>>),
     Connecting(BoxFuture<'static, kube::Result<Lines>>),
     Watching(Lines),
-    /// Until the next request.
+    /// Backing off until the next request.
     Resting(Instant),
 }
 
-/// Follows the objects of a kind.
+/// Lists and watches the objects of a kind.
 pub struct ListWatch<K> {
     collection: Collection,
     fields: Option<String>,
     labels: Option<String>,
-    /// How far the objects are known; None if they have to be listed.
+    /// The last revision seen; `None` if a list is needed.
     revision: Option<String>,
     backoff: Backoff,
     state: State<K>,
 }
 
 impl<K: Resource + DeserializeOwned + Send + 'static> ListWatch<K> {
-    /// All that `api` reaches.
+    /// Covers all objects of `api`.
     pub fn new(api: Api<K>) -> Self {
         let state = State::Resting(Instant::now());
         let requests = Request::new(api.resource_url());
@@ -190,20 +189,19 @@ impl<K: Resource + DeserializeOwned + Send + 'static> ListWatch<K> {
         }
     }
 
-    /// Only what a field selector chooses; an empty one chooses all.
+    /// Sets the field selector; an empty one matches everything.
     pub fn fields(mut self, selector: &str) -> Self {
         self.fields = Some(selector.to_owned()).filter(|s| !s.is_empty());
         self
     }
 
-    /// Only what a label selector chooses; an empty one chooses all.
+    /// Sets the label selector; an empty one matches everything.
     pub fn labels(mut self, selector: &str) -> Self {
         self.labels = Some(selector.to_owned()).filter(|s| !s.is_empty());
         self
     }
 
-    /// What happens next. Who drops the future and asks again loses nothing: a request that was under way
-    /// still is.
+    /// Returns the next event. Cancellation safe: a request in flight continues with the next call.
     pub async fn next(&mut self) -> Event<K> {
         loop {
             let event = match &mut self.state {
@@ -235,7 +233,7 @@ impl<K: Resource + DeserializeOwned + Send + 'static> ListWatch<K> {
         }
     }
 
-    /// Watches from where it was, or lists.
+    /// Resumes the watch from the last revision, or lists.
     fn ask(&mut self) {
         let collection = self.collection.clone();
         let (field_selector, label_selector) = (self.fields.clone(), self.labels.clone());
@@ -267,7 +265,7 @@ impl<K: Resource + DeserializeOwned + Send + 'static> ListWatch<K> {
     fn connected(&mut self, events: kube::Result<Lines>) -> Option<Event<K>> {
         match events {
             Ok(events) => self.state = State::Watching(events),
-            // The history does not reach back so far any more.
+            // The revision has been compacted.
             Err(kube::Error::Api(status)) if status.code == 410 => self.start_over(),
             Err(error) => {
                 if matches!(error, kube::Error::Api(_)) {
@@ -341,7 +339,7 @@ mod tests {
 
     type Answer = http::Response<Vec<u8>>;
 
-    /// An API whose answers are these, and the queries that it got.
+    /// A mock API that responds with `respond`, and the queries that it received.
     fn api(
         answer: impl Fn(&str) -> Answer + Send + Sync + 'static,
     ) -> (ListWatch<ConfigMap>, Arc<Mutex<Vec<String>>>) {

@@ -1,4 +1,4 @@
-//! Counters under the names that Kubernetes' dashboards know.
+//! Controller metrics, named as upstream's so that existing dashboards work.
 
 use prometheus_client::{
     encoding::EncodeLabelSet,
@@ -25,7 +25,7 @@ pub(crate) fn count_undecodable(resource: &str) {
     UNDECODABLE.get_or_create(&ResourceName { resource: resource.into() }).inc();
 }
 
-/// All metrics of the runtime; clones count together.
+/// All metrics of the runtime; clones share the counters.
 #[derive(Clone, Debug)]
 pub struct Metrics {
     depth: Family<QueueName, Gauge>,
@@ -172,7 +172,7 @@ impl Metrics {
     }
 }
 
-/// One queue's share of the metrics.
+/// The metrics of one queue.
 pub(crate) struct QueueMetrics {
     pub depth: Gauge,
     pub in_flight: Gauge,

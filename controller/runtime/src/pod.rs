@@ -1,5 +1,5 @@
-//! A pod as the control plane holds it. It reads and is written like the API's, but replicas can share
-//! their spec, which is half of a decoded pod.
+//! The control plane's in-memory pod. It serializes like the API's pod, but replicas can share their spec, which is
+//! half of a decoded pod's size.
 
 use k8s_openapi::{
     NamespaceResourceScope,
@@ -18,11 +18,8 @@ use std::{
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(from = "v1::Pod", into = "v1::Pod")]
 pub struct Pod {
-    /// Its metadata.
     pub metadata: ObjectMeta,
-    /// Its spec.
     pub spec: Option<Spec>,
-    /// Its status.
     pub status: Option<PodStatus>,
 }
 
@@ -33,35 +30,35 @@ impl Pod {
     }
 }
 
-/// Whether the pod has ended.
+/// Whether the pod's phase is `Succeeded` or `Failed`.
 pub fn is_terminal(pod: &Pod) -> bool {
     let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
     matches!(phase, Some("Succeeded" | "Failed"))
 }
 
-/// A pod's node, and behind `Deref` the rest of its spec, which names none.
+/// A pod's node name, and behind `Deref` the rest of its spec, whose `node_name` is unset.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Spec {
-    /// Where it is bound.
+    /// The node to which the pod is bound.
     pub node_name: Option<String>,
     rest: Arc<Rest>,
 }
 
-/// Boxed, so that a weak pointer keeps next to nothing.
+/// Boxed, so that a weak pointer keeps almost no memory allocated.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Rest(Box<PodSpec>);
 
-/// Texts that fall on one slot displace each other, which only costs time and memory.
+/// Specs that hash to the same slot evict each other, which only costs time and memory.
 const SLOTS: usize = 1 << 16;
 /// A spec with a digest of its text.
 type Seen = (u64, Weak<Rest>);
 /// The specs that were last decoded.
 static SEEN: Mutex<[Option<Seen>; SLOTS]> = Mutex::new([const { None }; SLOTS]);
-/// Keyed, so that nobody can make two texts with one digest.
+/// Keyed, so that a client cannot craft two specs with the same digest.
 static DIGESTS: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
 impl Spec {
-    /// What `decode` makes of a text that names no node: once for all that have the same text.
+    /// Decodes a spec without `nodeName`, sharing the result among all pods with the same text.
     pub(crate) fn shared<E>(
         node_name: Option<String>,
         text: &[u8],
@@ -76,7 +73,7 @@ impl Spec {
         if let Some(rest) = seen {
             return Ok(Spec { node_name, rest });
         }
-        // A clone has no spare capacity: a decoded list of one container has room for four.
+        // Cloning drops spare capacity: a decoded list of one container has capacity for four.
         let rest = Arc::new(Rest(Box::new(decode(text)?.clone())));
         SEEN.lock()[slot] = Some((digest, Arc::downgrade(&rest)));
         Ok(Spec { node_name, rest })

@@ -1,13 +1,13 @@
-//! The work queue's rules, without I/O.
+//! The work queue's state machine, without I/O.
 //!
 //! A key is in one or more of these states:
 //! - *ready*: waits to be taken; a key is ready once, however often it is added;
 //! - *in flight*: taken and not yet done; it is not handed out again meanwhile;
 //! - *dirty*: added while in flight; becomes ready when it is done;
-//! - *delayed*: becomes ready at a time; the earliest of several adds counts.
+//! - *delayed*: becomes ready at a given time; the earliest of several adds wins.
 //!
-//! Each key's failures in a row are counted until it is forgotten. Time is the caller's: a duration
-//! since a start of the caller's choosing, never going back.
+//! Each key's consecutive failures are counted until it is forgotten. The caller supplies the time, as a monotonic
+//! duration since any start.
 
 use crate::backoff::Exponential;
 use std::{
@@ -16,7 +16,6 @@ use std::{
     time::Duration,
 };
 
-/// See the module.
 #[derive(Debug)]
 pub struct Queue<K> {
     backoff: Exponential,
@@ -31,7 +30,7 @@ pub struct Queue<K> {
 }
 
 impl<K: Clone + Eq + Hash> Queue<K> {
-    /// An empty queue whose keys back off so.
+    /// An empty queue with this per-key backoff.
     pub fn new(backoff: Exponential) -> Self {
         Queue {
             backoff,
@@ -46,7 +45,7 @@ impl<K: Clone + Eq + Hash> Queue<K> {
         }
     }
 
-    /// Makes a key ready, or dirty if it is in flight. Says whether that is news.
+    /// Makes a key ready, or dirty if it is in flight. Returns false if it already was.
     pub fn add(&mut self, key: K, now: Duration) -> bool {
         if !self.waiting.insert(key.clone()) {
             return false;

@@ -1,26 +1,26 @@
-//! Decide, then do: the pure half of every component.
+//! The pure half of every controller: from a view of the caches to a plan of actions.
 
 use jiff::Timestamp;
 use std::time::Duration;
 
-/// A rule that says what to do about a view. It is pure and can't fail: bad input becomes a
-/// condition or an event among the actions.
+/// Decides what to do about a view. It is pure and cannot fail: bad input becomes a condition or an event among the
+/// actions.
 pub trait Reconcile {
     /// What is desired and what is observed, at one instant, from the caches.
     type View;
-    /// What can be done about it.
+    /// An action that the controller can execute.
     type Action;
 
     /// The actions that bring what is observed nearer to what is desired, in order.
     fn reconcile(&self, view: &Self::View, now: Timestamp) -> Plan<Self::Action>;
 }
 
-/// What to do now, and when to look again though nothing changes.
+/// The actions to execute now, and when to requeue even if nothing changes.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Plan<A> {
-    /// Carried out in order; the first failure drops the rest.
+    /// Executed in order; the first failure drops the rest.
     pub actions: Vec<A>,
-    /// Look again after this long even if no object changes.
+    /// Requeue after this delay even if no object changes.
     pub recheck_after: Option<Duration>,
 }
 
@@ -36,7 +36,7 @@ impl<A> Plan<A> {
         Self::default()
     }
 
-    /// These actions and no later look.
+    /// These actions, without a requeue.
     pub fn of(actions: Vec<A>) -> Self {
         Plan { actions, recheck_after: None }
     }
@@ -46,12 +46,12 @@ impl<A> Plan<A> {
         self.actions.push(action);
     }
 
-    /// Looks again after `delay` at the latest.
+    /// Requeues after `delay` at the latest.
     pub fn recheck(&mut self, delay: Duration) {
         self.recheck_after = Some(self.recheck_after.map_or(delay, |d| d.min(delay)));
     }
 
-    /// Looks again at `at`, at once if that has passed.
+    /// Requeues at `at`, immediately if that has passed.
     pub fn recheck_at(&mut self, at: Timestamp, now: Timestamp) {
         self.recheck(Duration::try_from(at.duration_since(now)).unwrap_or_default());
     }

@@ -9,7 +9,7 @@ use k8s_openapi::api::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-/// Set by the scheduler: it keeps a claim until the controller has taken its devices back.
+/// Set by the scheduler: it keeps a claim until the controller has deallocated its devices.
 pub const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
 
 /// A pod's `resourceClaims`.
@@ -17,13 +17,13 @@ pub fn entries(pod: Option<&PodSpec>) -> impl Iterator<Item = &PodResourceClaim>
     pod.into_iter().flat_map(|spec| &spec.resource_claims).flatten()
 }
 
-/// The name of the claim that an entry stands for; none until that of a template is made.
+/// The name of an entry's claim; `None` until the claim of a template has been created.
 pub fn claim_name<'a>(pod: Option<&'a PodStatus>, entry: &'a PodResourceClaim) -> Option<&'a str> {
     let generated = || status_of(pod, entry)?.resource_claim_name.as_deref();
     entry.resource_claim_name.as_deref().or_else(generated)
 }
 
-/// False for a template of which the pod's status says that no claim is to be made.
+/// False if the pod's status records that the template entry needs no claim.
 pub fn needs_claim(pod: Option<&PodStatus>, entry: &PodResourceClaim) -> bool {
     claim_name(pod, entry).is_some() || status_of(pod, entry).is_none()
 }
@@ -56,12 +56,12 @@ pub fn is_protected(claim: &ResourceClaim) -> bool {
     claim.metadata.finalizers.iter().flatten().any(|name| name == FINALIZER)
 }
 
-/// Who may use the claim.
+/// The claim's `status.reservedFor`.
 pub fn consumers(claim: &ResourceClaim) -> &[ResourceClaimConsumerReference] {
     claim.status.as_ref().and_then(|status| status.reserved_for.as_deref()).unwrap_or_default()
 }
 
-/// Whether the pod of this uid is among them.
+/// Whether the claim is reserved for the pod with this uid.
 pub fn is_reserved_for(claim: &ResourceClaim, pod: &str) -> bool {
     consumers(claim).iter().any(|consumer| consumer.uid == pod)
 }

@@ -1,5 +1,5 @@
-//! The shell around a [`Reconcile`]: take a key, build its view, plan, act in order, stop at the
-//! first failure and back off.
+//! The worker loop around a [`Reconcile`]: takes a key, builds its view, plans, executes the actions in order, and
+//! backs off at the first failure.
 
 use crate::{ClientError, Clock, Metrics, Plan, Reconcile, WorkQueue};
 use async_trait::async_trait;
@@ -13,24 +13,23 @@ use tracing::Instrument;
 /// Why an action failed.
 pub type ActError = Box<dyn Error + Send + Sync>;
 
-/// A rule with the shell that feeds it and carries out what it says.
+/// A reconciler together with the I/O that builds its views and executes its actions.
 #[async_trait]
 pub trait Controller: Send + Sync + 'static {
-    /// What names a unit of work, mostly an [`ObjectKey`](crate::ObjectKey).
+    /// The key of a unit of work, usually an [`ObjectKey`](crate::ObjectKey).
     type Key: Clone + Eq + Hash + Debug + Send + Sync + 'static;
-    /// The pure half.
+    /// The pure decision logic.
     type Rule: Reconcile<View: Send + Sync, Action: Debug + Send> + Send + Sync;
 
     /// Labels logs and metrics.
     fn name(&self) -> &'static str;
 
-    /// The pure half.
     fn rule(&self) -> &Self::Rule;
 
-    /// What the caches know about the key; none if there is nothing (left) to reconcile.
+    /// Builds the key's view from the caches; `None` if there is nothing to reconcile.
     fn view(&self, key: &Self::Key) -> Option<<Self::Rule as Reconcile>::View>;
 
-    /// Carries out one action.
+    /// Executes one action.
     async fn act(
         &self,
         key: &Self::Key,
@@ -39,7 +38,7 @@ pub trait Controller: Send + Sync + 'static {
     ) -> Result<(), ActError>;
 }
 
-/// Works off the queue with `workers` tasks for ever; dropping the future ends them.
+/// Processes the queue with `workers` tasks until the future is dropped.
 pub async fn run<C: Controller>(
     controller: Arc<C>,
     queue: WorkQueue<C::Key>,
@@ -62,7 +61,7 @@ pub async fn run<C: Controller>(
     }
 }
 
-/// Takes one key and sees it through. A panic counts as a failure of that key alone.
+/// Takes one key and reconciles it. A panic counts as a failure of that key alone.
 async fn work<C: Controller>(
     controller: &C,
     queue: &WorkQueue<C::Key>,
@@ -110,7 +109,7 @@ async fn reconcile<C: Controller>(
     Ok(recheck_after)
 }
 
-/// The beginning of an action, enough to tell what it is: whole objects would drown the log.
+/// Displays only the beginning of an action; whole objects would flood the log.
 struct Brief<'a>(&'a dyn Debug);
 
 impl std::fmt::Display for Brief<'_> {
@@ -120,8 +119,8 @@ impl std::fmt::Display for Brief<'_> {
     }
 }
 
-/// A write that lost to another one, or came too late for its namespace, is everyday and tried again;
-/// the rest is worth a warning.
+/// Logs a failed reconcile. A lost race with another write, or a terminating namespace, is routine and logged at debug
+/// level; anything else is a warning.
 fn report(
     controller: &str,
     key: &dyn Debug,

@@ -1,4 +1,4 @@
-//! The work queue's shell: [`Queue`] behind a lock, with a clock, sleepers and metrics.
+//! The concurrent work queue: [`Queue`] behind a lock, with a clock, wake-ups and metrics.
 
 use crate::{
     Change, Store, Stored,
@@ -34,7 +34,7 @@ struct Shared<K> {
     metrics: QueueMetrics,
 }
 
-/// A queue that may be gone.
+/// A weak reference to a queue.
 pub struct WeakQueue<K> {
     shared: Weak<Shared<K>>,
 }
@@ -58,7 +58,7 @@ impl<K: Clone + Eq + Hash> WorkQueue<K> {
         WorkQueue { shared: Arc::new(shared) }
     }
 
-    /// Adds a key; at once if it is not there yet.
+    /// Adds a key, unless it is already queued.
     pub fn add(&self, key: K) {
         let mut queue = self.shared.queue.lock();
         if queue.add(key, self.now()) {
@@ -68,7 +68,7 @@ impl<K: Clone + Eq + Hash> WorkQueue<K> {
         }
     }
 
-    /// Adds a key later; an earlier add of the same key counts.
+    /// Adds a key after a delay; the earliest of several adds wins.
     pub fn add_after(&self, key: K, delay: Duration) {
         if delay.is_zero() {
             return self.add(key);
@@ -103,7 +103,7 @@ impl<K: Clone + Eq + Hash> WorkQueue<K> {
         }
     }
 
-    /// The key's work ended after `worked`.
+    /// Marks the key as done; `worked` is its processing time.
     pub fn done(&self, key: &K, worked: Duration) {
         let mut queue = self.shared.queue.lock();
         queue.done(key, self.now());

@@ -1,4 +1,4 @@
-//! Caches and client against an API server that a closure plays.
+//! Tests the caches and the client against a mock API server.
 
 use http::{Method, Request, Response};
 use k8s_openapi::api::core::v1::Node;
@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 type Requests = Arc<Mutex<Vec<(Method, String, Option<String>)>>>;
 
-/// A client whose requests are logged and answered by `answer`; no answer keeps the request waiting.
+/// A client whose requests are logged and served by `respond`; if it returns `None`, the request hangs.
 fn client(
     log: Requests,
     answer: impl Fn(&Method, &str, &Requests) -> Option<(u16, String)> + Send + Sync + 'static,
@@ -118,7 +118,7 @@ async fn a_lease_is_created_kept_and_released() {
             "spec": {"holderIdentity": holder, "leaseDurationSeconds": 1, "leaseTransitions": 3}})
     };
     let answer = move |method: &Method, _uri: &str, log: &Requests| match *method {
-        // Held by another, who never renews it, until the first write.
+        // Held by another candidate that never renews it, until the first write.
         Method::GET => {
             let writes = log.lock().iter().filter(|(m, ..)| *m != Method::GET).count();
             let holder = if writes == 0 { "other" } else { "me" };

@@ -1,9 +1,9 @@
-//! Volumes of CSI drivers are attached to the nodes whose pods use them, and taken away again.
+//! The attach/detach controller: attaches CSI volumes to the nodes whose pods use them, and detaches them.
 //!
-//! A VolumeAttachment asks the driver's attacher for it; this controller makes and deletes them, with
-//! upstream's names. A node tells in `volumesInUse` what it may have mounted, and we tell in
-//! `volumesAttached` what it may mount. Each writes its own list before it looks at the other's. So a
-//! volume never goes while a node begins to use it, as long as the node is heard of.
+//! It creates and deletes VolumeAttachments, named as upstream names them, which the driver's attacher acts on. A node
+//! reports in `volumesInUse` what it may have mounted, and this controller reports in `volumesAttached` what the node
+//! may mount. Each writes its list before it reads the other's, so a volume is never detached while a reachable node
+//! starts to use it.
 
 mod rule;
 mod shell;

@@ -1,4 +1,4 @@
-//! Where a volume is to be attached, and from where it may be taken away.
+//! Decides to which nodes a volume is attached and from which it may be detached.
 
 use crate::{
     common::{after, is_terminal, name, namespace},
@@ -12,42 +12,38 @@ use k8s_openapi::api::{
 use rkube_runtime::{EventType, Plan, Pod, Reconcile};
 use std::{collections::BTreeMap, sync::Arc};
 
-/// For so long a node that is not ready keeps a volume that it has mounted and that none of its pods uses.
+/// How long a node that is not ready keeps a mounted volume that none of its pods uses.
 const PATIENCE: SignedDuration = SignedDuration::from_mins(6);
 
-/// A volume, who uses it, and where it is.
+/// A volume with the pods that use it and its attachments.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// As nodes know it.
+    /// The unique name by which nodes report it.
     pub name: String,
-    /// The object that stands for it.
     pub volume: Arc<PersistentVolume>,
-    /// The pods that use it, by their nodes.
+    /// The pods that use it, by node.
     pub users: BTreeMap<String, Vec<Arc<Pod>>>,
-    /// What attaches it to nodes.
     pub attachments: Vec<Arc<VolumeAttachment>>,
-    /// The nodes of both.
+    /// The nodes of `users` and `attachments`.
     pub nodes: BTreeMap<String, Arc<Node>>,
-    /// Since when no pod of a node uses it that has it attached.
+    /// For each node that has it attached, since when no pod there has used it.
     pub unused: BTreeMap<String, Timestamp>,
 }
 
-/// What can be done.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Ask for it to be attached to this node. Whether it may be nowhere else.
+    /// Attach it to this node. The flag is true if it must not be attached anywhere else.
     Attach(String, bool),
-    /// Ask for it to be taken away, once the node is seen not to use it.
+    /// Detach it, after checking that the node does not use it.
     Detach(Arc<VolumeAttachment>),
-    /// Ask for it to be taken away, whatever the node has mounted.
+    /// Detach it even if the node has it mounted.
     Seize(Arc<VolumeAttachment>),
-    /// Tell a node whether it may mount it.
+    /// Add it to, or remove it from, the node's `volumesAttached`.
     Report(String, bool),
     /// Record an event about a pod.
     Tell(Arc<Pod>, EventType, &'static str, String),
 }
 
-/// The rule.
 #[derive(Debug)]
 pub struct Rule;
 
@@ -72,7 +68,7 @@ impl Reconcile for Rule {
     }
 }
 
-/// What is attached where it is wanted.
+/// Handles an attachment that is still needed.
 fn keep(plan: &mut Plan<Action>, view: &View, attachment: &VolumeAttachment) {
     let node = &attachment.spec.node_name;
     let status = attachment.status.as_ref();
@@ -91,7 +87,7 @@ fn keep(plan: &mut Plan<Action>, view: &View, attachment: &VolumeAttachment) {
     }
 }
 
-/// What no pod of its node uses any more.
+/// Handles an attachment that no pod on its node uses any more.
 fn take_away(
     plan: &mut Plan<Action>,
     view: &View,
@@ -118,7 +114,7 @@ fn take_away(
     report(plan, view, node_name, is_attached);
 }
 
-/// Attaches it to the nodes that want it and don't have it, the one of the oldest pod first.
+/// Attaches the volume to the nodes that need it and lack it, starting with the node of the oldest pod.
 fn attach(plan: &mut Plan<Action>, view: &View) {
     let has_it = |node: &str| view.attachments.iter().any(|a| a.spec.node_name == node);
     let wants = view.users.iter().filter(|(node, _)| view.nodes.contains_key(*node));
@@ -141,7 +137,7 @@ fn attach(plan: &mut Plan<Action>, view: &View) {
     }
 }
 
-/// Why a pod must wait, in upstream's words.
+/// Upstream's Multi-Attach error message.
 fn multi_attach(view: &View, node: &str, pod: &Pod) -> String {
     let elsewhere = view.users.iter().filter(|(other, _)| *other != node);
     let (near, far): (Vec<_>, Vec<_>) = elsewhere
@@ -162,7 +158,7 @@ fn multi_attach(view: &View, node: &str, pod: &Pod) -> String {
     format!("Multi-Attach error for volume {:?} {why}", name(&view.volume.metadata))
 }
 
-/// Tells a node whether it may mount the volume; whether that is news to it.
+/// Updates the node's `volumesAttached` if needed; returns whether it changes.
 fn report(plan: &mut Plan<Action>, view: &View, node: &str, may: bool) -> bool {
     let is_known = view.nodes.get(node).map(|node| is_reported(node, &view.name));
     let is_news = is_known.is_some_and(|known| known != may);
@@ -184,14 +180,14 @@ fn tell(
     plan.actions.extend(pods.map(|p| Action::Tell(p.clone(), kind, reason, message.to_owned())));
 }
 
-/// Whether a node says that it may have a volume mounted.
+/// Whether the volume is in the node's `volumesInUse`.
 pub(super) fn is_in_use(node: &Node, volume: &str) -> bool {
     let status = node.status.as_ref();
     let names = status.and_then(|status| status.volumes_in_use.as_ref());
     names.into_iter().flatten().any(|name| name == volume)
 }
 
-/// Whether a node has been told that it may mount a volume.
+/// Whether the volume is in the node's `volumesAttached`.
 pub(super) fn is_reported(node: &Node, volume: &str) -> bool {
     let status = node.status.as_ref();
     let all = status.and_then(|status| status.volumes_attached.as_ref());
@@ -202,14 +198,14 @@ fn is_leaving(attachment: &VolumeAttachment) -> bool {
     attachment.metadata.deletion_timestamp.is_some()
 }
 
-/// Whether its access modes let only one node have it.
+/// Whether the access modes allow only one node.
 fn is_for_one_node(volume: &PersistentVolume) -> bool {
     let modes = volume.spec.as_ref().and_then(|spec| spec.access_modes.as_deref());
     let modes = modes.unwrap_or_default();
     !modes.is_empty() && !modes.iter().any(|m| m == "ReadWriteMany" || m == "ReadOnlyMany")
 }
 
-/// Whether a pod needs its volumes: it has not ended, and if it is to go, some of it may still run.
+/// Whether a pod needs its volumes: it is not terminal and, if it is terminating, a container may still run.
 pub(super) fn needs_volumes(pod: &Pod) -> bool {
     let containers = pod.status.as_ref().and_then(|status| status.container_statuses.as_ref());
     let mut states = containers.into_iter().flatten().map(|status| status.state.as_ref());

@@ -1,4 +1,4 @@
-//! Feeds the rule from the caches and carries out what it says.
+//! The attach/detach controller: builds the reconciler's view from the caches and executes its actions.
 
 use super::rule::{Action, Rule, View, is_in_use, is_reported, needs_volumes};
 use crate::{
@@ -36,10 +36,9 @@ use std::{
     sync::Arc,
 };
 
-/// On an attachment: what tells its volume from others, so that the API server finds all of one.
+/// Label with a hash of the volume's name, for listing all attachments of a volume from the API server.
 const VOLUME: &str = "rkube.io/volume";
 
-/// What the controller works with.
 #[derive(Clone)]
 pub(super) struct Attacher {
     pub client: Client,
@@ -51,7 +50,7 @@ pub(super) struct Attacher {
     pub attachments: Store<VolumeAttachment>,
     pub nodes: Store<Node>,
     pub drivers: Store<CSIDriver>,
-    /// Since when volumes are attached to nodes without a pod that uses them, by both names.
+    /// Since when a volume has been attached to a node without a pod that uses it, by volume and node name.
     pub unused: Arc<Mutex<HashMap<(String, String), Timestamp>>>,
     /// Held while a node's list of volumes is written, since it is written whole.
     pub reports: Arc<tokio::sync::Mutex<()>>,
@@ -87,12 +86,12 @@ fn csi(volume: &PersistentVolume) -> Option<&CSIPersistentVolumeSource> {
     volume.spec.as_ref()?.csi.as_ref()
 }
 
-/// The volume of an object, as nodes know it.
+/// The unique name by which nodes report the volume.
 fn name_of(volume: &PersistentVolume) -> Option<String> {
     csi(volume).map(|csi| unique_name(&csi.driver, &csi.volume_handle))
 }
 
-/// What of a node matters here. Its status is written all the time for other reasons.
+/// The fields of a node that this controller depends on. Its status changes constantly for other reasons.
 fn matters(node: &Node) -> impl PartialEq + '_ {
     let status = node.status.as_ref();
     let lists = status.map(|status| (&status.volumes_in_use, &status.volumes_attached));
@@ -159,13 +158,13 @@ impl Attacher {
         attached.chain(pods.iter().flat_map(|pod| self.of_pod(pod))).collect()
     }
 
-    /// Whether volumes of a driver are attached at all. One that nobody knows wants it.
+    /// Whether the driver's volumes need attaching. Without a CSIDriver object they do.
     fn attaches(&self, driver: &str) -> bool {
         let driver = self.drivers.named("", driver);
         driver.and_then(|driver| driver.spec.attach_required).unwrap_or(true)
     }
 
-    /// The pods that use the volume of an object, on nodes.
+    /// The scheduled pods that use the volume.
     fn users(&self, volume: &PersistentVolume) -> Vec<Arc<Pod>> {
         let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
         let Some(reference) = reference else { return Vec::new() };
@@ -180,7 +179,7 @@ impl Attacher {
         pods
     }
 
-    /// Since when each node has the volume for nobody.
+    /// Since when the volume has been unused on each node.
     fn unused(&self, key: &str, nodes: Vec<&String>) -> BTreeMap<String, Timestamp> {
         let (mut all, now) = (self.unused.lock(), self.clock.now());
         all.retain(|(volume, node), _| volume != key || nodes.contains(&node));
@@ -188,7 +187,7 @@ impl Attacher {
         nodes.into_iter().map(|node| (node.clone(), since(node))).collect()
     }
 
-    /// Makes sure that the volume is attached to a node: the cache may tell of an attachment that is gone.
+    /// Verifies with a live read that the volume is attached to the node; the cached attachment may be stale.
     async fn check_attached(&self, view: &View, node: &str) -> Result<(), ClientError> {
         for attachment in view.attachments.iter().filter(|a| a.spec.node_name == node) {
             let key = ObjectKey::of(&attachment.metadata);
@@ -204,7 +203,7 @@ impl Attacher {
         Ok(())
     }
 
-    /// Writes into a node's status whether it may mount a volume. What the node says at that very moment.
+    /// Adds a volume to, or removes it from, the node's `volumesAttached`. Returns the node as of that write.
     async fn report(&self, node: &str, volume: &str, may: bool) -> Result<Option<Node>, ActError> {
         let _alone = self.reports.lock().await;
         let key = ObjectKey::cluster(node);
@@ -228,7 +227,7 @@ impl Attacher {
         // A label holds 63 characters.
         let mark = hash(&[&view.name])[..32].to_owned();
         if is_alone {
-            // The cache may not know yet of what was made when an answer was lost.
+            // The cache may not yet have an attachment whose create response was lost.
             let api = VolumeAttachment::api(self.client.kube().clone(), "");
             let same = ListParams::default().labels(&format!("{VOLUME}={mark}"));
             let key = ObjectKey::cluster(view.name.clone());
@@ -257,8 +256,8 @@ impl Attacher {
         Ok(unless_there(self.client.create(&attachment).await)?)
     }
 
-    /// Has an attachment deleted. Its node is told first that it must not mount the volume any more; if it
-    /// has begun to use it by then, nothing is deleted.
+    /// Deletes an attachment. The volume is first removed from the node's `volumesAttached`; if the node has started to
+    /// use it by then, nothing is deleted.
     async fn detach(
         &self,
         view: &View,
@@ -267,7 +266,7 @@ impl Attacher {
     ) -> Result<(), ActError> {
         let key = ObjectKey::of(&attachment.metadata);
         let node = self.report(&attachment.spec.node_name, &view.name, false).await?;
-        // One that was thought to be lost may be back.
+        // A node that was considered lost may have come back.
         let counts = |node: &Node| !is_forced || condition(node, "Ready") == "True";
         if node.is_some_and(|node| is_in_use(&node, &view.name) && counts(&node)) {
             return Err(overtaken::<VolumeAttachment>(&key).into());
@@ -291,7 +290,7 @@ impl Controller for Attacher {
     }
 
     fn view(&self, key: &String) -> Option<View> {
-        // Two objects may stand for one volume.
+        // Two PersistentVolumes may refer to the same CSI volume.
         let mut volumes = self.volumes.by_index(Index::Volume, key);
         volumes.sort_by(|one, other| one.metadata.name.cmp(&other.metadata.name));
         let volume = volumes.first()?.clone();

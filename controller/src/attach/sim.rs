@@ -1,6 +1,6 @@
-//! The controller against a model of the API server, with nodes that mount, an attacher and pods that come and
-//! go: late caches, lost answers, deaths between any two writes, nodes that fall silent. Whatever happens, no
-//! volume of one node is attached to two, and none is taken from a node that uses it.
+//! Simulates the controller against a model API server, with nodes that mount, an attacher, and pod churn, under stale
+//! caches, lost responses, crashes between any two writes and unreachable nodes. A single-node volume is never attached
+//! to two nodes, and no volume is detached from a node that uses it.
 
 use super::shell::Attacher;
 use crate::{
@@ -26,19 +26,19 @@ fn name_of(volume: &str) -> String {
     format!("kubernetes.io/csi/d^{volume}")
 }
 
-/// One life of the controller, with how far into the history its caches are, each by itself.
+/// One run of the controller, with each cache's position in the history.
 struct Life {
     attacher: Attacher,
     seen: [usize; 3],
 }
 
-/// What really is.
+/// The actual state of the storage.
 #[derive(Default)]
 struct Storage {
     /// By volume and node.
     attached: BTreeSet<(String, String)>,
     mounted: BTreeSet<(String, String)>,
-    /// What nodes have found that they may mount, and are about to.
+    /// Volumes that a node has found in `volumesAttached` and is about to mount.
     about_to: BTreeSet<(String, String)>,
     /// The nodes that are off.
     off: BTreeSet<&'static str>,
@@ -75,7 +75,7 @@ impl Life {
         Life { attacher, seen: [0; 3] }
     }
 
-    /// Moves the caches on to these places in the history.
+    /// Advances the caches to these positions in the history.
     fn see(&mut self, model: &Model, to: [usize; 3]) {
         let state = model.0.lock();
         let news = |at: usize| &state.history[self.seen[at].min(to[at])..to[at]];
@@ -142,8 +142,7 @@ impl Sim {
         }
     }
 
-    /// One step of a node's agent for one volume: it says first that it uses it, then looks whether it may,
-    /// then mounts.
+    /// One kubelet step for one volume: report it in use, then check that it is attached, then mount it.
     fn mount(&mut self, node: &'static str, volume: &str) {
         if self.storage.off.contains(node) {
             return;
@@ -226,7 +225,7 @@ impl Sim {
         self.write(ATTACHMENTS, object);
     }
 
-    /// A node goes off, or starts anew with nothing mounted. What was seized meanwhile it has lost.
+    /// Powers a node off, or restarts it with nothing mounted. It has lost whatever was force-detached meanwhile.
     fn switch(&mut self, node: &'static str) {
         let was_off = self.storage.off.remove(node);
         let mut object = self.node(node);
@@ -275,7 +274,7 @@ impl Sim {
         }
     }
 
-    /// Lets everything come to rest.
+    /// Runs without faults until nothing changes.
     async fn settle(&mut self) {
         self.model.heal();
         for node in self.storage.off.clone() {
@@ -298,7 +297,7 @@ impl Sim {
         panic!("the simulation does not converge: {}", self.story());
     }
 
-    /// All that was written, for whoever has to find out why a seed fails.
+    /// The history of writes, for debugging a failing seed.
     fn story(&self) -> String {
         let state = self.model.0.lock();
         let lines = state.history.iter().enumerate().map(|(i, (kind, object, gone))| {
@@ -327,7 +326,7 @@ async fn no_volume_is_on_two_nodes_or_taken_in_use() {
             sim.step().await;
         }
         sim.settle().await;
-        // Each volume that somebody wants is mounted, on all nodes that want it if it is shared.
+        // Each volume that a pod uses is mounted, on all its pods' nodes if it is shared.
         let mut wanted = BTreeMap::<String, BTreeSet<String>>::new();
         for pod in sim.model.all("pods") {
             let volume = &pod["spec"]["volumes"][0]["persistentVolumeClaim"]["claimName"];

@@ -1,4 +1,4 @@
-//! The rule: whole lists of actions.
+//! Tests of the attach/detach reconciler, asserting complete action lists.
 
 use super::rule::{Action, Rule, View, needs_volumes};
 use crate::testing::at;
@@ -25,7 +25,7 @@ fn attachment(node: &str, status: Value) -> Arc<VolumeAttachment> {
     serde_json::from_value(object).unwrap()
 }
 
-/// A node: whether it is ready, what it uses and what it was told.
+/// A node with its readiness, `volumesInUse` and `volumesAttached`.
 fn node(ready: &str, in_use: &[&str], attached: &[&str]) -> Arc<Node> {
     let attached: Vec<_> =
         attached.iter().map(|name| json!({"name": name, "devicePath": ""})).collect();

@@ -1,4 +1,4 @@
-//! What is remembered of an autoscaler between two looks.
+//! Recent recommendations and scale events of an autoscaler, kept between syncs.
 
 use crate::common::{after, spec_seconds};
 use jiff::Timestamp;
@@ -6,7 +6,7 @@ use jiff::Timestamp;
 /// The longest time that an autoscaler's behavior may look back.
 const KEPT_SECONDS: i64 = 3600;
 
-/// What was lately recommended, and by how much the target was scaled.
+/// Recent recommendations and changes of the target's replicas.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct History {
     recommended: Vec<(Timestamp, i32)>,
@@ -14,8 +14,8 @@ pub struct History {
 }
 
 impl History {
-    /// That of a target first seen at `current`. If its status `told` of another number, a former
-    /// leader may have scaled it and died before it could say so: that counts as done now.
+    /// The history of a target first seen with `current` replicas. If the status `reported` another number, a former
+    /// leader may have scaled it and crashed before updating the status; that counts as a change made now.
     pub fn new(current: i32, told: Option<i32>, now: Timestamp) -> Self {
         let mut history = History { recommended: vec![(now, current)], changes: Vec::new() };
         if let Some(told) = told.filter(|told| *told != current) {
@@ -42,7 +42,7 @@ impl History {
         self.recommended.iter().filter(move |(at, _)| recent(*at)).map(|(_, replicas)| *replicas)
     }
 
-    /// How many pods more than some seconds ago scaling has made it.
+    /// The net change in replicas over the last `seconds`.
     pub(super) fn growth(&self, seconds: i32, now: Timestamp) -> i32 {
         let recent = self.changes.iter().filter(|(at, _)| is_within(*at, seconds.into(), now));
         recent.fold(0, |sum: i32, (_, change)| sum.saturating_add(*change))

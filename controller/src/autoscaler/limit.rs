@@ -6,11 +6,11 @@ use k8s_openapi::api::autoscaling::v2::{
     HPAScalingPolicy, HPAScalingRules, HorizontalPodAutoscalerBehavior,
 };
 
-/// For how long a lower recommendation has to last before it counts, unless the behavior says more.
+/// Default stabilization window for scaling down.
 const DOWN_WINDOW_SECONDS: i32 = 300;
-/// Without a behavior a target at most doubles at once, …
+/// Without a behavior, a target at most doubles in one step, …
 const MOST_GROWTH: i32 = 2;
-/// … but may always have this many pods.
+/// … but may always grow to this many pods.
 const ALWAYS_ALLOWED: i32 = 4;
 
 /// A reason with its message, as conditions carry them.
@@ -38,7 +38,7 @@ const DOWN_STABILIZED: Why = (
      recommendation",
 );
 
-/// Where a target is and may go.
+/// A target's current, minimum and maximum replicas.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bounds {
     pub current: i32,
@@ -46,7 +46,7 @@ pub(super) struct Bounds {
     pub most: i32,
 }
 
-/// What is left of a recommendation.
+/// A recommendation after stabilization and limits.
 #[derive(Debug, PartialEq)]
 pub(super) struct Limited {
     pub replicas: i32,
@@ -84,7 +84,7 @@ pub(super) fn limit(
     }
 }
 
-/// Up only to what was recommended all along the window, and down likewise.
+/// Scales up only to the lowest recommendation in the window, and down only to the highest.
 fn stabilize(
     behavior: &HorizontalPodAutoscalerBehavior,
     current: i32,
@@ -100,7 +100,7 @@ fn stabilize(
     current.max(up.fold(recommended, i32::min)).min(down.fold(recommended, i32::max))
 }
 
-/// The limits of an autoscaler that names no behavior.
+/// Applies the limits for an autoscaler without `behavior`.
 fn simply(bounds: Bounds, wanted: i32) -> (i32, Why) {
     let fastest = bounds.current.saturating_mul(MOST_GROWTH).max(ALWAYS_ALLOWED);
     let (most, why) =
@@ -141,7 +141,7 @@ fn by_policies(
     }
 }
 
-/// The furthest number that the policies of one direction allow now.
+/// The furthest replica count that the policies of one direction allow now.
 fn reach(
     rules: &HPAScalingRules,
     up: bool,
@@ -164,7 +164,7 @@ fn reach(
     found.unwrap_or(if up { i32::MAX } else { 0 })
 }
 
-/// How far a policy lets a target go that had `start` pods when its period began.
+/// The furthest replica count that a policy allows for a target that had `start` pods when its period began.
 fn allowed(policy: &HPAScalingPolicy, up: bool, start: i32) -> i32 {
     let (start, value) = (i64::from(start), i64::from(policy.value));
     let reached = match (policy.type_.as_str(), up) {

@@ -1,4 +1,4 @@
-//! What one metric says about the number of pods.
+//! Computes the replica count that one metric proposes.
 
 use super::pods::{Counted, requests};
 use super::usage::{Goal, Tolerance, whole};
@@ -16,40 +16,39 @@ use rkube_api::quantity::{Format, Quantity};
 use rkube_runtime::Pod;
 use std::{collections::BTreeMap, sync::Arc};
 
-/// What was measured of a pod.
+/// A metric sample of one pod.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Sample {
-    /// How much, in thousandths.
+    /// The value, in thousandths.
     pub milli: i64,
-    /// When.
     pub at: Timestamp,
-    /// Over which time.
+    /// The interval that the sample covers.
     pub window: SignedDuration,
 }
 
-/// What a metrics API answered.
+/// A response of a metrics API.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reading {
-    /// Of each pod.
+    /// One sample per pod.
     Pods(BTreeMap<String, Sample>),
-    /// Of something else, in thousandths.
+    /// An object or external metric, in thousandths.
     Total(i64),
 }
 
-/// What a metric is held against.
+/// The state of the target against which a metric is evaluated.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Around<'a> {
     pub namespace: &'a str,
     pub pods: &'a [Arc<Pod>],
-    /// The pods that the target wants.
+    /// The target's `spec.replicas`.
     pub wanted: i32,
-    /// The pods that the target has.
+    /// The target's `status.replicas`.
     pub present: i32,
     pub tolerance: Tolerance,
     pub now: Timestamp,
 }
 
-/// A number of pods, by which metric, and what that is now.
+/// A proposed replica count, with the metric's description and current value.
 #[derive(Debug)]
 pub(super) struct Proposal {
     pub replicas: i32,
@@ -57,22 +56,19 @@ pub(super) struct Proposal {
     pub status: MetricStatus,
 }
 
-/// Why a metric says nothing.
+/// Why a metric yields no proposal.
 #[derive(Debug)]
 pub(super) struct Fault {
     pub reason: &'static str,
     pub message: String,
-    /// What comes before the message where all metrics are summed up.
+    /// The prefix of the message in the summary of all metrics.
     pub prefix: String,
 }
 
 type Read<'a> = Result<&'a Reading, &'a String>;
 type Found = Result<(i32, MetricValueStatus, String), String>;
 
-/// What a metric says.
-///
-/// # Errors
-/// Why it says nothing.
+/// Computes a metric's proposal.
 pub(super) fn propose(
     metric: &MetricSpec,
     reading: Read<'_>,
@@ -102,7 +98,7 @@ pub(super) fn propose(
     }
 }
 
-/// The current value in the place that its metric's type has for it.
+/// Wraps the current value in the status field for the metric's type.
 fn status(metric: &MetricSpec, current: &MetricValueStatus) -> MetricStatus {
     let current = || current.clone();
     MetricStatus {
@@ -130,7 +126,7 @@ fn status(metric: &MetricSpec, current: &MetricValueStatus) -> MetricStatus {
     }
 }
 
-/// The reason of a metric's failure, and how that is introduced where all metrics are summed up.
+/// The reason for a metric's failure, and the prefix for the summary of all metrics.
 fn blamed(metric: &MetricSpec) -> (&'static str, String) {
     if let Some(r) = &metric.resource {
         let prefix = format!("failed to get {} resource metric value: ", r.name);
@@ -223,7 +219,7 @@ fn of_pods(source: &PodsMetricSource, reading: Read<'_>, around: Around<'_>) -> 
 
 fn of_object(source: &ObjectMetricSource, reading: Read<'_>, around: Around<'_>) -> Found {
     let (name, object) = (&source.metric.name, &source.described_object);
-    // The words stand in upstream's order, by which people look for them.
+    // The odd argument order is upstream's, so that searches for the message match.
     let unread = |why| {
         let place = format!("{} on {} {}", object.kind, around.namespace, object.name);
         format!("unable to get metric {name}: {place}/{why}")
@@ -267,7 +263,7 @@ fn external(source: &ExternalMetricSource, reading: Read<'_>, around: Around<'_>
     }
 }
 
-/// The pods at work, grown by the ratio; without any, as many as the ratio itself.
+/// The ready pods multiplied by the usage ratio; when scaled to zero, the ratio itself.
 fn by_value(total: i64, target: i64, around: Around<'_>) -> Result<i32, String> {
     let ratio = total as f64 / target as f64;
     if around.wanted == 0 {
@@ -285,7 +281,7 @@ fn by_value(total: i64, target: i64, around: Around<'_>) -> Result<i32, String> 
     Ok(whole(ratio * ready as f64))
 }
 
-/// As many pods as it takes for each to have its share.
+/// The replicas needed to bring the per-pod average to the target.
 fn by_average(total: i64, target: i64, around: Around<'_>) -> (i32, MetricValueStatus) {
     let needed = total as f64 / target as f64;
     let is_covered = around.tolerance.covers(needed / f64::from(around.present));
@@ -315,7 +311,7 @@ fn identified(metric: &MetricIdentifier) -> String {
     format!("external metric {}({})", metric.name, shown(metric.selector.as_ref()))
 }
 
-/// A selector as upstream's messages have it.
+/// Formats a selector as upstream's messages do.
 fn shown(selector: Option<&LabelSelector>) -> String {
     let Some(selector) = selector else { return "nil".into() };
     let labels = selector.match_labels.iter().flatten();

@@ -1,9 +1,8 @@
-//! Horizontal autoscaling: how many pods a target should have, from what is measured of them or of
-//! something else.
+//! The HorizontalPodAutoscaler controller: computes a target's replica count from metrics.
 //!
-//! The rule says when to look. The shell then asks the API server for the target's scale and for the
-//! metrics, and [`decide`] says what follows from them. Nothing is scaled from memory alone: a leader
-//! that has just taken over lets the last step of the former one take effect first.
+//! The reconciler decides when to sync. The controller then reads the target's scale and the metrics from the API
+//! server, and [`decide`] computes the outcome. Nothing is scaled from memory alone: a new leader first lets the former
+//! leader's last step take effect.
 
 mod history;
 mod limit;

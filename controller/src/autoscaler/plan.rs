@@ -1,4 +1,4 @@
-//! When to look at an autoscaler, and what follows from what is found.
+//! Decides when to sync an autoscaler, and how to scale given what a sync has read.
 
 use super::history::History;
 use super::limit::{Bounds, limit};
@@ -16,15 +16,13 @@ use rkube_runtime::{ObjectKey, Plan, Pod, Reconcile};
 use serde_json::Value;
 use std::{sync::Arc, time::Duration};
 
-/// How often each autoscaler is looked at.
+/// How often each autoscaler is synced.
 const PERIOD: Duration = Duration::from_secs(15);
 
-/// An autoscaler.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// As it is in the cache.
     pub autoscaler: Arc<HorizontalPodAutoscaler>,
-    /// Whether this leader has looked at it before.
+    /// Whether this leader has synced it before.
     pub is_known: bool,
 }
 
@@ -32,18 +30,10 @@ pub struct View {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Look;
 
-/// What can be done about an autoscaler.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
     /// Record an event.
-    Tell {
-        /// Whether something is wrong.
-        warning: bool,
-        /// In one word.
-        reason: &'static str,
-        /// For people.
-        message: String,
-    },
+    Tell { warning: bool, reason: &'static str, message: String },
     /// Merge this into the status.
     PatchStatus(Value),
 }
@@ -52,7 +42,6 @@ fn warn(reason: &'static str, message: String) -> Action {
     Action::Tell { warning: true, reason, message }
 }
 
-/// The rule.
 #[derive(Clone, Copy, Debug)]
 pub struct Rule;
 
@@ -60,7 +49,7 @@ impl Reconcile for Rule {
     type View = View;
     type Action = Look;
 
-    /// What a former leader has just scaled gets its time before the next step.
+    /// If a former leader has just scaled the target, waits one interval before the next step.
     fn reconcile(&self, view: &View, now: Timestamp) -> Plan<Look> {
         let mut plan = Plan::none();
         let status = view.autoscaler.status.as_ref();
@@ -78,39 +67,36 @@ impl Reconcile for Rule {
     }
 }
 
-/// What was found at one look.
+/// What one sync has read.
 #[derive(Clone, Debug)]
 pub struct Seen {
-    /// The autoscaler.
     pub autoscaler: Arc<HorizontalPodAutoscaler>,
-    /// Its target.
     pub target: Target,
     /// The target's pods.
     pub pods: Vec<Arc<Pod>>,
     /// The autoscalers of these pods, if there are several.
     pub rivals: Vec<ObjectKey>,
-    /// What each metric of the spec says.
+    /// The reading of each metric in the spec.
     pub readings: Vec<Result<Reading, String>>,
 }
 
-/// What follows from a look: first the actions, then the change of scale.
+/// The outcome of a sync: first the actions, then the change of scale.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Decision {
-    /// In order.
     pub actions: Vec<Action>,
-    /// To be written, and then to be told of as [`Rescale::done`] says.
+    /// The scale to write; [`Rescale::done`] then returns the actions that report the result.
     pub rescale: Option<Rescale>,
 }
 
 /// A change of the target's scale.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Rescale {
-    /// The number of pods that the target wants now.
+    /// The target's current `spec.replicas`.
     pub from: i32,
-    /// The number that it is to want.
+    /// The new `spec.replicas`.
     pub to: i32,
     why: String,
-    /// Whether only the autoscaler will be able to wake the target again.
+    /// Whether this scales to zero, from where only the autoscaler will scale the target up again.
     empties: bool,
     status: Draft,
 }
@@ -128,18 +114,17 @@ pub fn without_scale(
     [told].into_iter().chain(status.patch().map(Action::PatchStatus)).collect()
 }
 
-/// What decides the number of pods.
+/// What determines the replica count.
 #[derive(Debug, PartialEq)]
 pub(super) enum By {
-    /// Nothing: the target is switched off.
+    /// Nothing: scaling is disabled because the target has zero replicas.
     Nobody,
-    /// A bound, which the number has to keep first.
+    /// `minReplicas` or `maxReplicas`, which the current count violates.
     Bound(i32, &'static str),
-    /// What is measured.
     Metrics,
 }
 
-/// What decides the number of pods for a target that wants `current` of them.
+/// What determines the replica count of a target with `current` replicas.
 pub(super) fn decided_by(autoscaler: &HorizontalPodAutoscaler, current: i32) -> By {
     let (spec, least) = (&autoscaler.spec, least(&autoscaler.spec));
     if current == 0 {
@@ -161,12 +146,12 @@ fn least(spec: &HorizontalPodAutoscalerSpec) -> i32 {
     spec.min_replicas.unwrap_or(1)
 }
 
-/// Whether something is measured that is there without pods too.
+/// Whether the spec has an object or external metric, which exists even without pods.
 fn can_wake(spec: &HorizontalPodAutoscalerSpec) -> bool {
     spec.metrics.iter().flatten().any(|m| m.object.is_some() || m.external.is_some())
 }
 
-/// What follows from a look. The recommendation is remembered.
+/// Computes the outcome of a sync and records the recommendation in `history`.
 pub fn decide(seen: &Seen, history: &mut History, now: Timestamp) -> Decision {
     let (current, mut status) = (seen.target.wanted, Draft::new(&seen.autoscaler, now));
     let able = "the HPA controller was able to get the target's current scale";
@@ -206,8 +191,7 @@ pub fn decide(seen: &Seen, history: &mut History, now: Timestamp) -> Decision {
     Decision { actions, rescale: Some(Rescale { from: current, to, why, empties, status }) }
 }
 
-/// The most pods that a metric asks for, and which. Metrics that can't be read are told; as long as there
-/// are any, nothing is scaled down.
+/// Returns the highest proposal and its metric. Failed metrics are reported as events, and prevent scaling down.
 fn measure(
     seen: &Seen,
     status: &mut Draft,
@@ -237,7 +221,7 @@ fn measure(
             Err(fault) => {
                 actions.push(warn(fault.reason, fault.message.clone()));
                 faults.push(fault);
-                // Its place stays empty, since readers match metrics by their place.
+                // Keep an empty entry, since clients match metrics by index.
                 metrics.push(MetricStatus::default());
             }
         }
@@ -249,7 +233,7 @@ fn measure(
     })
 }
 
-/// What is told if too few metrics can be read: the first failure stands for all.
+/// Sets the condition and returns the message for too many failed metrics, using the first failure.
 fn invalid(faults: &[Fault], all: usize, status: &mut Draft) -> String {
     let Some(first) = faults.first() else { return "no metrics are specified".into() };
     let message = format!("the HPA was unable to compute the replica count: {}", first.message);
@@ -259,7 +243,7 @@ fn invalid(faults: &[Fault], all: usize, status: &mut Draft) -> String {
     format!("invalid metrics ({count}), first error is: {first}")
 }
 
-/// The target has to say which pods are its own, and nobody else may scale them.
+/// The target must have a valid selector, and no other autoscaler may select its pods.
 fn check_selector(
     seen: &Seen,
     status: &mut Draft,
@@ -286,7 +270,7 @@ fn check_selector(
     Err(message)
 }
 
-/// What bounds, windows and policies leave of what a metric asks for, and why it is scaled to that.
+/// Applies bounds, windows and policies to a metric's proposal; returns the replica count and the reason.
 fn limited(
     seen: &Seen,
     (wanted, metric): (i32, &str),
@@ -305,7 +289,7 @@ fn limited(
         std::cmp::Ordering::Less => "All metrics below target".into(),
         std::cmp::Ordering::Equal => String::new(),
     };
-    // A target that was emptied wakes up when its autoscaler no longer allows that.
+    // A target at zero is scaled up once `minReplicas` no longer allows zero.
     if current == 0 && left.replicas < bounds.least {
         return (bounds.least, if why.is_empty() { BELOW.into() } else { why });
     }
@@ -313,13 +297,13 @@ fn limited(
 }
 
 impl Rescale {
-    /// What must stand in the status before the scale is written. Were the leader to die between emptying
-    /// the target and saying so, the next would take it for switched off, and never wake it.
+    /// The status to write before the scale. If the leader crashed between scaling to zero and recording that, the next
+    /// leader would consider scaling disabled and never scale the target up.
     pub fn announcement(&self) -> Option<Value> {
         self.empties.then(|| self.status.conditions())
     }
 
-    /// What to do once the scale is written, or is not.
+    /// The actions that report the result of writing the scale.
     pub fn done(self, result: Result<(), String>) -> Vec<Action> {
         let Rescale { to, why, empties, mut status, .. } = self;
         let told = match result {

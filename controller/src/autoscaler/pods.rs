@@ -1,4 +1,4 @@
-//! Which pods of a target count, and what they request.
+//! Groups a target's pods by readiness and metric availability, and sums their requests.
 
 use super::metric::Sample;
 use crate::common::{after, name, phase, pod_condition};
@@ -8,29 +8,29 @@ use rkube_api::quantity::Quantity;
 use rkube_runtime::{Pod, is_terminal};
 use std::{collections::BTreeMap, sync::Arc};
 
-/// For so long after its start a pod's cpu usage may be that of its start alone.
+/// For this long after a pod starts, its CPU usage may reflect only its startup.
 const CPU_INITIALIZATION: SignedDuration = SignedDuration::from_mins(5);
 /// A pod whose readiness last changed within this time of its start has never been ready.
 const INITIAL_READINESS: SignedDuration = SignedDuration::from_secs(30);
 
-/// The pods of a target by what is known of them.
+/// A target's pods, grouped by readiness and metric availability.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Counted {
     /// How many pods' usage counts.
     pub ready: usize,
-    /// Those that have not come to work yet.
+    /// Pods that are not ready yet.
     pub unready: Vec<String>,
-    /// Those that nothing was measured of.
+    /// Pods without a sample.
     pub missing: Vec<String>,
-    /// What counts of the usage, in thousandths.
+    /// The usage that counts, by pod, in thousandths.
     pub usage: BTreeMap<String, i64>,
 }
 
 impl Counted {
-    /// Sorts the pods. What starts is told from what works only by its cpu usage.
+    /// Groups the pods. Starting pods are set aside only for CPU metrics.
     ///
     /// # Errors
-    /// When there is nothing to count.
+    /// If there are no pods or no usable samples.
     pub fn new(
         pods: &[Arc<Pod>],
         samples: &BTreeMap<String, Sample>,
@@ -73,7 +73,7 @@ impl Counted {
     }
 }
 
-/// Whether a sample of cpu usage says nothing yet of how the pod works.
+/// Whether a CPU sample may still reflect the pod's startup.
 fn is_starting(pod: &Pod, sample: &Sample, now: Timestamp) -> bool {
     let started = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
     let (Some(ready), Some(started)) = (pod_condition(pod, "Ready"), started) else { return true };
@@ -85,10 +85,10 @@ fn is_starting(pod: &Pod, sample: &Sample, now: Timestamp) -> bool {
     }
 }
 
-/// What each pod that has not finished requests of a resource, in thousandths: all of it, or one container.
+/// Each non-terminal pod's request for a resource, in thousandths: of the whole pod or of one container.
 ///
 /// # Errors
-/// When one of them requests nothing.
+/// If a pod lacks the request.
 pub(super) fn requests(
     pods: &[Arc<Pod>],
     container: Option<&str>,
@@ -104,13 +104,13 @@ pub(super) fn requests(
     each.collect()
 }
 
-/// What is requested for a pod as a whole, if anything is.
+/// The pod-level resources, if they include requests.
 fn of_whole_pod(pod: &Pod) -> Option<&ResourceRequirements> {
     let whole = pod.spec.as_ref()?.resources.as_ref()?;
     whole.requests.as_ref().is_some_and(|requests| !requests.is_empty()).then_some(whole)
 }
 
-/// A pod that requests one resource as a whole may leave another one to its containers.
+/// The pod-level request, or else the sum of the containers' requests.
 fn whole_request(pod: &Pod, whole: &ResourceRequirements, resource: &str) -> Result<i64, String> {
     if let Some(request) = request(Some(whole), resource) {
         return Ok(request);
@@ -137,7 +137,7 @@ fn containers_request(pod: &Pod, container: Option<&str>, resource: &str) -> Res
     }
 }
 
-/// The containers that run as long as the pod does.
+/// The regular and sidecar containers.
 fn working(pod: &Pod) -> impl Iterator<Item = &Container> {
     let spec = pod.spec.as_ref();
     let init = spec.and_then(|spec| spec.init_containers.as_ref()).into_iter().flatten();

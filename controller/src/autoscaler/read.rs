@@ -1,5 +1,5 @@
-//! Reads metrics: of resources from metrics.k8s.io, of objects from custom.metrics.k8s.io, of what is
-//! outside of the cluster from external.metrics.k8s.io.
+//! Reads resource metrics from metrics.k8s.io, pod and object metrics from custom.metrics.k8s.io, and external metrics
+//! from external.metrics.k8s.io.
 
 use super::metric::{Reading, Sample};
 use super::target::{resource, text};
@@ -12,12 +12,12 @@ use rkube_api::{duration, quantity::Quantity, selector::LabelSelector, uri::esca
 use serde_json::Value;
 
 const CUSTOM: &str = "custom.metrics.k8s.io";
-/// The versions of custom metrics that are understood.
+/// The supported versions of the custom metrics API.
 const CUSTOM_VERSIONS: [&str; 2] = ["v1beta2", "v1beta1"];
-/// The time over which something was measured if that is not said.
+/// The sample window if the response specifies none.
 const WINDOW: SignedDuration = SignedDuration::from_mins(1);
 
-/// Where and of which pods to read.
+/// Reads metrics for the pods of one target.
 #[derive(Clone, Copy)]
 pub(super) struct Reader<'a> {
     pub client: &'a Client,
@@ -27,10 +27,7 @@ pub(super) struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// What a metric says now.
-    ///
-    /// # Errors
-    /// Why it can't be read.
+    /// Reads a metric's current value.
     pub async fn read(self, metric: &MetricSpec) -> Result<Reading, String> {
         if let Some(source) = &metric.resource {
             return self.resources(&source.name, None).await;
@@ -119,7 +116,7 @@ impl Reader<'_> {
             "" => kind.plural.clone(),
             group => format!("{}.{group}", kind.plural),
         };
-        // An autoscaler sees no namespace but its own, whatever name it gives.
+        // An autoscaler can read only its own namespace's metrics, whatever name it specifies.
         let of = match dotted.as_str() {
             "namespaces" => "metrics".to_owned(),
             _ => format!("{dotted}/{}", escape(&object.name)),
@@ -129,7 +126,7 @@ impl Reader<'_> {
         self.items(&path, &[("metricLabelSelector", &selector)], &what).await
     }
 
-    /// The version that the server of custom metrics prefers, if it is understood.
+    /// The custom metrics API's preferred version, or else another supported one.
     async fn custom_version(self) -> Result<String, String> {
         let groups = self.client.list_api_groups().await.map_err(text)?.groups;
         let Some(group) = groups.into_iter().find(|group| group.name == CUSTOM) else {
@@ -161,7 +158,7 @@ impl Reader<'_> {
     }
 }
 
-/// An error in the words by which people look for it: servers on the way answer without a Status.
+/// Formats an error as upstream does, including when a proxy responds without a `Status`.
 fn told(error: Error, what: &str) -> String {
     let code = match &error {
         Error::Api(status) if status.reason == "Failed to parse error data" => status.code,
@@ -179,7 +176,7 @@ fn selector_of(metric: &MetricIdentifier) -> Result<String, String> {
     LabelSelector::from_typed(selector).map(|s| s.to_string()).map_err(|error| error.0)
 }
 
-/// What a pod uses of a resource; none unless that is known of all that is asked for.
+/// A pod's usage of a resource; `None` unless every selected container reports it.
 fn usage(pod: &Value, resource: &str, container: Option<&str>) -> Option<i64> {
     let all = pod["containers"].as_array()?;
     let asked = all.iter().filter(|c| container.is_none_or(|name| c["name"] == name));

@@ -1,4 +1,4 @@
-//! Feeds the rule, reads what it needs, and carries out what it says.
+//! The autoscaler controller: reads scales and metrics, and executes the resulting actions.
 
 use super::{
     history::History,
@@ -25,10 +25,10 @@ use rkube_runtime::{
 use serde_json::{Value, json};
 use std::{collections::HashMap, sync::Arc};
 
-/// How many autoscalers are looked at at once: most of the time is spent waiting for metrics.
+/// How many autoscalers are synced concurrently; most of the time is spent waiting for metrics.
 const WORKERS: usize = 5;
 
-/// What is known of an autoscaler since the last look.
+/// The state kept for an autoscaler between syncs.
 struct Known {
     uid: String,
     /// Its target's pods.
@@ -51,7 +51,7 @@ pub(crate) async fn start(ctx: Context) {
     let pods = ctx.caches.store::<Pod>();
     autoscalers.wait_synced().await;
     pods.wait_synced().await;
-    // What the controller writes itself is no reason to look again before it is time.
+    // Status updates, which the controller writes itself, do not trigger an early sync.
     queue.feed(&autoscalers, |change: &Change<HorizontalPodAutoscaler>| {
         match (&change.old, &change.new) {
             (Some(old), Some(new)) if old.spec == new.spec => Vec::new(),
@@ -82,7 +82,7 @@ impl Autoscalers {
         let (mut history, now) = (before.clone(), self.ctx.clock.now());
         let mut decision = decide(&seen, &mut history, now);
         if by_metrics && decision.rescale.as_ref().is_some_and(|r| r.to < r.from) {
-            // The cache may lack pods that work already, and fewer would seem to be enough.
+            // Before scaling down, list the pods live: the cache may lack running pods, and fewer would seem enough.
             let selected = ListParams::default().labels(&seen.target.selector);
             let live = Pod::api(self.ctx.client.kube().clone(), &key.namespace);
             let live = live.list(&selected).await.map_err(text)?;
@@ -96,7 +96,7 @@ impl Autoscalers {
         Ok(decision)
     }
 
-    /// What was remembered of the autoscaler; its pods are noted.
+    /// Records the target's selector and returns the autoscaler's history.
     fn remember(
         &self,
         key: &ObjectKey,
@@ -119,7 +119,7 @@ impl Autoscalers {
         history
     }
 
-    /// Reads what decides the number of pods.
+    /// Reads the pods, the competing autoscalers and the metrics.
     async fn measure(&self, key: &ObjectKey, seen: &mut Seen) {
         let (selector, rivals) = {
             let all = self.known.lock();
@@ -175,7 +175,7 @@ impl Autoscalers {
         self.ctx.client.patch_status::<HorizontalPodAutoscaler>(key, patch).await.map(drop)
     }
 
-    /// A status that can't be written is told, and no reason to scale anew before it is time.
+    /// A failed status write is reported as an event but not returned: a retry would scale again too early.
     async fn carry_out(&self, key: &ObjectKey, view: &View, action: Action) {
         let autoscaler = view.autoscaler.as_ref();
         match action {

@@ -1,4 +1,4 @@
-//! An autoscaler's status while it is worked out.
+//! Builds an autoscaler's status.
 
 use crate::common::{seconds, typed_diff};
 use jiff::Timestamp;
@@ -10,14 +10,14 @@ use serde_json::{Value, json};
 
 /// Whether the target's scale can be read and written.
 pub(super) const ABLE: &str = "AbleToScale";
-/// Whether a number of pods can be worked out.
+/// Whether a replica count can be computed.
 pub(super) const ACTIVE: &str = "ScalingActive";
 /// Whether a bound or a policy changed that number.
 pub(super) const LIMITED: &str = "ScalingLimited";
-/// Whether the autoscaler left no pod: a target that somebody else emptied stays empty.
+/// Whether the autoscaler scaled the target to zero; a target that another client scaled to zero stays there.
 pub(super) const EMPTIED: &str = "ScaledToZero";
 
-/// The status as it was and as it will be.
+/// The old status and the new one being built.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Draft {
     old: HorizontalPodAutoscalerStatus,
@@ -27,7 +27,6 @@ pub struct Draft {
 }
 
 impl Draft {
-    /// Nothing has changed yet.
     pub fn new(autoscaler: &HorizontalPodAutoscaler, now: Timestamp) -> Self {
         let old = autoscaler.status.clone().unwrap_or_default();
         let generation = autoscaler.metadata.generation;
@@ -64,7 +63,7 @@ impl Draft {
         self.set(EMPTIED, is, why);
     }
 
-    /// What was found, whatever comes of it.
+    /// Records the current replicas and metrics.
     pub(super) fn observe(&mut self, current: i32, metrics: Vec<MetricStatus>) {
         self.new.current_replicas = Some(current);
         self.new.current_metrics = (!metrics.is_empty()).then_some(metrics);
@@ -84,7 +83,7 @@ impl Draft {
         json!({"conditions": self.new.conditions})
     }
 
-    /// The merge patch that writes it; none if it says nothing new.
+    /// The merge patch that writes the status; `None` if nothing changed.
     pub(super) fn patch(self) -> Option<Value> {
         typed_diff(Some(&self.old), &self.new)
     }

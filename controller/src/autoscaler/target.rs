@@ -1,4 +1,4 @@
-//! The scale of a target, whatever its kind.
+//! Reads and writes the scale subresource of a target of any kind.
 
 use k8s_openapi::api::autoscaling::{v1::Scale, v2::CrossVersionObjectReference};
 use kube::{
@@ -9,23 +9,23 @@ use kube::{
 };
 use rkube_api::{meta::split_api_version, uri::escape};
 
-/// How often a scale is written anew that was changed in between, mostly by its own controller.
+/// How often a scale write is attempted on conflicts, which mostly come from the target's own controller.
 const ATTEMPTS: usize = 5;
 
-/// What a target's scale said.
+/// A target's scale subresource.
 #[derive(Clone, Debug, Default)]
 pub struct Target {
-    /// The pods that it wants.
+    /// `spec.replicas`
     pub wanted: i32,
-    /// The pods that it has.
+    /// `status.replicas`
     pub present: i32,
-    /// Which pods are its own.
+    /// `status.selector`
     pub selector: String,
     path: String,
     scale: Scale,
 }
 
-/// What an API server said, or why it said nothing.
+/// The API server's message, or the transport error.
 pub(super) fn text(error: Error) -> String {
     match error {
         Error::Api(status) => status.message.clone(),
@@ -33,10 +33,7 @@ pub(super) fn text(error: Error) -> String {
     }
 }
 
-/// The resource of a kind: in the version that is asked for, or in the one that its group prefers.
-///
-/// # Errors
-/// That there is none.
+/// Discovers the resource of a kind, in the given version or else in the group's preferred one.
 pub(super) async fn resource(
     client: &Client,
     api_version: Option<&str>,
@@ -59,9 +56,6 @@ pub(super) async fn resource(
 
 impl Target {
     /// Reads the scale.
-    ///
-    /// # Errors
-    /// Why that can't be.
     pub(super) async fn read(
         client: &Client,
         namespace: &str,
@@ -84,10 +78,7 @@ impl Target {
         }
     }
 
-    /// Makes the target want another number of pods, unless somebody else has done so since.
-    ///
-    /// # Errors
-    /// Why that can't be.
+    /// Sets the target's replicas, unless another client has changed them since they were read.
     pub(super) async fn write(
         &self,
         client: &Client,
@@ -138,8 +129,8 @@ mod tests {
             "spec": {"replicas": replicas}})
     }
 
-    /// Writes 4 over 2, while another writer is faster once and leaves `between`. Returns what came
-    /// of it and the versions that were to be overwritten.
+    /// Scales from 2 to 4 while another writer gets in first and leaves `between`. Returns the result and the resource
+    /// versions of the attempted writes.
     async fn overtaken(between: i32) -> (Result<(), String>, Vec<String>) {
         let written: Arc<Mutex<Vec<String>>> = Arc::default();
         let log = Arc::clone(&written);

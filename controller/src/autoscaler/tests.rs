@@ -1,4 +1,4 @@
-//! Whole lists of what is done, for autoscalers as the API server keeps them.
+//! Tests of the autoscaler's decisions, asserting complete action lists.
 
 use super::{
     Action, Decision, History, Look, Reading, Rule, Sample, Seen, Target, View, decide,
@@ -36,13 +36,13 @@ fn working(name: &str, since: i64) -> Arc<Pod> {
     pod(name, json!({"phase": "Running", "startTime": since, "conditions": [ready]}))
 }
 
-/// What is measured of pods now, in thousandths.
+/// Current pod samples, in thousandths.
 fn samples(all: &[(&str, i64)]) -> Result<Reading, String> {
     let sample = |milli| Sample { milli, at: at(NOW), window: SignedDuration::from_secs(15) };
     Ok(Reading::Pods(all.iter().map(|(pod, milli)| ((*pod).to_owned(), sample(*milli))).collect()))
 }
 
-/// An autoscaler between 1 and 10, whose target has two pods at work.
+/// An autoscaler between 1 and 10, whose target has two ready pods.
 fn seen(metrics: &[Value], readings: Vec<Result<Reading, String>>) -> Seen {
     let mut target = Target::default();
     (target.wanted, target.present, target.selector) = (2, 2, "app=web".into());
@@ -59,7 +59,7 @@ fn seen(metrics: &[Value], readings: Vec<Result<Reading, String>>) -> Seen {
 }
 
 impl Seen {
-    /// With a change of the autoscaler.
+    /// Merges a patch into the autoscaler.
     fn with(mut self, patch: Value) -> Self {
         fn merge(to: &mut Value, from: Value) {
             match from {
@@ -106,11 +106,11 @@ fn an_autoscaler_is_looked_at_every_15_seconds() {
     let every = Some(Duration::from_secs(15));
     let look = Plan { actions: vec![Look], recheck_after: every };
     assert_eq!(Rule.reconcile(&view(true), at(NOW + 5)), look);
-    // What a former leader has scaled takes effect first.
+    // A new leader waits for the former leader's last step to take effect.
     let wait = Plan { actions: vec![], recheck_after: Some(Duration::from_secs(10)) };
     assert_eq!(Rule.reconcile(&view(false), at(NOW + 5)), wait);
     assert_eq!(Rule.reconcile(&view(false), at(NOW + 15)), look);
-    // A clock that went back stops nothing.
+    // A clock that went backwards does not block the sync.
     assert_eq!(Rule.reconcile(&view(false), at(NOW - 500)), look);
 }
 
@@ -225,7 +225,7 @@ fn usage_near_its_target_changes_nothing() {
 fn pods_that_say_nothing_yet_are_taken_for_the_contrary() {
     let mut seen = seen(&[cpu(50)], vec![samples(&[("a", 100), ("b", 100), ("c", 100)])]);
     assert_eq!(seen.scaled_to(), Some(4));
-    // Three that use all they may, one that has just started: two of its kind would do.
+    // The third pod has just started, so its usage does not count.
     seen.target.wanted = 3;
     seen.pods.push(working("c", NOW - 5));
     assert_eq!(seen.scaled_to(), Some(4), "its usage is that of its start");
@@ -233,7 +233,7 @@ fn pods_that_say_nothing_yet_are_taken_for_the_contrary() {
     assert_eq!(seen.scaled_to(), Some(4));
     seen.pods[2] = working("c", 0);
     assert_eq!(seen.scaled_to(), Some(6));
-    // Nothing is known of one: as if it were idle on the way up, and busy on the way down.
+    // A pod without a sample counts as idle when scaling up and as busy when scaling down.
     seen.readings = vec![samples(&[("a", 100), ("b", 100)])];
     assert_eq!(seen.scaled_to(), Some(4));
     seen.readings = vec![samples(&[("a", 10), ("b", 10)])];
@@ -284,7 +284,7 @@ fn policies_count_what_was_scaled_in_their_period() {
     assert_eq!(scaled("Disabled", 90, &fresh, NOW), None);
     assert_eq!(scaled("Min", 1, &fresh, NOW), Some(1));
     assert_eq!(scaled("Disabled", 1, &fresh, NOW), None);
-    // A former leader has just made two of one, and has not said so.
+    // A former leader has just scaled from one to two without updating the status.
     let grown = History::new(2, Some(1), at(NOW));
     assert_eq!(scaled("Max", 90, &grown, NOW + 59), None);
     assert_eq!(scaled("Max", 90, &grown, NOW + 60), Some(4));
@@ -332,7 +332,7 @@ fn an_autoscaler_wakes_what_it_has_emptied() {
     assert_eq!(emptied(0, 2).scaled_to(), Some(2), "minReplicas no longer allows zero");
     assert_eq!(with(25_000, 0).wanting(0).scaled_to(), None, "another client scaled it to zero");
 
-    // The leader died right after it had announced that, before or after it wrote the scale.
+    // The leader crashed right after writing the condition, before or after it wrote the scale.
     let orphaned = |total| with(total, 0).with(json!({"status": announced}));
     let woken = orphaned(25_000).wanting(0).decide().rescale.unwrap();
     assert_eq!((woken.to, woken.announcement()), (3, None));

@@ -1,4 +1,4 @@
-//! From the usage of pods to the number of pods that there should be.
+//! Computes the desired replica count from per-pod usage.
 
 use super::pods::Counted;
 use k8s_openapi::api::autoscaling::v2::HPAScalingRules;
@@ -28,13 +28,13 @@ impl Tolerance {
         }
     }
 
-    /// Whether usage is as good as on target.
+    /// Whether the usage ratio is within the tolerance.
     pub fn covers(self, ratio: f64) -> bool {
         (1.0 - self.down..=1.0 + self.up).contains(&ratio)
     }
 }
 
-/// A number of pods; what no number of pods can be is the nearest that can.
+/// Rounds up to a replica count, saturating at the limits of `i32`.
 pub(super) fn whole(pods: f64) -> i32 {
     pods.ceil() as i32
 }
@@ -49,11 +49,11 @@ pub(super) enum Goal {
 /// What pods use on average.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Usage {
-    /// Against the target.
+    /// Usage divided by the target.
     pub ratio: f64,
     /// In thousandths.
     pub average: i64,
-    /// Of what they request.
+    /// Usage as a percentage of the requests.
     pub percent: Option<i32>,
 }
 
@@ -81,7 +81,7 @@ impl Goal {
         Ok(Usage { ratio, average: average(used), percent: Some(now) })
     }
 
-    /// What a pod is taken to use that nothing is known of while the others use too little.
+    /// The usage assumed for a pod without a sample when scaling down.
     fn assumed(&self, pod: &str) -> i64 {
         match self {
             Goal::Average(target) => *target,
@@ -94,11 +94,11 @@ impl Goal {
 }
 
 impl Counted {
-    /// How many pods there should be, and what they use now. Of pods that nothing is known of, the
-    /// contrary of what the others suggest is assumed; if that turns the direction nothing is scaled.
+    /// Returns the desired replica count and the current usage. Pods without a sample are assumed to counteract the
+    /// others; if that reverses the direction, nothing is scaled.
     ///
     /// # Errors
-    /// When usage can't be told.
+    /// If no sample matches a pod with requests.
     pub fn replicas(
         &self,
         goal: &Goal,

@@ -1,10 +1,10 @@
-//! Services of type LoadBalancer, served by the nodes.
+//! The built-in load balancer controller, for Services of type LoadBalancer.
 //!
-//! Where the cluster has a pool of addresses ([`rkube_api::balancer`]), each Service gets one of its own, which one
-//! node at a time takes ([`pool`]). Else it is found at the nodes' own addresses, each with `ipMode: Proxy`: a connection
-//! is to go to that node, whose agent leads it on unless a program of the node has the port. Who has a
-//! port keeps it; a Service that wants it too waits. The condition [`rkube_api::balancer::CONDITION`] tells which
-//! it is. A status that somebody else has written is left to them.
+//! If the cluster has an address pool ([`rkube_api::balancer`]), each Service gets a virtual IP, which one node at a
+//! time holds ([`pool`]). Otherwise the Service is exposed on the node addresses, each with `ipMode: Proxy`: traffic
+//! must go to that node, whose agent forwards it unless a host process has the port. A Service keeps a port that it
+//! holds; another one that needs the port waits. The condition [`rkube_api::balancer::CONDITION`] reports the outcome.
+//! A status written by another controller is left alone.
 
 mod plan;
 mod pool;

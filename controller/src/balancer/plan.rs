@@ -1,4 +1,4 @@
-//! What a Service's status has to say.
+//! Computes the status of a Service of type LoadBalancer.
 
 use super::pool;
 use super::service::{
@@ -20,29 +20,27 @@ use std::{
     sync::Arc,
 };
 
-/// A Service and all that decides about its addresses.
+/// A Service and everything that determines its addresses.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// The Service.
     pub service: Arc<Service>,
     /// The other Services of type LoadBalancer.
     pub others: Vec<Arc<Service>>,
-    /// The nodes.
     pub nodes: Vec<Arc<Node>>,
     /// The names of nodes with ready endpoints of the Service.
     pub with_endpoints: BTreeSet<String>,
-    /// The ports of TCP by which the cluster itself lives, and whose they are.
+    /// The TCP ports that the cluster's own components use, with the component's name.
     pub reserved: BTreeMap<i32, &'static str>,
     /// The creation time and key of the oldest Ingress that the nodes serve.
     pub oldest_ingress: Option<(Timestamp, ObjectKey)>,
-    /// The cluster's addresses for load balancers, or what is wrong with them; None if it has none.
+    /// The load balancer address pool, or why it is invalid; `None` if there is none.
     pub pool: Option<Result<Pool, String>>,
 }
 
-/// Where a Service is found, or why it is not.
+/// The addresses of a Service, or why it has none.
 pub(super) struct Verdict {
     pub addresses: BTreeSet<String>,
-    /// How a connection reaches them.
+    /// The `ipMode` of the addresses.
     pub mode: &'static str,
     pub reason: &'static str,
     pub message: String,
@@ -54,27 +52,24 @@ impl Verdict {
     }
 }
 
-/// What can be done.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
     /// Write these addresses and this condition.
     Serve {
-        /// The addresses.
         addresses: Vec<String>,
         /// Their `ipMode`.
         mode: &'static str,
         /// Whether it is served, and why not.
         condition: Condition,
     },
-    /// Tell users what the condition says.
+    /// Record an event with the condition's reason and message.
     Tell(Condition),
-    /// Take away what a load balancer has left in the status.
+    /// Remove the addresses and the condition from a Service that is no longer a load balancer.
     Clear,
-    /// Take the condition away: somebody else serves it now.
+    /// Remove the condition, because another controller serves the Service now.
     Withdraw,
 }
 
-/// The rule.
 #[derive(Debug)]
 pub struct Rule;
 
@@ -128,7 +123,7 @@ fn serve(view: &View, now: Timestamp) -> Plan<Action> {
     Plan::of([write].into_iter().chain(tell).collect())
 }
 
-/// What to say of a port that the Service wants and can't have.
+/// The conflict message if one of the Service's ports is in use.
 fn in_use(view: &View) -> Option<String> {
     let wanted = ports(&view.service);
     let mut tcp = wanted.iter().filter(|(protocol, _)| protocol == "TCP").map(|(_, port)| port);
@@ -144,7 +139,7 @@ fn in_use(view: &View) -> Option<String> {
     ))
 }
 
-/// Who has a port that the Service wants, if another one has it.
+/// A port of the Service that another Service holds, and that Service.
 fn holder(view: &View) -> Option<((String, i32), ObjectKey)> {
     let wanted = ports(&view.service);
     let before = |other: &&Arc<Service>| {
@@ -175,7 +170,7 @@ fn ingress_conflict<'a>(view: &'a View, node: &Node) -> Option<(i32, &'a ObjectK
         .map(|port| (port, key))
 }
 
-/// The addresses at which nodes take its connections.
+/// The node addresses on which the Service is exposed.
 fn at_nodes(view: &View) -> Verdict {
     let nodes = view.nodes.iter().map(Arc::as_ref);
     let all = entrances(nodes.clone());
@@ -231,7 +226,7 @@ pub(super) mod testing {
     use crate::testing::at;
     use serde_json::{Value, json};
 
-    /// A Service made at a time, with fields of its spec and its status.
+    /// A Service created at `made`, with these spec fields and this status.
     pub fn service(name: &str, made: i64, spec: Value, status: Value) -> Arc<Service> {
         let mut service = json!({
             "metadata": {"name": name, "namespace": "shop", "uid": name,
@@ -265,7 +260,7 @@ pub(super) mod testing {
         Rule.reconcile(view, at(9)).actions
     }
 
-    /// Addresses and reason that are written, and whether users are told.
+    /// The addresses and reason that are written, and whether an event is recorded.
     pub fn decided(view: &View) -> (Vec<String>, String, bool) {
         match &decide(view)[..] {
             [Action::Serve { addresses, condition, .. }, rest @ ..] => {

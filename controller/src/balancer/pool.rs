@@ -1,4 +1,4 @@
-//! Which address of the pool a Service gets. Pure.
+//! Chooses a Service's virtual IPs from the address pool, without I/O.
 
 use super::plan::{Verdict, View};
 use super::service::{families, is_ours, keeps_local, ports, rank};
@@ -19,14 +19,14 @@ const NONE_FREE: &str = "NoAddress";
 const IN_USE: &str = "AddressInUse";
 const NOT_THERE: &str = "NotInPool";
 
-/// What becomes of a Service in a cluster with a pool.
+/// Chooses the addresses of a Service in a cluster with a pool.
 pub(super) fn choose(view: &View, pool: &Result<Pool, String>) -> Verdict {
     let (namespace, name) = SETTINGS;
     let settings = format!("ConfigMap {namespace}/{name}");
     let has = own_addresses(&view.service);
     let pool = match pool {
         Ok(pool) => pool,
-        // A slip of the pen takes nobody's address away.
+        // A typo in the pool does not revoke assigned addresses.
         Err(error) => {
             return has.map_or_else(|| Verdict::none(NO_POOL, format!("{settings}: {error}")), own);
         }
@@ -44,7 +44,7 @@ pub(super) fn choose(view: &View, pool: &Result<Pool, String>) -> Verdict {
         let wishes = requested.iter().copied().chain(in_use.flat_map(Dual::iter));
         wishes.filter(|ip| Family::of(*ip) == *family).chain(pool.addresses(*family)).find(is_free)
     };
-    // One family is better than none.
+    // A dual-stack Service gets a single IP family if only one is available.
     if let Some(chosen) = Dual::first_of(families.iter().filter_map(choose)) {
         return own(chosen);
     }
@@ -96,7 +96,7 @@ fn requested(
     Ok(all)
 }
 
-/// Whether two Services can have one address, by MetalLB's rules. None if they have no common sharing key.
+/// Whether two Services can share an address, by MetalLB's rules. `None` if they have no common sharing key.
 fn sharing(service: &Service, other: &Service) -> Option<Result<(), &'static str>> {
     let key = metallb_annotation(service, SHARING_KEY)?;
     if metallb_annotation(other, SHARING_KEY) != Some(key) || !is_ours(other) {
@@ -129,7 +129,7 @@ fn own(ips: Dual<IpAddr>) -> Verdict {
     Verdict { addresses, mode: "VIP", reason: OWN_ADDRESS, message }
 }
 
-/// Addresses that this Service can't have, and whose they are.
+/// Addresses that this Service cannot have, with their holders.
 fn taken(view: &View) -> BTreeMap<IpAddr, String> {
     let address = |ip: &Option<String>| ip.as_ref()?.parse::<IpAddr>().ok();
     let has = own_addresses(&view.service);
@@ -141,7 +141,7 @@ fn taken(view: &View) -> BTreeMap<IpAddr, String> {
     let services = view.others.iter().filter(is_other).flat_map(|other| {
         let obstacle = sharing(&view.service, other).and_then(Result::err).unwrap_or_default();
         let whose = format!("Service {}{obstacle}", ObjectKey::of(&other.metadata));
-        // Two may have got the same in one moment.
+        // Two Services may have been assigned the same address concurrently.
         let kept = has.filter(|_| is_ours(other) && rank(&view.service) < rank(other));
         let theirs = balancer::ingress(other).iter().filter_map(move |entry| address(&entry.ip));
         let theirs =
@@ -183,7 +183,7 @@ mod tests {
         View { pool, ..view(service, others) }
     }
 
-    /// A Service with this address of its own.
+    /// A Service that has been assigned this virtual IP.
     fn at_own(name: &str, made: i64, ip: &str) -> Arc<Service> {
         let new = with(pool(ip), service(name, made, json!({}), json!({})), &[]);
         service(name, made, json!({}), written(&new))
@@ -201,7 +201,7 @@ mod tests {
         );
         let waits = with(three(), new(), &[&first, &second]);
         assert_eq!(decided(&waits), (vec![], NONE_FREE.into(), true));
-        // It has its address as long as the pool has it, though others come.
+        // It keeps its address as long as the pool contains it.
         assert_eq!(decide(&with(three(), first.clone(), &[&second])), []);
         assert_eq!(decided(&with(pool("10.0.0.9"), first, &[])).0, ["10.0.0.9"]);
     }

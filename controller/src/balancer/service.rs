@@ -1,4 +1,4 @@
-//! What a Service says about its load balancer.
+//! Accessors for the load balancer fields of a Service.
 
 use crate::common::{annotation, uid};
 use jiff::Timestamp;
@@ -7,7 +7,7 @@ use rkube_api::balancer::{INGRESS_PORTS, PORTS_IN_USE, condition, ingress, own_a
 use rkube_api::family::Family;
 use std::collections::BTreeSet;
 
-/// The class of load balancers that the nodes are; Services without a class get it too.
+/// The `loadBalancerClass` of the built-in load balancer, which also serves Services without a class.
 const CLASS: &str = "rkube.dev/nodes";
 /// The condition's reason for a Service that waits for a port.
 pub(super) const PORT_IN_USE: &str = "PortInUse";
@@ -20,12 +20,12 @@ pub(super) fn is_balanced(service: &Service) -> bool {
     spec(service).and_then(|s| s.type_.as_deref()) == Some("LoadBalancer")
 }
 
-/// Whether only nodes with endpoints of the Service take its connections.
+/// Whether `externalTrafficPolicy` is `Local`.
 pub(super) fn keeps_local(service: &Service) -> bool {
     spec(service).and_then(|s| s.external_traffic_policy.as_deref()) == Some("Local")
 }
 
-/// The families of its addresses.
+/// The Service's IP families.
 pub(super) fn families(service: &Service) -> Vec<Family> {
     crate::endpointslice::families(service).iter().filter_map(|name| Family::named(name)).collect()
 }
@@ -34,24 +34,25 @@ fn class(service: &Service) -> Option<&str> {
     spec(service)?.load_balancer_class.as_deref()
 }
 
-/// Whether it wants the nodes' own addresses also where there are others.
+/// Whether the Service requests the node addresses even if there is a pool.
 pub(super) fn prefers_nodes(service: &Service) -> bool {
     class(service) == Some(CLASS)
 }
 
-/// Whether it is found at the nodes' own addresses, if anywhere.
+/// Whether the Service's addresses, if any, are all node addresses.
 fn is_at_nodes(service: &Service) -> bool {
     ingress(service).iter().all(|entry| entry.ip_mode.as_deref() == Some("Proxy"))
 }
 
-/// Whether the Service is the nodes' business: of their class or of none, and not served by another already.
+/// Whether this controller serves the Service: it has this class or none, and no other controller has assigned an
+/// address.
 pub(super) fn is_ours(service: &Service) -> bool {
     is_balanced(service)
         && class(service).is_none_or(|class| class == CLASS)
         && (is_at_nodes(service) || own_addresses(service).is_some())
 }
 
-/// The ports that it takes on every node, by protocol.
+/// The ports that the Service occupies on every node, with their protocols.
 pub(super) fn ports(service: &Service) -> BTreeSet<(String, i32)> {
     let ports = spec(service).and_then(|s| s.ports.as_ref()).into_iter().flatten();
     ports.map(|p| (p.protocol.clone().unwrap_or_else(|| "TCP".into()), p.port)).collect()
@@ -70,8 +71,8 @@ pub(super) fn ports_in_use(node: &Node) -> BTreeSet<(String, i32)> {
     ports.filter_map(|(port, protocol)| Some((protocol.into(), port.parse().ok()?))).collect()
 }
 
-/// Of two Services that want one port, the one that comes first has it: who has it already, then who
-/// has not waited yet, and of those alike the older one.
+/// Priority in a port conflict; the lowest wins. The current holder comes first, then a new Service, then one that is
+/// already waiting; the older one breaks ties.
 pub(super) fn rank(service: &Service) -> (u8, Timestamp, &str) {
     let turn = match condition(service) {
         Some(condition) if condition.reason == PORT_IN_USE => 2,

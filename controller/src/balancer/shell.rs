@@ -1,4 +1,4 @@
-//! Feeds the rule from the caches and carries out what it says.
+//! The load balancer controller: builds the reconciler's view from the caches and executes its actions.
 
 use super::{
     plan::{Action, Rule, View},
@@ -94,14 +94,14 @@ pub(crate) async fn start(ctx: Context) {
     ctx.run(controller, queue, 1).await;
 }
 
-/// The ConfigMaps among which the cluster's settings are.
+/// A store of the ConfigMaps that have the name of the load balancer settings.
 pub(crate) async fn settings_store(ctx: &Context) -> Store<ConfigMap> {
     let settings = ctx.caches.selected::<ConfigMap>(&format!("metadata.name={}", SETTINGS.1));
     settings.wait_synced().await;
     settings
 }
 
-/// What it says; nothing if it is not there.
+/// The load balancer settings; empty if the ConfigMap does not exist.
 pub(crate) fn settings(maps: &Store<ConfigMap>) -> Settings {
     Settings::read(maps.get(&ObjectKey::new(SETTINGS.0, SETTINGS.1)).as_deref())
 }
@@ -116,8 +116,8 @@ fn balanced(services: &Store<Service>) -> Vec<Arc<Service>> {
     all
 }
 
-/// The Service that changed, and those that want a port or an address which it has or had. One that never was a load
-/// balancer concerns nobody.
+/// The changed Service, and those that need a port or an address which it has or had. A Service that never was a load
+/// balancer affects none.
 fn concerned(services: &Store<Service>, change: &Change<Service>) -> Vec<ObjectKey> {
     let sides = || change.both().filter(|service| is_balanced(service));
     if sides().next().is_none() {
@@ -140,7 +140,7 @@ fn concerned(services: &Store<Service>, change: &Change<Service>) -> Vec<ObjectK
 }
 
 impl Balancers {
-    /// The API server's ports, as its own Service tells them, and those of the nodes' agents.
+    /// The API server's ports, from the `kubernetes` Service's endpoints, and the kubelets' ports.
     fn reserved(&self, nodes: &[Arc<Node>]) -> BTreeMap<i32, &'static str> {
         let mut slices = self.slices.by_index(Index::Service, "kubernetes");
         slices.retain(|slice| namespace(&slice.metadata) == "default");

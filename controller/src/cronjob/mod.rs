@@ -1,9 +1,8 @@
-//! CronJobs: a job at each time of a schedule.
+//! The CronJob controller: creates a Job at each scheduled time.
 //!
-//! A job's name follows from its time, so a second attempt finds the first one's job. What was started
-//! is learned from the jobs that are there and written into the status at the next look: a death after
-//! a job was created changes nothing. A job is only started over the version of the CronJob that was
-//! seen, so that no leader repeats what another one has noted.
+//! A Job's name is derived from its scheduled time, so a retry finds the Job of the first attempt. The status is
+//! rebuilt from the existing Jobs at the next sync, so a crash after creating a Job is harmless. A Job is only created
+//! if the CronJob is still at the version that was read, so a leader never repeats a run that another one has recorded.
 
 mod plan;
 mod shell;

@@ -1,4 +1,4 @@
-//! What to do about a CronJob.
+//! Plans the actions for a CronJob.
 
 use super::status::{Account, SCHEDULED, account, job_name};
 use crate::{
@@ -18,9 +18,9 @@ use rkube_runtime::{Plan, Reconcile};
 use serde_json::Value;
 use std::{sync::Arc, time::Duration};
 
-/// Timers may go off a little early by the clock that schedules are read by.
+/// Added to each requeue, because a timer may fire slightly early by the wall clock.
 const MARGIN: SignedDuration = SignedDuration::from_millis(100);
-/// That clock can be set, and timers stand still while a machine sleeps: so look again by then.
+/// The wall clock can be stepped and timers stop while a machine sleeps, so requeue at least this often.
 const LONGEST: Duration = Duration::from_secs(600);
 /// More missed starts than this are worth a warning.
 const MANY: usize = 100;
@@ -28,35 +28,26 @@ const MANY: usize = 100;
 /// A CronJob and its jobs.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// The CronJob.
     pub cron: Arc<CronJob>,
     /// The jobs that it controls.
     pub jobs: Vec<Arc<Job>>,
-    /// When its schedule was seen to change: what a new one says of the time before is not due.
+    /// When the schedule was seen to change; the new schedule's earlier times are not due.
     pub changed: Option<Timestamp>,
 }
 
-/// What can be done.
 #[derive(Debug, PartialEq)]
 pub enum Action {
-    /// Write the status over the version that was seen.
+    /// Write the status, with a resource version precondition.
     Record {
-        /// To be merged into it.
+        /// A merge patch for the status.
         status: Value,
-        /// Jobs that it no longer names as active, which must be gone.
+        /// Jobs that are dropped from `active`; a live read must confirm that they are gone.
         missing: Vec<ObjectReference>,
     },
-    /// Make sure that the CronJob is still as it was seen.
+    /// Verify with a live read that the CronJob is unchanged.
     Confirm,
     /// Record an event.
-    Tell {
-        /// Whether it is a warning.
-        warning: bool,
-        /// In one word.
-        reason: &'static str,
-        /// For people.
-        message: String,
-    },
+    Tell { warning: bool, reason: &'static str, message: String },
     /// Delete a job, with its pods.
     Delete(Arc<Job>),
     /// Create a job.
@@ -67,7 +58,6 @@ pub(super) fn tell(warning: bool, reason: &'static str, message: impl Into<Strin
     Action::Tell { warning, reason, message: message.into() }
 }
 
-/// The rule.
 #[derive(Debug)]
 pub struct Rule;
 
@@ -102,7 +92,7 @@ impl Reconcile for Rule {
     }
 }
 
-/// When the job started; those that have not come last.
+/// The Job's start time; Jobs that have not started sort last.
 fn started(job: &Job) -> Timestamp {
     let start = job.status.as_ref().and_then(|status| status.start_time.as_ref());
     start.map_or(Timestamp::MAX, |at| at.0)
@@ -116,7 +106,7 @@ fn record(plan: &mut Plan<Action>, cron: &CronJob, account: Account) -> bool {
     recorded
 }
 
-/// The job that is due, if one is, and when to look again.
+/// Returns the Job that is due, if any, and schedules the next sync.
 fn start(plan: &mut Plan<Action>, view: &View, account: &Account, now: Timestamp) -> Option<Job> {
     let (cron, spec) = (view.cron.as_ref(), &view.cron.spec);
     let (schedule, zone) = schedule(plan, spec).filter(|_| spec.suspend != Some(true))?;
@@ -147,7 +137,7 @@ fn start(plan: &mut Plan<Action>, view: &View, account: &Account, now: Timestamp
     Some(job(cron, due, &zone))
 }
 
-/// The schedule with its time zone; what is wrong with either is told.
+/// Parses the schedule and its time zone; errors are recorded as events.
 fn schedule(plan: &mut Plan<Action>, spec: &CronJobSpec) -> Option<(Schedule, TimeZone)> {
     let (text, named) = (&spec.schedule, spec.time_zone.as_deref().unwrap_or(""));
     let Some(zone) = time_zone(named) else {
@@ -194,7 +184,7 @@ fn job(cron: &CronJob, at: Timestamp, zone: &TimeZone) -> Job {
     Job { metadata, spec: template.spec.clone(), status: None }
 }
 
-/// The jobs that ended and are more than the history keeps; the oldest go.
+/// The finished Jobs beyond the history limits, oldest first.
 fn outdated<'a>(spec: &CronJobSpec, jobs: &'a [Arc<Job>]) -> impl Iterator<Item = Arc<Job>> + 'a {
     let ended = |condition: &'static str, limit: Option<i32>| {
         let ended = jobs.iter().filter(move |job| {

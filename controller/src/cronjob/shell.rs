@@ -1,4 +1,4 @@
-//! Feeds the rule from the caches and carries out what it says.
+//! The CronJob controller: builds the reconciler's view from the caches and executes its actions.
 
 use super::plan::{Action, Rule, View};
 use crate::{
@@ -34,12 +34,12 @@ pub(super) struct CronJobs {
     pub doubts: Mutex<Doubts>,
 }
 
-/// Whether there may be jobs of this controller that the cache lacks: those of a former leader, and
-/// those whose creation got no answer.
+/// Tracks whether the cache may lack Jobs of this controller: those of a former leader, and those whose create request
+/// got no response.
 pub(super) struct Doubts {
-    /// How often there was reason to doubt.
+    /// How many relists have been requested.
     raised: u64,
-    /// How many of these are settled.
+    /// How many of those requests a relist has covered.
     settled: u64,
 }
 
@@ -111,7 +111,7 @@ impl CronJobs {
         self.client.patch_status::<CronJob>(&key, patch).await.map(drop)
     }
 
-    /// A job that the cache lacks may be too new for it.
+    /// Verifies with a live read that a Job is gone; it may just be too new for the cache.
     async fn is_gone(&self, cron: &CronJob, job: &ObjectReference) -> Result<(), ClientError> {
         let name = job.name.as_deref().unwrap_or("");
         let key = ObjectKey::new(namespace(&cron.metadata), name);
@@ -136,7 +136,7 @@ impl CronJobs {
         }
     }
 
-    /// Shows the cache all jobs that there are, if it may lack some.
+    /// Relists all Jobs into the cache if it may lack some, and then fails so that the sync is retried.
     async fn settle_doubts(&self, key: &ObjectKey) -> Result<(), ClientError> {
         let raised = self.doubts.lock().raised;
         if self.doubts.lock().settled == raised {
@@ -157,7 +157,7 @@ impl CronJobs {
                 self.events.event(cron, EventType::Normal, "SuccessfulCreate", &message);
                 Ok(())
             }
-            // An earlier attempt's, which then is in the next view; or somebody else's.
+            // Either an earlier attempt created it, and it is in the next view, or another client did.
             Err(error) if error.is_already_exists() => {
                 let live = self.client.get_live::<Job>(&ObjectKey::of(&job.metadata)).await?;
                 live.into_iter().for_each(|live| self.jobs.apply(live));
@@ -185,7 +185,7 @@ impl CronJobs {
         }
         let message = format!("Deleted job {}", key.name);
         self.events.event(cron, EventType::Normal, "SuccessfulDelete", &message);
-        // The next look must not take it for one that still runs.
+        // The next sync must not count it as active.
         match self.client.get_live::<Job>(&key).await? {
             Some(live) if live.metadata.uid == job.metadata.uid => self.jobs.apply(live),
             _ => self.jobs.delete(job),

@@ -1,5 +1,5 @@
-//! The controller against a model of the API server: late caches, lost answers, deaths between any two
-//! writes, clocks that go back. No time's job is created twice, and with `Forbid` no two run at once.
+//! Simulates the controller against a model API server with stale caches, lost responses, crashes between any two
+//! writes and clock skew. No scheduled Job is created twice, and with `Forbid` no two run at once.
 
 use super::{plan::Rule, shell::CronJobs};
 use crate::{
@@ -15,7 +15,7 @@ use std::collections::{HashMap, HashSet};
 
 const STEPS: usize = 300;
 
-/// One life of the controller, with how far into the history its caches are.
+/// One run of the controller, with each cache's position in the history.
 struct Life {
     controller: CronJobs,
     seen: [usize; 2],
@@ -38,7 +38,7 @@ impl Life {
         Life { controller, seen: [0, 0] }
     }
 
-    /// Moves the caches on, each by so many steps of the history.
+    /// Advances each cache by a number of history entries.
     fn see(&mut self, model: &Model, mut steps: impl FnMut(usize) -> usize) {
         let state = model.0.lock();
         for (which, kind) in ["cronjobs", "jobs"].into_iter().enumerate() {
@@ -76,7 +76,7 @@ fn jobs(model: &Model) -> Vec<Job> {
     jobs.map(|(_, job)| serde_json::from_value(job.clone()).unwrap()).collect()
 }
 
-/// Some job that runs comes to its end.
+/// Finishes a random running Job.
 fn end_one(model: &Model, dice: &mut Dice) {
     let running: Vec<Job> = jobs(model).into_iter().filter(|job| finished(job).is_none()).collect();
     if running.is_empty() {
@@ -119,7 +119,7 @@ async fn run(seed: u64) {
         let running = jobs(&model).iter().filter(|job| finished(job).is_none()).count();
         assert!(running <= 1, "seed {seed}: {running} jobs at once");
     }
-    // Once all is well, each minute has its job.
+    // Without faults, each minute gets its Job.
     model.heal();
     for _ in 0..12 {
         life.see(&model, |left| left);

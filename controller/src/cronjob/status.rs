@@ -1,4 +1,4 @@
-//! What a CronJob's status says of the jobs that are there.
+//! Computes a CronJob's status from its existing Jobs.
 
 use super::plan::{Action, tell};
 use crate::{
@@ -18,12 +18,11 @@ use std::sync::Arc;
 /// The time for which a job was started, with its zone's offset.
 pub(super) const SCHEDULED: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 
-/// The status as it is to be.
+/// The updated status, with the events that go with it.
 pub(super) struct Account {
     pub status: CronJobStatus,
-    /// The active jobs that it no longer names since nobody sees them.
+    /// Jobs dropped from `active` because they are not in the cache.
     pub missing: Vec<ObjectReference>,
-    /// What there is to tell.
     pub news: Vec<Action>,
 }
 
@@ -32,7 +31,7 @@ pub(super) fn job_name(cron: &CronJob, at: Timestamp) -> String {
     format!("{}-{}", name(&cron.metadata), at.as_second().div_euclid(60))
 }
 
-/// The time for which the controller started this job; None if somebody else did.
+/// The time for which the controller created this Job; `None` if another client created it.
 fn scheduled(cron: &CronJob, job: &Job) -> Option<Timestamp> {
     let at: Timestamp = annotation(&job.metadata, SCHEDULED)?.parse().ok()?;
     (job_name(cron, at) == name(&job.metadata)).then_some(at)

@@ -1,4 +1,4 @@
-//! What the rule says of a CronJob, as whole lists of actions.
+//! Tests of the CronJob reconciler, asserting complete action lists.
 
 use super::{
     plan::{Action, Rule, View},
@@ -10,7 +10,7 @@ use serde_json::{Value, from_value, json};
 use std::sync::Arc;
 
 const NOW: &str = "2026-06-01T10:05:30Z";
-/// The minute before, as names have it.
+/// The last scheduled time, in minutes since the epoch, as in Job names.
 const MINUTE: i64 = 29_671_805;
 
 fn view(spec: Value, status: Value, jobs: Vec<Value>) -> View {
@@ -26,7 +26,7 @@ fn view(spec: Value, status: Value, jobs: Vec<Value>) -> View {
     View { cron: Arc::new(from_value(cron).unwrap()), jobs, changed: None }
 }
 
-/// A job that was started for this time; it ended so, if it did.
+/// A Job scheduled for `at`, finished with the condition `end` if given.
 fn job(at: &str, end: Option<&str>) -> Value {
     let minute = at.parse::<Timestamp>().unwrap().as_second() / 60;
     let ended = end.map(|kind| json!([{"type": kind, "status": "True"}]));

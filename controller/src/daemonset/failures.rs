@@ -1,5 +1,5 @@
-//! How long a node's failed pod is left alone before another takes its place: a kubelet that refuses a
-//! pod would refuse the next one as fast.
+//! Per-node backoff before a failed daemon pod is replaced: a kubelet that rejected one pod would reject the next just
+//! as fast.
 
 use crate::common::after;
 use jiff::{SignedDuration, Timestamp};
@@ -8,10 +8,10 @@ use std::{collections::HashMap, time::Duration};
 
 const BACKOFF: Exponential =
     Exponential { base: Duration::from_secs(1), max: Duration::from_secs(15 * 60) };
-/// A node that has been well for so long starts over.
+/// A node's backoff is reset after this long without a failure.
 const FORGOTTEN_AFTER: SignedDuration = SignedDuration::from_secs(2 * 15 * 60);
 
-/// A DaemonSet as it was specified, by its uid and generation: a change of it starts over.
+/// A DaemonSet's uid and generation; a change resets its backoff.
 pub(super) type Specified = (String, i64);
 
 /// The failures of every DaemonSet's pods.
@@ -37,7 +37,7 @@ impl Failures {
         nodes.map(|(node, failure)| (node.clone(), until(failure))).collect()
     }
 
-    /// Counts a failure, and forgets those of long ago.
+    /// Counts a failure, and drops expired entries.
     pub fn count(&mut self, set: Specified, node: &str, now: Timestamp) {
         self.known.retain(|_, nodes| {
             nodes.retain(|_, failure| after(failure.last, FORGOTTEN_AFTER) > now);

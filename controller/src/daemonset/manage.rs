@@ -1,4 +1,4 @@
-//! The right number of pods on each node.
+//! Creates and deletes daemon pods so that each node has the right number.
 
 use super::{
     plan::{Action, Place, Work},
@@ -12,7 +12,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use rkube_runtime::Pod;
 use std::sync::Arc;
 
-/// Plans what brings every node to its pod, or to none.
+/// Plans one pod for every eligible node and none for the others.
 pub(super) fn manage(work: &mut Work) {
     for (node, place) in work.places.clone() {
         if place.fit.run && place.pods.is_empty() {
@@ -23,7 +23,7 @@ pub(super) fn manage(work: &mut Work) {
             work.withdraw.extend(place.pods.into_iter().filter(|pod| stays(pod)));
         }
     }
-    // Nobody else ends a pod that waits for a node that is gone; bound ones go with their node.
+    // Nothing else deletes a pending pod whose node is gone; the pod GC deletes bound ones.
     let waiting = |pod: &&Arc<Pod>| pod.spec.as_ref().is_some_and(|s| s.node_name.is_none());
     let strays = work.strays.iter().filter(|pod| stays(pod)).filter(waiting);
     work.withdraw.extend(strays.cloned());
@@ -33,7 +33,7 @@ fn stays(pod: &Pod) -> bool {
     pod.metadata.deletion_timestamp.is_none()
 }
 
-/// Replaces pods that have ended and leaves one that runs; while an update surges, one of each template.
+/// Replaces terminal pods and keeps one running pod; during a surge update, one of each template.
 fn keep(work: &mut Work, node: &str, place: &Place) {
     let (mut running, mut waits) = (Vec::new(), false);
     for pod in place.pods.iter().filter(|pod| stays(pod)) {
@@ -58,8 +58,8 @@ fn keep(work: &mut Work, node: &str, place: &Place) {
     }
 }
 
-/// Leaves the oldest pod of either template, and of these both only while the new one is coming up and
-/// the old one serves.
+/// Keeps the oldest pod of each template, and both only while the old one is ready and the new one is not yet
+/// available.
 fn keep_pair(work: &mut Work, running: Vec<Arc<Pod>>) {
     let (new, old): (Vec<_>, Vec<_>) =
         running.into_iter().partition(|pod| revision::hash_of(pod) == Some(work.hash.as_str()));

@@ -1,8 +1,8 @@
-//! DaemonSets: one pod on each node that fits.
+//! The DaemonSet controller: runs one pod on each eligible node.
 //!
-//! A pod is tied to its node by its name and bound there by the scheduler. What belongs where is made
-//! right first; only then does a rolling update go on. The names of new pods follow from the set, the
-//! node and the pods that there were, so a second attempt from the same view creates nothing twice.
+//! A pod has node affinity for its node's name and is bound there by the scheduler. Placement is corrected first; only
+//! then does a rolling update continue. The names of new pods are derived from the DaemonSet, the node and the number
+//! of deleted pods, so a retry from the same view creates nothing twice.
 
 mod failures;
 mod manage;

@@ -12,7 +12,7 @@ use rkube_api::{
 };
 use rkube_runtime::Pod;
 
-/// Taints that a daemon tolerates for ever: it serves the node as long as there is one.
+/// Taints that a daemon pod tolerates indefinitely, so that it runs as long as its node exists.
 const TOLERATED: [(&str, &str); 6] = [
     ("node.kubernetes.io/not-ready", "NoExecute"),
     ("node.kubernetes.io/unreachable", "NoExecute"),
@@ -21,15 +21,15 @@ const TOLERATED: [(&str, &str); 6] = [
     ("node.kubernetes.io/pid-pressure", "NoSchedule"),
     ("node.kubernetes.io/unschedulable", "NoSchedule"),
 ];
-/// One that uses the node's network may be what brings the pods' network.
+/// Tolerated by `hostNetwork` pods, which may be what provides the pod network.
 const NETWORK: (&str, &str) = ("node.kubernetes.io/network-unavailable", "NoSchedule");
 
-/// What a node is to a DaemonSet.
+/// A node's eligibility for a DaemonSet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Fit {
-    /// A pod belongs here.
+    /// The node should run a pod.
     pub run: bool,
-    /// A pod that is here may stay.
+    /// An existing pod may keep running.
     pub stay: bool,
 }
 
@@ -76,7 +76,7 @@ impl Placement {
         };
         let term = NodeSelectorTerm { match_expressions: None, match_fields: Some(vec![by_name]) };
         let affinity = spec.affinity.get_or_insert_default().node_affinity.get_or_insert_default();
-        // The node matches what the template requires, so its name may stand for all of it.
+        // The node satisfies the template's required affinity, so its name can replace all of it.
         affinity.required_during_scheduling_ignored_during_execution =
             Some(NodeSelector { node_selector_terms: vec![term] });
         spec

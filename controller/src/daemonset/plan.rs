@@ -1,4 +1,4 @@
-//! What to do about a DaemonSet.
+//! Plans the actions for a DaemonSet.
 
 use super::{
     manage,
@@ -26,62 +26,49 @@ use std::{
     sync::Arc,
 };
 
-/// So many pods are created or deleted at most in one go; the rest follows when these are done.
+/// The maximum number of pods created or deleted in one sync.
 const BURST: usize = 250;
 
-/// A DaemonSet with all that concerns it.
+/// A DaemonSet and everything that its plan depends on.
 #[derive(Debug)]
 pub struct View {
-    /// The DaemonSet.
     pub set: Arc<DaemonSet>,
     /// Every node.
     pub nodes: Vec<Arc<Node>>,
-    /// The pods of its namespace that it owns or that nobody controls.
+    /// The pods of its namespace that it owns or that have no controller.
     pub pods: Vec<Arc<Pod>>,
-    /// The revisions of its namespace, whoever's they are.
+    /// All revisions of its namespace, whatever their owner.
     pub revisions: Vec<Arc<ControllerRevision>>,
-    /// Names of pods that a new one could collide with, whoever's they are.
+    /// Pod names that a new pod could collide with, whatever their owner.
     pub taken: HashSet<String>,
-    /// How many daemons have gone: the next one on a node has another name than the last.
+    /// A counter of deleted daemon pods, so that a node's next pod gets a different name.
     pub departed: u64,
     /// Until when a node's failed pod is left alone.
     pub waits: HashMap<String, Timestamp>,
 }
 
-/// What can be done.
 #[derive(Debug, PartialEq)]
 pub enum Action {
-    /// Make a pod its own.
+    /// Adopt a pod.
     Adopt(Arc<Pod>),
-    /// Let a pod go.
+    /// Release a pod.
     Release(Arc<Pod>),
     /// Change its history.
     Revise(Change),
     /// Merge this into the status.
     PatchStatus(Value),
-    /// Make sure that these pods' nodes are not for them, then delete them.
+    /// Verify with a live read that these pods' nodes are not eligible, then delete the pods.
     Withdraw(Vec<Arc<Pod>>),
-    /// Make room for the successor of a pod that has ended.
-    Replace {
-        /// The pod.
-        pod: Arc<Pod>,
-        /// Its node.
-        node: String,
-    },
-    /// Make sure that this is still what is wanted, then delete pods, all at once.
+    /// Delete a terminal pod so that it is replaced.
+    Replace { pod: Arc<Pod>, node: String },
+    /// Verify with a live read that the DaemonSet is unchanged, then delete these pods concurrently.
     Delete(Vec<Arc<Pod>>),
-    /// Create pods, all at once.
+    /// Create these pods concurrently.
     Create(Vec<Pod>),
     /// Record a warning.
-    Warn {
-        /// Its reason.
-        reason: &'static str,
-        /// Its text.
-        message: String,
-    },
+    Warn { reason: &'static str, message: String },
 }
 
-/// The rule.
 #[derive(Debug)]
 pub struct Rule;
 
@@ -98,11 +85,11 @@ impl Reconcile for Rule {
             plan.push(Action::Warn { reason: "SelectingAll", message: message.into() });
             return plan;
         }
-        // Of one that goes away the revisions may be gone already, so nothing can be said of its pods.
+        // The revisions of a terminating DaemonSet may already be gone, so its pods cannot be classified.
         if view.set.metadata.deletion_timestamp.is_some() {
             return plan;
         }
-        // A selector that does not parse selects nothing; the API server lets none pass.
+        // An invalid selector selects nothing; the API server rejects those anyway.
         let selector =
             LabelSelector::from_typed(&spec.selector).unwrap_or_else(|_| LabelSelector::nothing());
         let claimed = claim(&view.set.metadata, &selector, &view.pods);
@@ -123,16 +110,16 @@ impl Reconcile for Rule {
     }
 }
 
-/// A plan in the making.
+/// The state of a plan under construction.
 pub(super) struct Work<'a> {
     pub view: &'a View,
     pub placement: Placement,
-    /// The label of pods of the present template.
+    /// The revision hash of the current template.
     pub hash: String,
     pub now: Timestamp,
     /// The nodes by their names.
     pub places: BTreeMap<String, Place>,
-    /// Pods for nodes that are not there, and adopted ones that are for none.
+    /// Pods whose node does not exist, and adopted pods that target no node.
     pub strays: Vec<Arc<Pod>>,
     pub plan: Plan<Action>,
     pub withdraw: Vec<Arc<Pod>>,
@@ -141,7 +128,7 @@ pub(super) struct Work<'a> {
     pub create: Vec<String>,
 }
 
-/// A node and the set's pods on it: those that are bound first, then the oldest.
+/// A node's eligibility and daemon pods: bound pods first, then the oldest.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Place {
     pub fit: Fit,
@@ -172,7 +159,7 @@ impl<'a> Work<'a> {
         Work { view, placement, hash, now, places, strays, plan, withdraw, delete, create }
     }
 
-    /// Whether the pod is of the present template.
+    /// Whether the pod has the current template.
     pub fn is_updated(&self, pod: &Pod) -> bool {
         revision::is_updated(pod, &self.view.set, &self.hash)
     }
@@ -185,7 +172,7 @@ impl<'a> Work<'a> {
         self.view.set.spec.min_ready_seconds.unwrap_or(0)
     }
 
-    /// Whether every node has what it should, but for the template.
+    /// Whether every node has the right number of pods, whatever their template.
     fn is_settled(&self) -> bool {
         let replaces = |action: &Action| matches!(action, Action::Replace { .. });
         self.withdraw.is_empty()
@@ -194,7 +181,7 @@ impl<'a> Work<'a> {
             && !self.plan.actions.iter().any(replaces)
     }
 
-    /// Pods go before others come, so that a refused one holds nothing up.
+    /// Deletions come before creations, so that a rejected creation blocks nothing.
     fn finish(mut self) -> Plan<Action> {
         self.withdraw.truncate(BURST);
         self.delete.truncate(BURST);

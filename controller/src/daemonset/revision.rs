@@ -1,4 +1,4 @@
-//! Which template a daemon is of, and the set's revisions.
+//! A DaemonSet's ControllerRevisions, and which template a daemon pod has.
 
 use super::plan::{Action, Work};
 use crate::{
@@ -11,11 +11,11 @@ use rkube_api::selector::LabelSelector;
 use rkube_runtime::Pod;
 use std::{collections::HashSet, sync::Arc};
 
-/// The template as a number, as pods once told it; the API server keeps it in the set's annotations.
+/// The legacy template generation label; the API server keeps the value in the DaemonSet's annotations.
 const GENERATION: &str = "pod-template-generation";
 const SET_GENERATION: &str = "deprecated.daemonset.template.generation";
 
-/// The label of new pods for those who read the number.
+/// The legacy generation label for new pods.
 pub(super) fn generation_label(set: &DaemonSet) -> Option<(String, String)> {
     let generation = annotation(&set.metadata, SET_GENERATION)?;
     generation.parse::<i64>().ok()?;
@@ -27,8 +27,8 @@ pub(super) fn hash_of(pod: &Pod) -> Option<&str> {
     pod.metadata.labels.as_ref()?.get(POD_LABEL).map(String::as_str)
 }
 
-/// Whether the pod is of the set's template. The number counts only where there is no hash: a pod may be
-/// adopted from a former set, which had the same numbers for other templates.
+/// Whether the pod has the current template. The generation counts only if there is no hash: a pod may be adopted from
+/// a former DaemonSet that used the same generations for other templates.
 pub(super) fn is_updated(pod: &Pod, set: &DaemonSet, hash: &str) -> bool {
     let has = |(key, value): (String, String)| {
         pod.metadata.labels.as_ref().is_some_and(|labels| labels.get(&key) == Some(&value))
@@ -36,7 +36,7 @@ pub(super) fn is_updated(pod: &Pod, set: &DaemonSet, hash: &str) -> bool {
     hash_of(pod).map_or_else(|| generation_label(set).is_some_and(has), |own| own == hash)
 }
 
-/// The set's history, the revision of its template, and what it takes to have them so.
+/// Returns the DaemonSet's history, the revision of its template, and the changes needed to bring them about.
 pub(super) fn sort_out(
     set: &DaemonSet,
     selector: &LabelSelector,
@@ -62,7 +62,7 @@ pub(super) fn hash_of_revision(revision: &ControllerRevision) -> &str {
     history::pod_label(DAEMON_SET, revision)
 }
 
-/// Plans the end of revisions beyond the limit that no pod has any more.
+/// Plans the deletion of revisions beyond the limit that no pod uses.
 pub(super) fn clean_up(work: &mut Work, history: &History) {
     let pods = work.places.values().flat_map(|place| &place.pods).chain(&work.strays);
     let mut live: HashSet<&str> = pods.filter_map(|pod| hash_of(pod)).collect();

@@ -1,4 +1,4 @@
-//! From the old template's pods to the new one's, node by node.
+//! Rolling updates of a DaemonSet, node by node.
 
 use super::plan::{Place, Work};
 use crate::common::count_of;
@@ -8,9 +8,9 @@ use std::sync::Arc;
 /// What a rolling update may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Bounds {
-    /// On so many nodes a new pod may run beside the old one.
+    /// On how many nodes a new pod may run beside the old one.
     pub max_surge: usize,
-    /// On so many nodes no pod may be available.
+    /// How many nodes may be without an available pod.
     pub max_unavailable: usize,
 }
 
@@ -35,13 +35,13 @@ impl Work<'_> {
     }
 }
 
-/// The pods of a node that stay, by template.
+/// A node's non-terminating pods, by template.
 struct Pair {
     new: Option<Arc<Pod>>,
     old: Option<Arc<Pod>>,
 }
 
-/// None if there are several pods of one template: such a node is made right first.
+/// `None` if the node has several pods of one template; `manage` fixes that first.
 fn pair(work: &Work, place: &Place) -> Option<Pair> {
     let staying = place.pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none());
     let (new, old): (Vec<_>, Vec<_>) = staying.cloned().partition(|pod| work.is_updated(pod));
@@ -62,8 +62,8 @@ pub(super) fn update(work: &mut Work) {
     }
 }
 
-/// Deletes old pods: all that are not available, and as many others as may be missing. Their successors
-/// come with the next look.
+/// Deletes all unavailable old pods, and as many others as `maxUnavailable` allows. The next sync creates their
+/// replacements.
 fn replace(work: &mut Work, max_unavailable: usize) {
     let (mut unavailable, mut candidates) = (0, Vec::new());
     for place in work.places.values().filter(|p| p.fit.run || !p.pods.is_empty()) {
@@ -85,7 +85,7 @@ fn surge(work: &mut Work, max_surge: usize) {
     for (node, place) in &work.places {
         match pair(work, place) {
             Some(Pair { new: _, old: None }) => {}
-            // No new pod would come here, so the old one goes on.
+            // No new pod would be scheduled here, so the old one keeps running.
             Some(Pair { new: None, old: Some(_) }) if !place.fit.run => {}
             Some(Pair { new: None, old: Some(old) }) if work.is_available(&old) => {
                 candidates.push(node.clone())

@@ -1,4 +1,4 @@
-//! Feeds the rule from the caches and carries out what it says.
+//! The DaemonSet controller: builds the reconciler's view from the caches and executes its actions.
 
 use super::{
     failures::{Failures, Specified},
@@ -51,7 +51,7 @@ pub(crate) async fn start(ctx: Context) {
     nodes.wait_synced().await;
     pods.wait_synced().await;
     revisions.wait_synced().await;
-    // From the time of day, so that no later leader counts through the same numbers.
+    // Seeded from the clock, so that a later leader does not reuse the same numbers.
     let departed = Arc::new(AtomicU64::new(ctx.clock.now().as_second().unsigned_abs() << 20));
     queue.feed(&sets, |change: &Change<DaemonSet>| vec![change.key.clone()]);
     let all = sets.clone();
@@ -85,7 +85,7 @@ fn is_daemon(pod: &Pod) -> bool {
     owner_of(&pod.metadata).is_some()
 }
 
-/// The sets to which the node is something else than before.
+/// The DaemonSets for which the node's eligibility has changed.
 fn concerned(sets: &Store<DaemonSet>, change: &Change<Node>) -> Vec<ObjectKey> {
     let face = |node: &Arc<Node>| {
         (node.metadata.labels.clone(), node.spec.as_ref().and_then(|s| s.taints.clone()))
@@ -109,7 +109,7 @@ fn specified(set: &DaemonSet) -> Specified {
 }
 
 impl DaemonSets {
-    /// Whether the API server has the set as it was seen: an older template must end no newer pods.
+    /// Whether a live read shows the same generation: a stale template must not delete newer pods.
     async fn is_current(&self, set: &DaemonSet) -> Result<bool, ClientError> {
         let live = self.ctx.client.get_live::<DaemonSet>(&ObjectKey::of(&set.metadata)).await?;
         Ok(live.is_some_and(|live| {
@@ -117,7 +117,7 @@ impl DaemonSets {
         }))
     }
 
-    /// The pods among these whose nodes are not for them in the API server's eyes either.
+    /// The pods whose nodes are also ineligible according to a live read.
     async fn misplaced(
         &self,
         set: &DaemonSet,
@@ -175,7 +175,7 @@ impl Controller for DaemonSets {
     }
 
     fn view(&self, key: &ObjectKey) -> Option<View> {
-        // Read before the pods: a pod that goes in between changes the number for the next look.
+        // Read before the pods: a pod deleted in between changes the number for the next sync.
         let departed = self.departed.load(Ordering::Relaxed);
         let set = self.sets.get(key)?;
         let mut pods = self.pods.by_index(Index::Owner, uid(&set.metadata));
@@ -201,7 +201,7 @@ impl Controller for DaemonSets {
                 let pods = self.misplaced(set, pods).await?;
                 self.control.delete(&owner, &pods).await?;
             }
-            // The set has changed; its cache is about to show it.
+            // The DaemonSet has changed, and its cache is about to trigger another sync.
             Action::Delete(_) | Action::Withdraw(_) => {}
             Action::Release(pod) => {
                 let patch = claim::release(uid(&pod.metadata), uid(&set.metadata));

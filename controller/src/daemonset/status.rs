@@ -1,12 +1,11 @@
-//! A DaemonSet's status: its nodes, counted.
+//! Computes a DaemonSet's status.
 
 use super::plan::{Action, Place, Work};
 use crate::common::{available_at, is_ready, typed_diff};
 use k8s_openapi::api::apps::v1::DaemonSetStatus;
 use rkube_runtime::Pod;
 
-/// Plans the patch that brings the status up to date, and a look at it when the next pod becomes
-/// available.
+/// Plans the status patch, and a requeue for when the next pod becomes available.
 pub(super) fn sync(work: &mut Work, collisions: i32) {
     let old = work.view.set.status.as_ref();
     let patch = typed_diff(old, &counted(work, collisions));
@@ -19,7 +18,7 @@ pub(super) fn sync(work: &mut Work, collisions: i32) {
     }
 }
 
-/// Of several pods on a node the first stands for all.
+/// If a node has several pods, only the first one counts.
 fn counted(work: &Work, collisions: i32) -> DaemonSetStatus {
     let places = || work.places.values();
     let count = |test: &dyn Fn(&Place) -> bool| {

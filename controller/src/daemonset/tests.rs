@@ -1,4 +1,4 @@
-//! The rule, on a cluster that does what it says.
+//! Tests of the DaemonSet reconciler against a fake cluster that applies its actions.
 
 use super::{Action, Rule, View, placement::node_of};
 use crate::{
@@ -62,7 +62,7 @@ impl Cluster {
         Cluster { view, now: 100 }
     }
 
-    /// One whose pods all serve.
+    /// A cluster whose pods are all ready.
     fn running(nodes: &[&str], strategy: Value) -> Self {
         let mut cluster = Cluster::new(nodes, strategy);
         cluster.step();
@@ -76,7 +76,7 @@ impl Cluster {
         Rule.reconcile(&self.view, at(self.now))
     }
 
-    /// Carries a plan out and tells it in short, but for the status.
+    /// Executes a plan and returns a summary of its actions, except status patches.
     fn step(&mut self) -> Vec<String> {
         let actions = self.plan().actions;
         actions.into_iter().flat_map(|action| self.carry_out(action)).collect()
@@ -141,7 +141,7 @@ impl Cluster {
         self.view.set = Arc::new(serde_json::from_value(set).unwrap());
     }
 
-    /// A new template, as the API server takes it.
+    /// Changes the template, incrementing the generations as the API server does.
     fn update(&mut self, image: &str) {
         let metadata = &self.view.set.metadata;
         let generation = metadata.generation.unwrap() + 1;
@@ -230,7 +230,7 @@ fn pods_follow_the_nodes() {
     let taints = json!({"taints": [{"key": "x", "effect": "NoExecute"}]});
     tainted.spec = serde_json::from_value(taints).unwrap();
     cluster.view.nodes[0] = Arc::new(tainted);
-    // The third node goes before its pod is bound to it; a bound one would be its node's matter.
+    // The third node is deleted before its pod is bound; a bound pod would be left to the pod GC.
     cluster.view.nodes.pop();
     let bind = |mut pod: Pod| {
         pod.spec.as_mut().unwrap().node_name = Some("n2".into());
@@ -267,7 +267,7 @@ fn ended_pods_are_replaced_after_their_back_off() {
     let plan = cluster.plan();
     assert_eq!(plan.recheck_after, Some(Duration::from_secs(4)));
     assert_eq!(cluster.step(), ["replace n2"]);
-    // One that may surge starts the next pod at once, but not while it has to wait.
+    // With `maxSurge`, the replacement is created immediately, but not during the backoff.
     cluster.set("/spec/updateStrategy", rolling(json!(1), json!(0)));
     assert_eq!(cluster.step(), ["create n2"]);
     assert_eq!(cluster.step(), [""; 0]);
@@ -300,7 +300,7 @@ fn an_adopted_pod_that_is_for_no_node_goes() {
 fn an_update_leaves_enough_pods() {
     let mut cluster = Cluster::running(&["n1", "n2", "n3"], rolling(json!(0), json!("34%")));
     cluster.update("nginx:2");
-    // Two may be missing; the third follows when the new ones serve.
+    // Two may be unavailable; the third follows when the new pods are ready.
     assert_eq!(cluster.step(), ["revision 2", "delete n1", "delete n2"]);
     assert_eq!(cluster.step(), ["create n1", "create n2"]);
     assert_eq!(cluster.step(), [""; 0]);

@@ -1,7 +1,7 @@
-//! Deployments: one ReplicaSet per pod template, and the way from one to the next.
+//! The Deployment controller: keeps one ReplicaSet per pod template and rolls out from one to the next.
 //!
-//! The set of a template is named by the template's hash, so a second attempt to create it finds it.
-//! Only sets are written here; pods are the ReplicaSet controller's.
+//! A ReplicaSet is named after its template's hash, so a retried creation finds it. This controller writes only
+//! ReplicaSets; the ReplicaSet controller manages the pods.
 
 mod plan;
 mod revision;

@@ -1,4 +1,4 @@
-//! What to do about a Deployment.
+//! Plans the actions for a Deployment.
 
 use super::{revision, rollout, scale, status};
 use crate::{
@@ -15,12 +15,11 @@ use rkube_runtime::{Plan, Pod, Reconcile};
 use serde_json::Value;
 use std::{collections::HashSet, sync::Arc};
 
-/// A Deployment with the sets and pods that concern it.
+/// A Deployment with its ReplicaSets and pods.
 #[derive(Debug)]
 pub struct View {
-    /// The Deployment.
     pub deployment: Arc<Deployment>,
-    /// The sets of its namespace that it owns or that nobody controls.
+    /// The ReplicaSets of its namespace that it owns or that have no controller.
     pub sets: Vec<Arc<ReplicaSet>>,
     /// The pods of the sets that it owns.
     pub pods: Vec<Arc<Pod>>,
@@ -28,27 +27,23 @@ pub struct View {
     pub taken: HashSet<String>,
 }
 
-/// What can be done.
 #[derive(Debug, PartialEq)]
 pub enum Action {
-    /// Make a set its own.
+    /// Adopt a ReplicaSet.
     Adopt(Arc<ReplicaSet>),
-    /// Let a set go.
+    /// Release a ReplicaSet.
     Release(Arc<ReplicaSet>),
-    /// Create the set of the present template.
+    /// Create the ReplicaSet for the current template.
     CreateSet(Box<ReplicaSet>),
     /// Change a set's number of replicas.
     Scale {
-        /// The set as it was seen.
         set: Arc<ReplicaSet>,
-        /// How many it shall have.
         replicas: i32,
         /// Annotations that change with it.
         annotations: Value,
     },
     /// Merge this into a set.
     PatchSet {
-        /// The set as it was seen.
         set: Arc<ReplicaSet>,
         /// A merge patch.
         patch: Value,
@@ -59,16 +54,10 @@ pub enum Action {
     Annotate(Value),
     /// Merge this into the Deployment's status.
     PatchStatus(Value),
-    /// Tell users what is wrong.
-    Warn {
-        /// In one word.
-        reason: &'static str,
-        /// For people.
-        message: String,
-    },
+    /// Record a warning event.
+    Warn { reason: &'static str, message: String },
 }
 
-/// The rule.
 #[derive(Debug)]
 pub struct Rule;
 
@@ -78,7 +67,7 @@ impl Reconcile for Rule {
 
     fn reconcile(&self, view: &View, now: Timestamp) -> Plan<Action> {
         let spec = &view.deployment.spec;
-        // A selector that does not parse selects nothing; the API server lets none pass.
+        // An invalid selector selects nothing; the API server rejects those anyway.
         let selector =
             LabelSelector::from_typed(&spec.selector).unwrap_or_else(|_| LabelSelector::nothing());
         if selector.selects_everything() {
@@ -86,7 +75,7 @@ impl Reconcile for Rule {
         }
         let claimed = claim(&view.deployment.metadata, &selector, &view.sets);
         if !claimed.adopt.is_empty() || !claimed.release.is_empty() {
-            // The sets as they are afterwards bring the next look.
+            // The resulting ReplicaSet updates trigger the next sync.
             let adopt = claimed.adopt.into_iter().map(Action::Adopt);
             let release = claimed.release.into_iter().map(Action::Release);
             return Plan::of(adopt.chain(release).collect());
@@ -110,12 +99,12 @@ fn selects_everything(deployment: &Deployment) -> Plan<Action> {
     ])
 }
 
-/// A reconcile under way: the sets as they will be once the plan so far is carried out.
+/// A reconcile in progress: the ReplicaSets as they will be once the plan so far is executed.
 pub(super) struct Work<'a> {
     pub view: &'a View,
     pub deployment: &'a Deployment,
     pub spec: &'a DeploymentSpec,
-    /// The set of the present template.
+    /// The ReplicaSet of the current template.
     pub new: Option<Arc<ReplicaSet>>,
     /// The other sets, oldest first.
     pub old: Vec<Arc<ReplicaSet>>,
@@ -163,7 +152,7 @@ impl<'a> Work<'a> {
         self.old.iter().chain(self.new.iter())
     }
 
-    /// How many replicas are wanted.
+    /// The desired number of replicas.
     pub fn replicas(&self) -> i32 {
         self.spec.replicas.unwrap_or(1)
     }
@@ -173,12 +162,12 @@ impl<'a> Work<'a> {
         strategy.unwrap_or("RollingUpdate")
     }
 
-    /// How many replicas there may be beyond those wanted, and how many may be unavailable.
+    /// The resolved `maxSurge` and `maxUnavailable`.
     pub fn bounds(&self) -> Bounds {
         bounds(self.spec)
     }
 
-    /// Plans a change of a set's size and counts on it from then on.
+    /// Plans scaling a ReplicaSet, and assumes the new size for the rest of the plan.
     pub fn resize(&mut self, set: &Arc<ReplicaSet>, replicas: i32) {
         let annotations = revision::size_annotations(self, set);
         if size_of(set) == replicas && annotations.is_none() {
@@ -220,7 +209,7 @@ fn bounds(spec: &DeploymentSpec) -> Bounds {
     }
 }
 
-/// A number, or a percentage of `total`; a quarter where nothing is said.
+/// A number, or a percentage of `total`; 25% if unset.
 fn resolve(value: Option<&IntOrString>, total: i32, up: bool) -> i32 {
     value.map_or_else(|| percent::share(25, total, up), |value| count_of(value, total, up))
 }

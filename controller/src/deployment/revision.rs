@@ -1,4 +1,4 @@
-//! Templates, their sets and the revisions that number them.
+//! Creates a Deployment's ReplicaSets, numbers their revisions and prunes old ones.
 
 use super::plan::{Action, Work, size_of};
 use crate::common::{
@@ -21,10 +21,10 @@ const HISTORY: &str = "deployment.kubernetes.io/revision-history";
 pub(super) const DESIRED: &str = "deployment.kubernetes.io/desired-replicas";
 pub(super) const MAX: &str = "deployment.kubernetes.io/max-replicas";
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
-/// How many bytes of old revisions a set remembers.
+/// The maximum length of the revision history annotation.
 const HISTORY_BYTES: usize = 2000;
 
-/// Whether the set was made from this template.
+/// Whether the ReplicaSet was created from this template.
 pub(super) fn is_of_template(set: &ReplicaSet, template: &PodTemplateSpec) -> bool {
     let own = set.spec.template.as_ref();
     own.is_some_and(|own| comparable(own) == comparable(template))
@@ -64,8 +64,8 @@ fn revision_of(meta: &ObjectMeta) -> i64 {
     annotation(meta, REVISION).and_then(|r| r.parse().ok()).unwrap_or(0)
 }
 
-/// Brings the annotations of the present template's set, and the Deployment's revision, up to date.
-/// A set that is taken up again gets a new revision and remembers its old one.
+/// Updates the annotations of the current template's ReplicaSet, and the Deployment's revision. A ReplicaSet that is
+/// rolled back to gets a new revision and records its old one.
 pub(super) fn sync(work: &mut Work) {
     let Some(set) = work.new.clone() else { return };
     let newest = work.old.iter().map(|s| revision_of(&s.metadata)).max().unwrap_or(0) + 1;
@@ -119,7 +119,7 @@ fn is_inherited(key: &str) -> bool {
     key != LAST_APPLIED && !key.starts_with("deployment.kubernetes.io/")
 }
 
-/// Appends a revision to the history; the oldest go when it gets long.
+/// Appends a revision to the history, dropping the oldest if it gets too long.
 fn remember(history: &str, revision: i64) -> String {
     let mut revisions: Vec<&str> = history.split(',').filter(|r| !r.is_empty()).collect();
     let newest = revision.to_string();
@@ -130,7 +130,7 @@ fn remember(history: &str, revision: i64) -> String {
     revisions.join(",")
 }
 
-/// The annotations that tell of the Deployment's size, as far as the set's differ.
+/// The patch for the `desired-replicas` and `max-replicas` annotations; `None` if they are current.
 pub(super) fn size_annotations(work: &Work, set: &ReplicaSet) -> Option<Value> {
     let old = set.metadata.annotations.clone().unwrap_or_default();
     let mut new = old.clone();
@@ -148,13 +148,13 @@ fn diff(old: &BTreeMap<String, String>, new: &BTreeMap<String, String>) -> Value
     merge_diff(&json!(old), &json!(new))
 }
 
-/// Creates the set of the present template, as large as a rollout may begin. If its name is
-/// taken, also by an own set that somebody has edited, that is a collision: the next attempt has another.
+/// Creates the ReplicaSet for the current template. If its name is taken, even by an owned ReplicaSet that has been
+/// edited, the collision count is incremented and the next attempt uses another name.
 pub(super) fn create(work: &mut Work, replicas: i32) {
     let collisions = work.status.collision_count.unwrap_or(0);
     let hash = hash_of(&work.spec.template, collisions);
     let set_name = generated_name(name(&work.deployment.metadata), &hash);
-    // One that differs from its birth was changed by admission, as every further one would be.
+    // A ReplicaSet that differs at generation 1 was mutated by admission, as every further one would be.
     let is_edited = |set: &Arc<ReplicaSet>| {
         name(&set.metadata) == set_name && set.metadata.generation > Some(1)
     };
@@ -205,7 +205,7 @@ fn new_set(
     }
 }
 
-/// Deletes the oldest sets beyond the history limit, as far as they are empty and seen to be so.
+/// Deletes the oldest ReplicaSets beyond the history limit, if their observed status shows that they are empty.
 pub(super) fn clean_up(work: &mut Work) {
     let Some(limit) = work.spec.revision_history_limit else { return };
     let gone: Vec<_> =

@@ -1,4 +1,4 @@
-//! From the old template's pods to the new one's.
+//! The Recreate and RollingUpdate strategies.
 
 use super::{
     plan::{Work, age_of, available_of, size_of},
@@ -8,7 +8,7 @@ use crate::common::{controller_of, is_terminal};
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use std::sync::Arc;
 
-/// Ends every old pod, then begins with the new ones.
+/// Waits until all old pods have terminated, then scales up the new ReplicaSet.
 pub(super) fn recreate(work: &mut Work) {
     let active: Vec<_> = work.old.iter().filter(|set| size_of(set) > 0).cloned().collect();
     if !active.is_empty() {
@@ -38,7 +38,7 @@ pub(super) fn rolling(work: &mut Work) {
     if work.new.is_none() {
         let replicas = grown(work, 0);
         revision::create(work, replicas);
-        // After a collision there is no new set before the next look.
+        // After a collision there is no new ReplicaSet until the next sync.
         if work.new.is_none() {
             return;
         }
@@ -54,9 +54,8 @@ pub(super) fn rolling(work: &mut Work) {
     }
 }
 
-/// The size that the new set may have, being `size` now. What counts is the pods that there are, not
-/// those that there shall be: an old set that has not been seen to shrink holds up the new one, so
-/// the surge is kept to the pod.
+/// The size to which the new ReplicaSet may grow from `size`. Actual pods count, not only desired ones: an old
+/// ReplicaSet that has not yet observed its scale-down blocks the new one, so `maxSurge` is never exceeded.
 fn grown(work: &Work, size: i32) -> i32 {
     if work.old.iter().any(|set| !is_observed(set)) {
         return size;
@@ -67,7 +66,7 @@ fn grown(work: &Work, size: i32) -> i32 {
     size + room.min(work.replicas() - size).max(0)
 }
 
-/// Shrinks the old sets, pods that are not available first. Says whether it did.
+/// Scales down the old ReplicaSets, unavailable pods first. Returns whether it did.
 fn shrink_old(work: &mut Work, new: &ReplicaSet) -> bool {
     let mut old: Vec<_> = work.old.iter().filter(|set| size_of(set) > 0).cloned().collect();
     if old.is_empty() {
@@ -77,7 +76,7 @@ fn shrink_old(work: &mut Work, new: &ReplicaSet) -> bool {
     let min_available = work.replicas() - work.bounds().max_unavailable;
     let total: i32 = work.sets().map(|set| size_of(set)).sum();
     let unavailable_new = size_of(new) - available_within(new);
-    // What is taken away must leave enough even if no new pod comes up.
+    // Enough pods must remain even if no new pod becomes available.
     let mut budget = total - min_available - unavailable_new;
     if budget <= 0 {
         return false;
@@ -100,7 +99,7 @@ fn shrink_old(work: &mut Work, new: &ReplicaSet) -> bool {
     !changed.is_empty()
 }
 
-/// Whether the set's status is of its present size.
+/// Whether the ReplicaSet's status reflects its current generation.
 fn is_observed(set: &ReplicaSet) -> bool {
     let observed = set.status.as_ref().and_then(|s| s.observed_generation).unwrap_or(0);
     observed >= set.metadata.generation.unwrap_or(0)
@@ -110,7 +109,7 @@ fn pods_of(set: &ReplicaSet) -> i32 {
     set.status.as_ref().map_or(0, |s| s.replicas)
 }
 
-/// A set's available pods; of a status that has not caught up with a smaller size no more than that.
+/// A ReplicaSet's available pods, capped at its size in case the status lags behind a scale-down.
 fn available_within(set: &ReplicaSet) -> i32 {
     available_of(set).min(size_of(set))
 }

@@ -1,5 +1,5 @@
-//! A change of a Deployment's size amid a rollout, or while it is paused: each set gets its share,
-//! so that the change does not hasten the rollout.
+//! Proportional scaling of a Deployment during a rollout or while it is paused, so that scaling does not speed up the
+//! rollout.
 
 use super::{
     plan::{Work, age_of, available_of, size_of},
@@ -12,7 +12,7 @@ use std::{cmp::Reverse, sync::Arc};
 /// Whether the Deployment's size has changed since its sets were last sized.
 pub(super) fn is_scaling(work: &Work) -> bool {
     let active = || work.sets().filter(|set| size_of(set) > 0);
-    // Recreate has no shares, so this would never end. The rollout brings the size.
+    // Recreate has no proportional scaling, so this would never end. The rollout sets the size.
     if work.strategy() == "Recreate" && active().count() > 1 {
         return false;
     }

@@ -1,4 +1,4 @@
-//! Feeds the rule from the caches and carries out what it says.
+//! The Deployment controller: builds the reconciler's view from the caches and executes its actions.
 
 use super::{
     plan::{Action, Rule, View, size_of},
@@ -48,7 +48,7 @@ pub(crate) async fn start(ctx: Context) {
     ctx.run(controller, queue, 4).await;
 }
 
-/// A Deployment that is recreated waits for its old pods to end.
+/// The Deployment of a pod that has terminated: the Recreate strategy waits for that.
 fn recreated(sets: &Store<ReplicaSet>, change: &Change<Pod>) -> Vec<ObjectKey> {
     let ended = change.new.as_ref().is_none_or(|pod| is_terminal(pod));
     let owner = change.latest().filter(|_| ended).and_then(|pod| controller_of(&pod.metadata));
@@ -174,7 +174,7 @@ impl Controller for Deployments {
                 unless_gone(client.delete::<ReplicaSet>(&key, &params).await)?;
             }
             Action::Annotate(annotations) => {
-                // With the status: as an ordinary change it would count as a new generation.
+                // Written through the status subresource, because an ordinary update would increment the generation.
                 let patch = json!({ "metadata": { "annotations": annotations } });
                 let patch = claim::of_seen(&deployment.metadata, patch);
                 client.patch_status::<Deployment>(key, patch).await?;

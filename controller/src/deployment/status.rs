@@ -1,4 +1,4 @@
-//! A Deployment's status and the conditions that tell of its progress.
+//! Computes a Deployment's status and progress conditions.
 
 use super::plan::{Action, Work, available_of, size_of};
 use crate::common::{after, name, seconds, spec_seconds, typed_diff};
@@ -16,7 +16,7 @@ const TIMED_OUT: &str = "ProgressDeadlineExceeded";
 const NEW_AVAILABLE: &str = "NewReplicaSetAvailable";
 const PAUSED: &str = "DeploymentPaused";
 
-/// Whether the status says that the rollout is done.
+/// Whether the status shows a complete rollout.
 pub(super) fn is_complete(work: &Work, status: &DeploymentStatus) -> bool {
     let all = Some(work.replicas());
     let count = |n: Option<i32>| Some(n.unwrap_or(0));
@@ -26,8 +26,7 @@ pub(super) fn is_complete(work: &Work, status: &DeploymentStatus) -> bool {
         && status.observed_generation >= work.deployment.metadata.generation
 }
 
-/// Notes that the Deployment is paused, or is no more, so that the time does not count as lack of
-/// progress.
+/// Records a pause or a resume, so that paused time does not count against the progress deadline.
 pub(super) fn note_pause(work: &mut Work) {
     if deadline(work).is_none() {
         return;
@@ -45,7 +44,7 @@ pub(super) fn note_pause(work: &mut Work) {
     set(&mut work.status, PROGRESSING, "Unknown", reason, message.into(), work.now);
 }
 
-/// Plans the patch that brings the status up to date; `progress` estimates the rollout's.
+/// Plans the status patch; with `progress`, also updates the `Progressing` and `ReplicaFailure` conditions.
 pub(super) fn sync(work: &mut Work, progress: bool) {
     let mut status = counted(work);
     let min_available = work.replicas() - work.bounds().max_unavailable;
@@ -78,7 +77,7 @@ fn counted(work: &Work) -> DeploymentStatus {
     let available: i32 = work.sets().map(|set| available_of(set)).sum();
     let wanted: i32 = work.sets().map(|set| size_of(set)).sum();
     let updated = work.new.as_ref().and_then(|set| set.status.as_ref()).map_or(0, |s| s.replicas);
-    // Unknown as long as a set whose status is known has not counted its own.
+    // Unknown as long as an observed ReplicaSet has not reported its count.
     let terminating = |set: &ReplicaSet| match &set.status {
         Some(status) if status.observed_generation.is_some() => status.terminating_replicas,
         _ => Some(0),
@@ -175,7 +174,7 @@ fn expiry(work: &Work, status: &DeploymentStatus) -> Option<Timestamp> {
     Some(after(updated, spec_seconds(deadline(work)?.into())))
 }
 
-/// Looks again when the deadline will have passed.
+/// Requeues for when the progress deadline expires.
 fn watch_deadline(work: &mut Work, status: &DeploymentStatus) {
     let reason = condition(status, PROGRESSING).and_then(|c| c.reason.as_deref());
     let over = is_complete(work, status) || matches!(reason, Some(TIMED_OUT | PAUSED) | None);
@@ -186,12 +185,12 @@ fn watch_deadline(work: &mut Work, status: &DeploymentStatus) {
     }
 }
 
-/// The deadline in seconds; the largest number there is means none.
+/// The progress deadline in seconds; `i32::MAX` means none.
 fn deadline(work: &Work) -> Option<i32> {
     work.spec.progress_deadline_seconds.filter(|s| *s != i32::MAX)
 }
 
-/// Carries a set's failure over, the new set's before those of the old.
+/// Copies a ReplicaSet's `ReplicaFailure` condition, preferring the new ReplicaSet's.
 fn report_failures(work: &Work, status: &mut DeploymentStatus) {
     let failure = |set: &ReplicaSet| {
         let conditions = set.status.as_ref()?.conditions.as_ref()?;
@@ -231,7 +230,7 @@ fn remove(status: &mut DeploymentStatus, kind: &str) {
     status.conditions.take_if(|conditions| conditions.is_empty());
 }
 
-/// Sets a condition; one that says the same already stays as it is.
+/// Sets a condition, unless it already has this status and reason.
 fn set(
     status: &mut DeploymentStatus,
     kind: &str,

@@ -1,9 +1,9 @@
-//! Disruption budgets: how many of a budget's pods may be evicted, and conditions that announced an
-//! eviction which never came.
+//! The disruption controller: computes how many pods of a PodDisruptionBudget may be evicted, and resets stale
+//! `DisruptionTarget` conditions.
 //!
-//! The eviction handler spends a budget and notes the pod in `status.disruptedPods`; the controller
-//! counts anew and drops the note once the pod is going away, or when that has not happened in time.
-//! Both write the status of the revision that they saw, so neither undoes the other.
+//! The eviction handler decrements a budget and records the pod in `status.disruptedPods`. The controller recounts and
+//! drops the entry once the pod is terminating, or after a timeout. Both write the status with a resource version
+//! precondition, so neither undoes the other.
 
 mod plan;
 mod scale;

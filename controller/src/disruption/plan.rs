@@ -1,4 +1,4 @@
-//! What a budget's status says.
+//! Computes the status of a PodDisruptionBudget.
 
 use super::scale::{Scales, scaled};
 use crate::common::{after, is_active, is_ready, name, seconds, typed_diff};
@@ -21,35 +21,25 @@ const CONDITION: &str = "DisruptionAllowed";
 /// A budget with its pods.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// The budget.
     pub budget: Arc<PodDisruptionBudget>,
     /// The pods of its namespace that its selector matches.
     pub pods: Vec<Arc<Pod>>,
-    /// What is known of their controllers.
+    /// The known scales of their controllers.
     pub scales: Scales,
 }
 
-/// What can be done.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Ask for these controllers' scales, then go on from there.
+    /// Fetch these controllers' scales, then plan again.
     AskScales(Vec<OwnerReference>),
-    /// Tell in an event of the budget, as a warning or not.
-    Tell {
-        /// Whether something is wrong.
-        warning: bool,
-        /// The event's reason.
-        reason: &'static str,
-        /// The event's message.
-        message: String,
-    },
-    /// Tell in an event of the pod that it was expected to go and did not.
+    /// Record an event on the budget.
+    Tell { warning: bool, reason: &'static str, message: String },
+    /// Record an event on a pod that was evicted but not deleted in time.
     TellNotDeleted(Arc<Pod>),
-    /// Merge this into the status, if the budget still is of the revision that was seen.
+    /// Merge this into the status, with a resource version precondition.
     PatchStatus(Value),
 }
 
-/// The rule.
 #[derive(Clone, Copy, Debug)]
 pub struct Rule;
 
@@ -68,7 +58,7 @@ impl Reconcile for Rule {
     }
 }
 
-/// The plan once no scale is left to ask for.
+/// The plan once all scales have been fetched.
 pub(super) fn worked_out(view: &View, now: Timestamp) -> Plan<Action> {
     let mut plan = Plan::none();
     let disrupted = expect_deletions(&mut plan, view, now);
@@ -80,7 +70,7 @@ pub(super) fn worked_out(view: &View, now: Timestamp) -> Plan<Action> {
         }
     };
     let old = view.budget.status.as_ref();
-    // One that was said to have failed with its node may still be called ready.
+    // A pod that was marked as failed with its node may still have a true `Ready` condition.
     let counts = |pod: &&Arc<Pod>| {
         is_active(pod) && is_ready(pod) && !disrupted.contains_key(name(&pod.metadata))
     };
@@ -110,7 +100,7 @@ pub(super) fn worked_out(view: &View, now: Timestamp) -> Plan<Action> {
     plan
 }
 
-/// What is done when the scales can't be told: nobody is evicted until they can.
+/// The actions if the scales cannot be determined: no eviction is allowed until they can.
 pub fn failed(budget: &PodDisruptionBudget, why: &str, now: Timestamp) -> Vec<Action> {
     let old = budget.status.clone().unwrap_or_default();
     let mut new = old.clone();
@@ -122,7 +112,7 @@ pub fn failed(budget: &PodDisruptionBudget, why: &str, now: Timestamp) -> Vec<Ac
     vec![Action::Tell { warning: true, reason, message }, Action::PatchStatus(patch)]
 }
 
-/// Whether the number of pods that should be there counts.
+/// Whether the budget depends on the expected number of pods.
 fn needs_scales(budget: &PodDisruptionBudget) -> bool {
     let spec = budget.spec.as_ref();
     let share = |spec: &k8s_openapi::api::policy::v1::PodDisruptionBudgetSpec| {
@@ -131,7 +121,7 @@ fn needs_scales(budget: &PodDisruptionBudget) -> bool {
     spec.is_some_and(share)
 }
 
-/// The pods that should be there and how many of them healthy.
+/// The expected and the desired healthy number of pods.
 fn wanted(view: &View, plan: &mut Plan<Action>) -> Result<(i32, i32), String> {
     let Some(spec) = &view.budget.spec else { return Ok((0, 0)) };
     let value = spec.max_unavailable.as_ref().or(spec.min_available.as_ref());
@@ -150,7 +140,7 @@ fn wanted(view: &View, plan: &mut Plan<Action>) -> Result<(i32, i32), String> {
     })
 }
 
-/// Whether this generation of the budget has not been looked at yet.
+/// Whether this generation of the budget has not been observed yet.
 fn is_news(budget: &PodDisruptionBudget) -> bool {
     let observed = budget.status.as_ref().and_then(|status| status.observed_generation);
     observed != budget.metadata.generation
@@ -165,8 +155,7 @@ fn unmanaged(selector: Option<&LabelSelector>) -> Action {
     Action::Tell { warning: true, reason: "UnmanagedPods", message }
 }
 
-/// The pods that evictions have spent the budget on and that are not going yet; those that should
-/// have been by now are told of.
+/// The evicted pods that are not terminating yet. Overdue ones are dropped and get an event.
 fn expect_deletions(
     plan: &mut Plan<Action>,
     view: &View,
@@ -177,7 +166,7 @@ fn expect_deletions(
     let Some(noted) = noted else { return waiting };
     for pod in view.pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none()) {
         let Some(since) = noted.get(name(&pod.metadata)) else { continue };
-        // A StatefulSet's next pod, if the end of the evicted one was not seen.
+        // A StatefulSet's replacement pod, if the deletion of the evicted one was not observed.
         if pod.metadata.creation_timestamp.as_ref().is_some_and(|created| created.0 > since.0) {
             continue;
         }

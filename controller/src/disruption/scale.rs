@@ -1,4 +1,4 @@
-//! How many pods the owners of a budget's pods want.
+//! The desired replicas of the controllers of a budget's pods.
 
 use crate::common::{controller_of, name};
 use k8s_openapi::{
@@ -8,10 +8,10 @@ use rkube_api::percent;
 use rkube_runtime::Pod;
 use std::{collections::BTreeMap, sync::Arc};
 
-/// What is known of the pods' controllers, by the uid that the pods name.
+/// The known scales of the pods' controllers, by the uid in the pods' owner references.
 #[derive(Clone, Debug, Default)]
 pub struct Scales {
-    /// The object whose scale counts (a pod's set may have an owner of its own) and that scale.
+    /// The uid of the object whose scale counts (for a ReplicaSet, possibly its Deployment), and that scale.
     pub known: BTreeMap<String, (String, i32)>,
 }
 
@@ -20,12 +20,12 @@ pub struct Scales {
 pub(super) struct Expected {
     /// The sum over all controllers.
     pub count: i32,
-    /// Whether there are pods without a controller, which nobody can tell the number of.
+    /// Whether there are pods without a controller, whose expected number is unknown.
     pub unmanaged: bool,
 }
 
 impl Scales {
-    /// The controllers of these pods that nothing is known about, each once.
+    /// The distinct controllers of these pods whose scale is unknown.
     pub(super) fn unknown(&self, pods: &[Arc<Pod>]) -> Vec<OwnerReference> {
         let mut unknown = BTreeMap::new();
         for owner in pods.iter().filter_map(|pod| controller_of(&pod.metadata)) {
@@ -39,7 +39,7 @@ impl Scales {
     /// The sum of the scales of the pods' controllers.
     ///
     /// # Errors
-    /// When a pod's controller is not there.
+    /// If a pod's controller does not exist.
     pub(super) fn expected(&self, pods: &[Arc<Pod>]) -> Result<Expected, String> {
         let (mut each, mut unmanaged) = (BTreeMap::new(), false);
         for pod in pods {
@@ -55,7 +55,7 @@ impl Scales {
     }
 }
 
-/// A number, or a share of `total`, rounded up.
+/// A number, or a percentage of `total` rounded up.
 pub(super) fn scaled(value: &IntOrString, total: i32) -> Result<i32, String> {
     match value {
         IntOrString::Int(number) => Ok(*number),

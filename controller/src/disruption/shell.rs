@@ -1,4 +1,4 @@
-//! Feeds the rule from the caches and carries out what it says.
+//! The disruption controller: builds the reconciler's view from the caches and executes its actions.
 
 use super::{
     plan::{Action, Rule, View, failed, worked_out},
@@ -39,7 +39,7 @@ struct Budgets {
     events: Recorder,
 }
 
-/// The kinds whose scale stands in a cache.
+/// The caches from which scales are read.
 struct Owners {
     controllers: Store<ReplicationController>,
     deployments: Store<Deployment>,
@@ -90,7 +90,7 @@ impl Owners {
         self.stateful.wait_synced().await;
     }
 
-    /// The object whose scale counts and that scale; none if it stands in no cache.
+    /// The uid of the object whose scale counts, and that scale; `None` if it is not cached.
     fn scale_of(&self, namespace: &str, owner: &OwnerReference) -> Option<(String, i32)> {
         let group = owner.api_version.split_once('/').map_or("", |(group, _)| group);
         match (group, owner.kind.as_str()) {
@@ -118,7 +118,7 @@ impl Owners {
     }
 }
 
-/// The very object that a reference means.
+/// The object with the name and uid of an owner reference.
 fn seen<K: Cached>(store: &Store<K>, namespace: &str, owner: &OwnerReference) -> Option<Arc<K>> {
     store.named(namespace, &owner.name).filter(|found| uid(found.object_meta()) == owner.uid)
 }
@@ -128,10 +128,10 @@ fn scale(meta: &ObjectMeta, replicas: Option<i32>) -> Option<(String, i32)> {
 }
 
 impl Budgets {
-    /// Asks the API server for what is in no cache.
+    /// Fetches the scales that are not cached from the API server.
     ///
     /// # Errors
-    /// What the budget's condition tells.
+    /// The message for the budget's condition.
     async fn ask(
         &self,
         namespace: &str,
@@ -195,7 +195,7 @@ impl Budgets {
 
     async fn carry_out(&self, view: &View, action: Action) -> Result<(), ClientError> {
         match action {
-            // Asked for and not found by now: the plan's second half says what that means.
+            // Not planned again once the scales have been fetched.
             Action::AskScales(_) => {}
             Action::Tell { warning, reason, message } => {
                 let kind = if warning { EventType::Warning } else { EventType::Normal };
@@ -252,7 +252,7 @@ impl Controller for Budgets {
         for action in actions {
             self.carry_out(&view, action).await?;
         }
-        // No pod need change before the scales can be told, so nothing else would bring the next look.
+        // Return the error so that the sync is retried: the scales may become readable without any pod changing.
         Ok(asked?)
     }
 }

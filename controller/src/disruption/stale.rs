@@ -1,5 +1,4 @@
-//! Withdraws a pod's condition `DisruptionTarget` when nothing came of the disruption that it
-//! announces.
+//! Resets a pod's `DisruptionTarget` condition if the disruption did not happen.
 
 use crate::{claim::unless_gone, common, context::Context};
 use async_trait::async_trait;
@@ -11,10 +10,9 @@ use rkube_runtime::{
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// How long a pod that is to be disrupted may go on as if it were not (as upstream).
+/// How long an active pod keeps the condition (as upstream).
 const STALE: SignedDuration = SignedDuration::from_secs(120);
 
-/// The rule.
 #[derive(Clone, Copy, Debug)]
 pub struct Rule;
 
@@ -44,8 +42,7 @@ impl Reconcile for Rule {
     }
 }
 
-/// When a disruption was announced to a pod that still goes on. What the kubelet announces may take
-/// as long as it likes.
+/// When the condition was set on a pod that is still active. A condition set by the kubelet never goes stale.
 fn announced(pod: &Pod) -> Option<Timestamp> {
     let condition = common::pod_condition(pod, "DisruptionTarget")?;
     let by_kubelet = condition.reason.as_deref() == Some("TerminationByKubelet");

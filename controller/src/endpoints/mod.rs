@@ -1,4 +1,4 @@
-//! Endpoints: the pods that a Service selects, in the form that old clients read.
+//! The Endpoints controller: publishes the pods that a Service selects in the legacy Endpoints API.
 
 mod plan;
 mod shell;

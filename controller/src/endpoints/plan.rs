@@ -1,4 +1,4 @@
-//! What to do about a Service's Endpoints.
+//! Plans the actions for a Service's Endpoints.
 
 use super::subsets::{subsets, truncate, uid_of};
 use crate::{
@@ -17,13 +17,13 @@ use std::{
     sync::Arc,
 };
 
-/// The label that says whose an object is.
+/// The label that names the managing controller.
 const MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
-/// Our value of it.
+/// This controller's value for that label.
 const MANAGER: &str = "endpoint-controller";
-/// The annotation that says when what led to the last change came about.
+/// The annotation with the time of the event that triggered the last change.
 const TRIGGER_TIME: &str = "endpoints.kubernetes.io/last-change-trigger-time";
-/// The annotation of objects that lack addresses.
+/// The annotation that marks truncated Endpoints.
 const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 
 /// A Service with its pods and Endpoints.
@@ -37,18 +37,16 @@ pub struct View {
     pub endpoints: Option<Arc<Endpoints>>,
 }
 
-/// What can be done.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
     /// Create the object.
     Create(Box<Endpoints>),
-    /// Merge this into the object, as far as nobody else has changed it.
+    /// Merge this into the object, with a resource version precondition.
     Patch(Arc<Endpoints>, Value),
-    /// Make sure that the Service is gone, then delete the object.
+    /// Verify with a live read that the Service is gone, then delete the object.
     Delete(Arc<Endpoints>),
 }
 
-/// The rule.
 #[derive(Debug)]
 pub struct Rule;
 
@@ -73,7 +71,7 @@ impl Reconcile for Rule {
     }
 }
 
-/// Whether this controller made the object.
+/// Whether this controller created the object.
 pub(super) fn is_managed(endpoints: &Endpoints) -> bool {
     let labels = endpoints.metadata.labels.as_ref();
     labels.and_then(|l| l.get(MANAGED_BY)).is_some_and(|manager| manager == MANAGER)
@@ -118,7 +116,7 @@ fn create(service: &Service, subsets: Vec<EndpointSubset>, over_capacity: bool) 
     }))
 }
 
-/// The time alone is no reason to write.
+/// The patch for existing Endpoints. A new trigger time alone does not cause a write.
 fn change(
     view: &View,
     service: &Service,
@@ -145,8 +143,7 @@ fn change(
     Some(Action::Patch(old.clone(), patch))
 }
 
-/// When the first of the pods that are new here, or ready and were not, or the other way round, became
-/// what it is.
+/// The earliest readiness transition among the pods that are new or whose readiness has changed.
 fn trigger(
     before: &[EndpointSubset],
     after: &[EndpointSubset],

@@ -1,4 +1,4 @@
-//! Feeds the rule from the caches and carries out what it says.
+//! The Endpoints controller: builds the reconciler's view from the caches and executes its actions.
 
 use super::plan::{Action, Rule, View, is_managed};
 use crate::{
@@ -39,7 +39,7 @@ pub(crate) async fn start(ctx: Context) {
     });
     let all = services.clone();
     queue.feed(&endpoints, move |change: &Change<Endpoints>| {
-        // Endpoints that somebody made without a Service are none of ours.
+        // Endpoints that another client created without a Service are left alone.
         let ours = change.latest().is_some_and(|endpoints| is_managed(endpoints));
         let concerns = ours || all.get(&change.key).is_some();
         concerns.then(|| change.key.clone()).into_iter().collect()
@@ -50,7 +50,7 @@ pub(crate) async fn start(ctx: Context) {
 }
 
 impl EndpointsOfServices {
-    /// Tells of a failure, unless it is an everyday one.
+    /// Records a failure as an event, unless it is routine.
     fn told(
         &self,
         endpoints: &Endpoints,
@@ -108,7 +108,7 @@ impl Controller for EndpointsOfServices {
                 let params = DeleteParams::default().preconditions(uid);
                 unless_gone(client.delete::<Endpoints>(key, &params).await)?;
             }
-            // The Service is there again; its cache is about to show it.
+            // The Service exists again; its cache is about to show it.
             Action::Delete(_) => {}
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! The subsets of an Endpoints object: addresses with the ports that all of them have.
+//! Groups the addresses of an Endpoints object into subsets with common ports.
 
 use crate::endpointslice::{
     endpoint::{endpoint, is_candidate, ports},
@@ -11,17 +11,17 @@ use k8s_openapi::api::{
 use rkube_runtime::Pod;
 use std::{collections::BTreeMap, sync::Arc};
 
-/// So many addresses an Endpoints object holds at most.
+/// The maximum number of addresses in an Endpoints object.
 pub(super) const CAPACITY: usize = 1000;
 
-/// A port by which subsets are told apart: name, number and protocol.
+/// The identity of a port: name, number and protocol.
 type PortKey = (String, i32, String);
-/// An address by which subsets are told apart: its IP, its pod's uid, and whether it is not ready.
+/// The identity of an address: its IP, its pod's uid, and whether it is not ready.
 type AddressKey = (String, String, bool);
 type Addresses = BTreeMap<AddressKey, EndpointAddress>;
 
-/// The subsets of a Service that selects these pods. Ports that the same pods have share one; they and
-/// their addresses are sorted, so that the same pods always make the same subsets.
+/// The subsets of a Service that selects these pods. Ports with the same pods share a subset. Ports and addresses are
+/// sorted, so that the result is deterministic.
 pub(super) fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Vec<EndpointSubset> {
     let mut by_port = BTreeMap::<Option<PortKey>, (Option<EndpointPort>, Addresses)>::new();
     for pod in pods.iter().filter(|pod| is_listed(service, pod)) {
@@ -46,7 +46,7 @@ pub(super) fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Vec<EndpointSubse
     subsets.into_iter().map(|(addresses, ports)| subset(addresses, ports)).collect()
 }
 
-/// A pod that goes away is listed only where its state does not count.
+/// A terminating pod is listed only with `publishNotReadyAddresses`.
 fn is_listed(service: &Service, pod: &Pod) -> bool {
     let publish = service.spec.as_ref().and_then(|s| s.publish_not_ready_addresses);
     is_candidate(pod) && (pod.metadata.deletion_timestamp.is_none() || publish == Some(true))
@@ -97,8 +97,8 @@ fn subset(addresses: Addresses, ports: Vec<EndpointPort>) -> EndpointSubset {
     }
 }
 
-/// Cuts the subsets to what an object may hold: each to its share, those that are not ready first. Says
-/// whether that was due.
+/// Truncates the subsets proportionally to [`CAPACITY`], dropping not-ready addresses first. Returns whether it
+/// truncated.
 pub(super) fn truncate(subsets: &mut Vec<EndpointSubset>) -> bool {
     let count = |list: &Option<Vec<EndpointAddress>>| list.as_ref().map_or(0, Vec::len);
     let ready: usize = subsets.iter().map(|s| count(&s.addresses)).sum();

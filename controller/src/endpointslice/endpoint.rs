@@ -1,4 +1,4 @@
-//! A pod as an endpoint of a Service.
+//! Converts a pod to an endpoint of a Service.
 
 use crate::common::{is_ready, is_terminal};
 use k8s_openapi::{
@@ -11,7 +11,7 @@ use k8s_openapi::{
 use rkube_runtime::Pod;
 use std::net::IpAddr;
 
-/// Whether the pod can be an endpoint: it has an address and has not ended.
+/// Whether the pod can be an endpoint: it has an IP and is not terminal.
 pub(crate) fn is_candidate(pod: &Pod) -> bool {
     !is_terminal(pod) && !addresses(pod).is_empty()
 }
@@ -25,7 +25,7 @@ fn addresses(pod: &Pod) -> Vec<&str> {
     }
 }
 
-/// The pod's endpoint in one address family (`IPv4`, `IPv6`); none if it has no address of it.
+/// The pod's endpoint in one IP family (`IPv4`, `IPv6`); `None` if it has no such address.
 pub(crate) fn endpoint(
     pod: &Pod,
     service: &Service,

@@ -1,5 +1,5 @@
-//! For whose clients an endpoint is meant: those of its own node or zone, or, with the annotation for it, of a zone
-//! that lacks endpoints for the processors it has.
+//! Topology hints: an endpoint serves clients of its own node or zone or, with `topology-mode: Auto`, of a zone that
+//! has too few endpoints for its CPU capacity.
 
 use crate::{common::annotation, node::condition};
 use k8s_openapi::api::{
@@ -9,27 +9,27 @@ use k8s_openapi::api::{
 use rkube_api::quantity::Quantity;
 use std::collections::BTreeMap;
 
-/// The annotation that asks for shares by processors, and its older name.
+/// The annotation that enables Topology Aware Routing, and its older name.
 const MODES: [&str; 2] =
     ["service.kubernetes.io/topology-mode", "service.kubernetes.io/topology-aware-hints"];
 /// A zone's label on its nodes.
 pub(super) const ZONE: &str = "topology.kubernetes.io/zone";
-/// So much more than its fair share of the clients an endpoint may get.
+/// How far an endpoint's share of the traffic may exceed its fair share.
 const OVERLOAD: f64 = 0.2;
 
-/// Thousandths of processors by zone.
+/// Allocatable millicores by zone.
 pub type Capacity = BTreeMap<String, i64>;
 
-/// What a Service says about its clients.
+/// A Service's traffic distribution.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Preference {
     /// Any endpoint will do.
     None,
-    /// One of the client's zone.
+    /// An endpoint in the client's zone.
     Zone,
-    /// One of the client's node, or else of its zone.
+    /// An endpoint on the client's node, or else in its zone.
     Node,
-    /// Each zone gets endpoints for the processors that it has.
+    /// Each zone gets endpoints in proportion to its CPU.
     Shares,
 }
 
@@ -45,7 +45,7 @@ pub(super) fn preference(service: &Service) -> Preference {
     }
 }
 
-/// The processors of each zone; none if a node that is ready doesn't say its own.
+/// The CPU of each zone; empty if a ready node lacks a zone or allocatable CPU.
 pub(super) fn capacity<'a>(nodes: impl Iterator<Item = &'a Node>) -> Capacity {
     let mut all = Capacity::new();
     for node in nodes.filter(|node| condition(node, "Ready") == "True") {
@@ -55,7 +55,7 @@ pub(super) fn capacity<'a>(nodes: impl Iterator<Item = &'a Node>) -> Capacity {
     all
 }
 
-/// Zone and processors of a node.
+/// A node's zone and allocatable millicores.
 fn share(node: &Node) -> Option<(String, i64)> {
     let zone = node.metadata.labels.as_ref()?.get(ZONE)?;
     let cpu = node.status.as_ref()?.allocatable.as_ref()?.get("cpu")?;
@@ -63,7 +63,7 @@ fn share(node: &Node) -> Option<(String, i64)> {
     (cpu > 0).then(|| (zone.clone(), cpu))
 }
 
-/// Gives the endpoints of one family their hints.
+/// Sets the hints of the endpoints of one IP family.
 pub(super) fn set(preference: Preference, capacity: &Capacity, endpoints: &mut [&mut Endpoint]) {
     let is_ready =
         |e: &Endpoint| e.conditions.as_ref().and_then(|conditions| conditions.ready) == Some(true);
@@ -92,8 +92,7 @@ fn hints(zone: Option<String>, node: Option<String>) -> Option<EndpointHints> {
     })
 }
 
-/// The zone that each endpoint serves, given the zones where they are: its own, as long as that has no more than
-/// its share.
+/// The zone that each endpoint serves: the zone it is in, until that zone has its share.
 fn assigned(own: &[String], capacity: &Capacity) -> Option<Vec<String>> {
     let mut room = shares(own.len(), capacity)?;
     let mut take = |zone: &str| {
@@ -108,7 +107,7 @@ fn assigned(own: &[String], capacity: &Capacity) -> Option<Vec<String>> {
     zones.into_iter().collect()
 }
 
-/// How many of so many endpoints each zone gets; none if that would overload some.
+/// How many of the endpoints each zone gets; `None` if an endpoint would be overloaded.
 fn shares(endpoints: usize, capacity: &Capacity) -> Option<BTreeMap<&str, usize>> {
     let all: i64 = capacity.values().sum();
     if capacity.len() < 2 || capacity.len() > endpoints {
@@ -146,7 +145,8 @@ mod tests {
         assert_eq!(assigned_to("aabb", &[("a", 4), ("b", 4)]).as_deref(), Some("aabb"));
         assert_eq!(assigned_to("aaab", &[("a", 4), ("b", 4)]).as_deref(), Some("aabb"));
         assert_eq!(assigned_to("aaaaab", &[("a", 8), ("b", 4)]).as_deref(), Some("aaaabb"));
-        // One zone, fewer endpoints than zones, and three endpoints for two like zones: somebody would get too much.
+        // No hints with one zone, with fewer endpoints than zones, or if an endpoint would be overloaded (three for two
+        // equal zones).
         assert_eq!(assigned_to("aa", &[("a", 4)]), None);
         assert_eq!(assigned_to("ab", &[("a", 4), ("b", 4), ("c", 4)]), None);
         assert_eq!(assigned_to("aab", &[("a", 4), ("b", 4)]), None);

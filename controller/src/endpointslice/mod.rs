@@ -1,4 +1,4 @@
-//! EndpointSlices: the addresses of the pods that a Service selects.
+//! The EndpointSlice controller: publishes the addresses of the pods that a Service selects.
 
 pub(crate) mod endpoint;
 mod hints;

@@ -1,4 +1,4 @@
-//! What to do about a Service's slices.
+//! Plans the actions for a Service's EndpointSlices.
 
 use super::{
     endpoint::{endpoint, is_candidate, ports},
@@ -17,31 +17,29 @@ use std::{
     sync::Arc,
 };
 
-/// So many endpoints a slice holds at most.
+/// The maximum number of endpoints in a slice.
 const PER_SLICE: usize = 100;
-/// Our value of the label that says whose a slice is.
+/// This controller's value for the `managed-by` label.
 pub(super) const MANAGER: &str = "endpointslice-controller.k8s.io";
-/// The label of Services without an address of their own.
+/// The label that marks a headless Service's endpoints.
 pub(crate) const HEADLESS: &str = "service.kubernetes.io/headless";
 
 /// A Service, the pods that it selects and its slices.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// The Service.
     pub service: Arc<Service>,
     /// The pods that it selects.
     pub pods: Vec<Arc<Pod>>,
     /// The nodes of those pods.
     pub nodes: HashMap<String, Arc<Node>>,
-    /// The slices that this controller made for it.
+    /// The slices that this controller created for it.
     pub slices: Vec<Arc<EndpointSlice>>,
-    /// The processors of all zones, if the Service wants its endpoints shared out by them.
+    /// The CPU of each zone, if the Service uses Topology Aware Routing.
     pub capacity: Capacity,
-    /// When the first of what has changed since the last look did so, if any has.
+    /// The time of the earliest change since the last sync, if any.
     pub changed: Option<Timestamp>,
 }
 
-/// The rule.
 #[derive(Debug)]
 pub struct Rule;
 
@@ -74,13 +72,13 @@ pub(crate) fn has_pods(service: &Service) -> bool {
     })
 }
 
-/// The address families that the Service is of, the first one first.
+/// The Service's IP families, primary first.
 pub(crate) fn families(service: &Service) -> Vec<String> {
     let families = service.spec.as_ref().and_then(|s| s.ip_families.clone());
     families.filter(|f| !f.is_empty()).unwrap_or_else(|| vec!["IPv4".into()])
 }
 
-/// The endpoints by family and by the ports that their pods have.
+/// Groups the endpoints by IP family and ports.
 fn groups(view: &View) -> Groups {
     let mut groups = Groups::default();
     let mut pods: Vec<_> = view.pods.iter().filter(|pod| is_candidate(pod)).collect();
@@ -99,8 +97,7 @@ fn groups(view: &View) -> Groups {
             groups.add(&family, ports, [endpoint]);
         }
         if !groups.has(&family) {
-            // A Service without endpoints has one empty slice, so that it is told from one that nobody
-            // looks after.
+            // A Service without endpoints has one empty slice, which distinguishes it from an unmanaged Service.
             let known = view.slices.iter().filter(|slice| slice.address_type == family);
             let first = known.min_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
             groups.add(&family, first.and_then(|s| s.ports.clone()).unwrap_or_default(), []);
@@ -268,7 +265,7 @@ mod tests {
         let [Action::Patch { slice, patch }] = &plan.actions[..] else { panic!() };
         assert_eq!(slice.metadata.name, slices[1].metadata.name);
         assert_eq!(patch["endpoints"].as_array().unwrap().len(), 100);
-        // One goes, one comes: the newcomer takes the room in the slice that is written anyway.
+        // One pod is replaced by another: the new one goes into the slice that is written anyway.
         pods[120] = pod(700, true);
         let plan = reconcile(&view(service, pods, slices.clone()));
         let [Action::Patch { slice, patch }] = &plan.actions[..] else {
@@ -290,7 +287,7 @@ mod tests {
         view.slices = slices.into_iter().map(Arc::new).collect();
         view.changed = Some(at(8));
         assert_eq!(reconcile(&view), Plan::none());
-        // A pod that goes has no time of its own.
+        // A change without a timestamp removes the annotation.
         (view.pods, view.changed) = (vec![pod(1, false)], None);
         let [Action::Patch { patch, .. }] = &reconcile(&view).actions[..] else { panic!() };
         assert_eq!(patch["metadata"]["annotations"], json!({ key: null }));

@@ -1,4 +1,4 @@
-//! Feeds the rule from the caches and carries out what it says.
+//! The EndpointSlice controller: builds the reconciler's view from the caches and executes its actions.
 
 use super::{
     hints::{Capacity, Preference, ZONE, capacity, preference},
@@ -66,7 +66,7 @@ pub(crate) async fn start(ctx: Context) {
     ctx.run(controller, queue, 4).await;
 }
 
-/// What hints follow from: where a node is, how large, and whether it counts.
+/// The node fields that hints depend on: zone, CPU and readiness.
 fn place(node: &Arc<Node>) -> (Option<String>, Option<String>, bool) {
     let zone = node.metadata.labels.as_ref().and_then(|labels| labels.get(ZONE).cloned());
     let allocatable = node.status.as_ref().and_then(|status| status.allocatable.as_ref());
@@ -75,8 +75,8 @@ fn place(node: &Arc<Node>) -> (Option<String>, Option<String>, bool) {
 }
 
 impl Slices {
-    /// When the first change since the last call happened, of those that tell their time: a Service that was made,
-    /// and pods that became ready or ceased to be.
+    /// The time of the earliest timestamped change since the last call: the Service's creation or a pod's readiness
+    /// transition.
     fn changed(&self, key: &ObjectKey, service: &Service, pods: &[Arc<Pod>]) -> Option<Timestamp> {
         let of_pod = |pod: &Arc<Pod>| {
             pod_condition(pod, "Ready")?.last_transition_time.as_ref().map(|time| time.0)
@@ -89,13 +89,13 @@ impl Slices {
     }
 }
 
-/// The Service that a slice is of.
+/// The Service that a slice belongs to.
 pub(crate) fn service_of(slice: &EndpointSlice) -> Option<ObjectKey> {
     let name = slice.metadata.labels.as_ref()?.get(SERVICE_NAME)?;
     Some(ObjectKey::new(namespace(&slice.metadata), name))
 }
 
-/// The slices that a controller made for a Service.
+/// The slices that `manager` created for a Service.
 pub(crate) fn slices_of(
     slices: &Store<EndpointSlice>,
     service: &ObjectKey,
@@ -127,7 +127,7 @@ pub(crate) fn selects(service: &Service, pod: &Pod) -> bool {
     })
 }
 
-/// Whether the pod's endpoint may have changed with it.
+/// Whether a pod change may affect its endpoint.
 pub(crate) fn matters(change: &Change<Pod>) -> bool {
     fn face(pod: &Pod) -> impl PartialEq {
         let (meta, status) = (&pod.metadata, pod.status.as_ref());
@@ -180,7 +180,7 @@ impl Controller for Slices {
     }
 }
 
-/// Carries out what there is to do about a slice.
+/// Executes an action on a slice.
 pub(crate) async fn write(client: &Client, action: Action) -> Result<(), ClientError> {
     match action {
         Action::Create(slice) => client.create(slice.as_ref()).await.map(drop),

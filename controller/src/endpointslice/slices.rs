@@ -1,5 +1,4 @@
-//! From the slices that there are to slices with exactly the endpoints that there should be, in as few
-//! writes as that takes.
+//! Diffs existing EndpointSlices against the desired endpoints, with as few writes as possible.
 
 use crate::common::{controlled_by, fnv32, generated_name, name, suffix_of, typed_diff, uid};
 use jiff::Timestamp;
@@ -15,20 +14,18 @@ use std::{
 
 /// The label that names a slice's Service.
 pub(crate) const SERVICE_NAME: &str = "kubernetes.io/service-name";
-/// The label that says whose a slice is.
+/// The label that names the managing controller.
 pub(crate) const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 
-/// The annotation that tells when what a slice follows has changed, by which proxies measure how late they are.
+/// The annotation with the time of the triggering change, from which proxies measure their latency.
 const CHANGED: &str = "endpoints.kubernetes.io/last-change-trigger-time";
 
-/// What can be done about slices.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
     /// Create a slice.
     Create(Box<EndpointSlice>),
-    /// Merge this into a slice, as far as nobody else has changed it.
+    /// Merge this into a slice, with a resource version precondition.
     Patch {
-        /// The slice as it was seen.
         slice: Arc<EndpointSlice>,
         /// A merge patch.
         patch: Value,
@@ -37,7 +34,7 @@ pub enum Action {
     Delete(Arc<EndpointSlice>),
 }
 
-/// What the slices of one object are to be.
+/// The desired slices of one object.
 pub(crate) struct Wanted<'a> {
     /// The object that they are named after and belong to.
     pub owner: &'a ObjectMeta,
@@ -47,15 +44,15 @@ pub(crate) struct Wanted<'a> {
     pub labels: BTreeMap<String, String>,
     /// All their annotations; none leaves them as they are.
     pub annotations: Option<BTreeMap<String, String>>,
-    /// When the change happened that a write of endpoints is for.
+    /// The trigger time for writes that change endpoints.
     pub changed: Option<Timestamp>,
-    /// So many endpoints a slice holds at most.
+    /// The maximum number of endpoints in a slice.
     pub per_slice: usize,
     /// Their endpoints.
     pub groups: Groups,
 }
 
-/// Endpoints with one address family and the same ports share slices.
+/// Endpoints with the same IP family and ports share slices.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Groups(BTreeMap<(String, String), Group>);
 
@@ -78,13 +75,13 @@ impl Groups {
         group.endpoints.extend(endpoints);
     }
 
-    /// Whether there are endpoints of an address family.
+    /// Whether there is a group for an IP family.
     pub fn has(&self, family: &str) -> bool {
         self.0.keys().any(|(known, _)| known == family)
     }
 }
 
-/// Ports in a form to compare, in no order.
+/// An order-independent key for a list of ports.
 fn key_of(ports: Option<&[EndpointPort]>) -> String {
     let mut texts: Vec<String> =
         ports.unwrap_or_default().iter().map(|p| json!(p).to_string()).collect();
@@ -92,7 +89,7 @@ fn key_of(ports: Option<&[EndpointPort]>) -> String {
     texts.join(",")
 }
 
-/// What leads from the slices that there are to those that are wanted.
+/// The actions that turn the existing slices into the desired ones.
 pub(crate) fn plan(wanted: Wanted, existing: &[Arc<EndpointSlice>]) -> Vec<Action> {
     let mut slices = BTreeMap::<(String, String), Vec<Arc<EndpointSlice>>>::new();
     for slice in existing {
@@ -111,7 +108,7 @@ pub(crate) fn plan(wanted: Wanted, existing: &[Arc<EndpointSlice>]) -> Vec<Actio
             });
         }
     }
-    // Last, so that endpoints which change slices are never in none.
+    // Delete last, so that an endpoint that moves between slices is never missing.
     actions.extend(slices.into_values().flatten().map(Action::Delete));
     actions
 }
@@ -183,8 +180,8 @@ struct Draft {
     changed: bool,
 }
 
-/// Distributes the endpoints: each stays in its slice; new ones go where a write is due anyway, then
-/// where there is room, then into new slices; a slice that ends up empty goes, except the last.
+/// Distributes the endpoints. Each stays in its slice; new ones go into slices that are written anyway, then into other
+/// slices with free space, then into new slices.
 fn drafts(
     existing: Vec<Arc<EndpointSlice>>,
     endpoints: Vec<Endpoint>,

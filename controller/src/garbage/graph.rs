@@ -1,4 +1,4 @@
-//! Every kind's metadata, and how to walk from objects to owners and dependents.
+//! The ownership graph: the metadata of every kind, and lookups of owners and dependents.
 
 use super::plan::{Dependent, Owner, OwnerState, View, blocks, dependents_matter, state_of};
 use crate::{
@@ -19,11 +19,11 @@ pub(super) struct Kind {
     pub source: Arc<dyn MetaSource>,
 }
 
-/// All kinds; the place of one that is gone stays empty, so an index stays valid. Clones share them.
+/// All kinds. A removed kind leaves an empty slot, so indexes stay valid. Clones share state.
 #[derive(Clone, Default)]
 pub(super) struct Graph {
     kinds: Arc<RwLock<Vec<Option<Kind>>>>,
-    /// Objects with owners of kinds that are not known, by those kinds' group and name.
+    /// Objects with owners of unknown kinds, by the owner's group and kind.
     strangers: Arc<Mutex<BTreeMap<(String, String), Members>>>,
 }
 
@@ -31,26 +31,26 @@ pub(super) struct Graph {
 type Members = BTreeSet<(usize, ObjectKey)>;
 
 impl Graph {
-    /// Adds a kind and answers its index.
+    /// Adds a kind and returns its index.
     pub fn add(&self, kind: Kind) -> usize {
         let mut kinds = self.kinds.write();
         kinds.push(Some(kind));
         kinds.len() - 1
     }
 
-    /// Whether a kind is known just so.
+    /// Whether the graph has exactly this resource.
     pub fn knows(&self, resource: &Resource) -> bool {
         self.kinds.read().iter().flatten().any(|k| k.resource == *resource)
     }
 
-    /// Takes out the kinds that are gone.
+    /// Removes the kinds that are no longer served.
     pub fn remove(&self, gone: impl Fn(&Resource) -> bool) -> Vec<Kind> {
         let mut kinds = self.kinds.write();
         let gone = |kind: &&mut Option<Kind>| kind.as_ref().is_some_and(|k| gone(&k.resource));
         kinds.iter_mut().filter(gone).filter_map(Option::take).collect()
     }
 
-    /// The objects that have waited for a kind to be known.
+    /// Takes the objects that were waiting for this kind to be discovered.
     pub fn strangers_of(&self, resource: &Resource) -> Members {
         let name = (resource.api.group.clone(), resource.api.kind.clone());
         self.strangers.lock().remove(&name).unwrap_or_default()
@@ -112,7 +112,7 @@ impl Graph {
         Some(View { meta, owners, dependents })
     }
 
-    /// Remembers an object for when the kinds of its owners come to be known.
+    /// Records an object with owners of unknown kinds, to requeue it when those are discovered.
     fn note_strangers(&self, (kind, key): (usize, &ObjectKey), owners: &[OwnerReference]) {
         for owner in owners.iter().filter(|owner| self.kind_of(owner).is_none()) {
             let (group, _version) = split_api_version(&owner.api_version);
@@ -122,7 +122,7 @@ impl Graph {
     }
 
     fn owner(&self, meta: &ObjectMeta, reference: OwnerReference) -> Owner {
-        // A kind that is not served (yet) might come back with its objects, so it counts as there.
+        // A kind that is not served (yet) might come back with its objects, so the owner counts as existing.
         let Some(kind) = self.kind_of(&reference) else {
             return Owner { reference, state: OwnerState::Solid };
         };

@@ -1,8 +1,8 @@
-//! The garbage collector: deletes what its owners have left behind.
+//! The garbage collector: deletes objects whose owners are gone.
 //!
-//! An object is looked at when it appears, when its owners or finalizers change, and when an owner of
-//! it goes. Owners are found in the caches by uid; one that is not there is asked for at the API
-//! server before anything is deleted for the lack of it.
+//! An object is checked when it appears, when its owners or finalizers change, and when one of its owners is deleted.
+//! Owners are looked up in the caches by uid; a missing owner is confirmed with a live read before any dependent is
+//! deleted.
 
 mod graph;
 mod plan;

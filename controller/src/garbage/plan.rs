@@ -1,4 +1,4 @@
-//! What to do about an object that has owners or waits for its dependents.
+//! Plans the actions for an object that has owners or waits for its dependents.
 
 use crate::common::uid;
 use jiff::Timestamp;
@@ -11,7 +11,6 @@ pub(super) const ORPHAN: &str = "orphan";
 /// An object with its owners and dependents.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// The object.
     pub meta: ObjectMeta,
     /// One for each of its owner references.
     pub owners: Vec<Owner>,
@@ -22,7 +21,6 @@ pub struct View {
 /// An owner reference and what is known about it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Owner {
-    /// As the object has it.
     pub reference: OwnerReference,
     /// What the caches, or the API server, know.
     pub state: OwnerState,
@@ -31,7 +29,7 @@ pub struct Owner {
 /// What is known about an owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OwnerState {
-    /// It is there.
+    /// It exists.
     Solid,
     /// It is being deleted and waits until its dependents are gone.
     Waiting,
@@ -50,43 +48,41 @@ pub struct Dependent {
     pub kind: usize,
     /// Its metadata.
     pub meta: ObjectMeta,
-    /// Whether its owner may not go before it.
+    /// Whether its reference has `blockOwnerDeletion`.
     pub blocks: bool,
 }
 
-/// How dependents fare when an object is deleted.
+/// The deletion propagation policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Policy {
-    /// They are deleted afterwards.
+    /// Dependents are deleted after the object.
     Background,
-    /// They are deleted before.
+    /// Dependents are deleted before the object.
     Foreground,
-    /// They stay.
+    /// Dependents are kept.
     Orphan,
 }
 
-/// What can be done.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Ask the API server for these owners, then decide with [`collect`].
+    /// Read these owners from the API server, then decide with [`collect`].
     Verify(Vec<OwnerReference>),
     /// Delete the object.
     Delete(Policy),
-    /// Take these owners off the object.
+    /// Remove the owner references with these uids.
     DropOwners(Vec<String>),
-    /// Let its owners go before the object.
+    /// Clear `blockOwnerDeletion` on all owner references.
     Unblock,
-    /// Take this object off a dependent.
+    /// Remove this object from a dependent's owner references.
     Orphan(Box<Dependent>),
-    /// Have a dependent looked at.
+    /// Enqueue a dependent.
     Examine(Box<Dependent>),
     /// Remove a finalizer of the object.
     RemoveFinalizer(&'static str),
-    /// Tell users of an owner in another namespace.
+    /// Record a warning about an owner in another namespace.
     WarnForeign(OwnerReference),
 }
 
-/// The rule.
 #[derive(Debug)]
 pub struct Rule;
 
@@ -116,7 +112,7 @@ fn has_finalizer(meta: &ObjectMeta, finalizer: &str) -> bool {
     meta.finalizers.iter().flatten().any(|f| f == finalizer)
 }
 
-/// Whether the rule may look at an object's dependents. Mostly it won't, and finding them takes a look at every kind.
+/// Whether the reconciler may need an object's dependents. Usually it does not, and finding them queries every kind.
 pub(super) fn dependents_matter(meta: &ObjectMeta, owners: &[Owner]) -> bool {
     match meta.deletion_timestamp {
         Some(_) => has_finalizer(meta, ORPHAN) || has_finalizer(meta, FOREGROUND),
@@ -124,7 +120,7 @@ pub(super) fn dependents_matter(meta: &ObjectMeta, owners: &[Owner]) -> bool {
     }
 }
 
-/// An object that goes away waits for its dependents in the manner that its finalizers say.
+/// Handles a terminating object according to its `orphan` or `foregroundDeletion` finalizer.
 fn deleting(view: &View) -> Vec<Action> {
     if has_finalizer(&view.meta, ORPHAN) {
         let orphan = |d: &Dependent| Action::Orphan(Box::new(d.clone()));
@@ -142,8 +138,8 @@ fn deleting(view: &View) -> Vec<Action> {
     staying.map(|d| Action::Examine(Box::new(d.clone()))).collect()
 }
 
-/// What follows once every owner's state is certain: an object stays as long as one owner does;
-/// owners that are gone, or that wait for it, are then taken off it.
+/// The actions once every owner's state is confirmed. An object is kept as long as one owner exists; references to
+/// absent or waiting owners are then removed.
 pub fn collect(view: &View) -> Vec<Action> {
     let of = |state: OwnerState| view.owners.iter().filter(move |o| o.state == state);
     let gone: Vec<String> = of(OwnerState::Absent)
@@ -167,9 +163,9 @@ pub fn collect(view: &View) -> Vec<Action> {
     vec![Action::Delete(policy)]
 }
 
-/// An owner waits for this object, which has dependents of its own: they go first. A dependent that
-/// waits in its turn (a circle) would block for ever, so the object stops holding its owners first;
-/// that change brings the next look at it.
+/// An owner waits for this object, whose own dependents must be deleted first. If a dependent is waiting too, there may
+/// be a cycle that would block forever, so the object first stops blocking its owners; that change triggers the next
+/// sync.
 fn foreground(view: &View) -> Vec<Action> {
     let circle = view.dependents.iter().any(|d| {
         d.blocks && d.meta.deletion_timestamp.is_some() && has_finalizer(&d.meta, FOREGROUND)
@@ -181,13 +177,13 @@ fn foreground(view: &View) -> Vec<Action> {
     }
 }
 
-/// Whether a reference to the owner keeps it from going before the object.
+/// Whether the object's reference to the owner has `blockOwnerDeletion`.
 pub(super) fn blocks(meta: &ObjectMeta, owner: &ObjectMeta) -> bool {
     let references = meta.owner_references.iter().flatten();
     references.into_iter().any(|r| r.uid == uid(owner) && r.block_owner_deletion == Some(true))
 }
 
-/// The owners that an object held back and that it holds no longer: they may have waited for it.
+/// The owners that an object blocked and no longer blocks; they may have been waiting for it.
 pub(super) fn freed<'a>(
     old: &'a ObjectMeta,
     new: &'a ObjectMeta,
@@ -199,7 +195,7 @@ pub(super) fn freed<'a>(
     old.owner_references.iter().flatten().filter(holds).filter(move |owner| !still(owner))
 }
 
-/// How an owner that is there counts for its dependents.
+/// The state of an existing owner.
 pub(super) fn state_of(owner: &ObjectMeta) -> OwnerState {
     let waits = owner.deletion_timestamp.is_some() && has_finalizer(owner, FOREGROUND);
     if waits { OwnerState::Waiting } else { OwnerState::Solid }

@@ -1,4 +1,4 @@
-//! Feeds the rule from every kind's metadata and carries out what it says.
+//! The garbage collector's controller: watches the metadata of every kind and executes the reconciler's actions.
 
 use super::{
     graph::{Graph, Kind},
@@ -21,7 +21,7 @@ use rkube_runtime::{ActError, ClientError, Controller, EventType, ObjectKey, Rec
 use serde_json::json;
 use std::time::Duration;
 
-/// A kind may go while it is listed; nobody waits for it longer.
+/// How long to wait for a kind's first list; the kind may be removed meanwhile.
 const LISTED_WITHIN: Duration = Duration::from_secs(10);
 
 /// A kind's index in the graph and an object of it.
@@ -52,8 +52,7 @@ pub(crate) async fn start(ctx: Context) {
     }
 }
 
-/// Adds the kinds that are not in the graph yet, waits until they are listed, and takes out those
-/// that are gone.
+/// Runs discovery: removes the kinds that are gone, adds the new ones and waits until they are listed.
 async fn look(ctx: &Context, graph: &Graph, queue: &WorkQueue<Key>) -> Result<(), kube::Error> {
     let found = discover(ctx.client.kube()).await?;
     for gone in graph.remove(|known| found.lacks(known)) {
@@ -78,7 +77,7 @@ async fn look(ctx: &Context, graph: &Graph, queue: &WorkQueue<Key>) -> Result<()
     Ok(())
 }
 
-/// Queues what a change of one kind's objects may concern, until the queue is dropped.
+/// Enqueues the objects affected by changes of one kind, until the queue is dropped.
 fn listen(graph: Graph, index: usize, kind: &Kind, queue: &WorkQueue<Key>) {
     let queue = queue.downgrade();
     kind.source.on_change(Box::new(move |key, old, new| {
@@ -96,7 +95,7 @@ fn listen(graph: Graph, index: usize, kind: &Kind, queue: &WorkQueue<Key>) {
     }));
 }
 
-/// Whether a change of an object can change what the collector does about it.
+/// Whether a change of an object is relevant to the collector.
 fn concerns(old: Option<&ObjectMeta>, new: &ObjectMeta) -> bool {
     let Some(old) = old else {
         return new.owner_references.is_some() || new.deletion_timestamp.is_some();
@@ -106,7 +105,7 @@ fn concerns(old: Option<&ObjectMeta>, new: &ObjectMeta) -> bool {
         || old.deletion_timestamp != new.deletion_timestamp
 }
 
-/// An object is gone: its dependents may have to follow, its owners may have waited for it.
+/// Enqueues a deleted object's dependents, which may have to be deleted, and its owners, which may have been waiting.
 fn gone(graph: &Graph, queue: &WorkQueue<Key>, old: &ObjectMeta) {
     for (kind, dependent) in graph.dependents(uid(old)) {
         queue.add((kind, ObjectKey::of(&dependent)));
@@ -125,7 +124,7 @@ fn queue_owners<'a>(
 }
 
 impl Garbage {
-    /// Asks the API server for owners that the caches lack and decides with the answers.
+    /// Reads the owners that the caches lack from the API server, and decides again.
     async fn verify(
         &self,
         resource: &Resource,
@@ -152,7 +151,7 @@ impl Garbage {
         let Some(kind) = self.graph.kind_of(owner) else { return Ok(OwnerState::Solid) };
         let resource = &kind.resource;
         if resource.namespaced && namespace(meta).is_empty() {
-            // An object of the cluster can't have an owner in a namespace; it is left alone.
+            // A cluster-scoped object cannot have a namespaced owner; it is left alone.
             return Ok(OwnerState::Solid);
         }
         let namespace = if resource.namespaced { namespace(meta) } else { "" };
@@ -209,7 +208,7 @@ impl Garbage {
                 Policy::Foreground => PropagationPolicy::Foreground,
                 Policy::Orphan => PropagationPolicy::Orphan,
             }),
-            // Seen as it is: an owner that was added meanwhile makes this a conflict.
+            // With the resource version, so that an owner added meanwhile causes a conflict.
             preconditions: Some(this_version(meta)),
             ..DeleteParams::default()
         };
@@ -223,7 +222,7 @@ impl Garbage {
         let patch = release(uid(&dependent.meta), uid(owner));
         let api = &kind.resource.api;
         match self.ctx.client.patch_dynamic(api, &key, patch).await {
-            // Custom resources know no strategic merge.
+            // Custom resources do not support strategic merge patches.
             Err(error) if error.reason() == "UnsupportedMediaType" => {
                 let patch = without_owners(&dependent.meta, &[uid(owner).to_owned()]);
                 unless_gone(self.ctx.client.patch_dynamic(api, &key, patch).await)
@@ -255,14 +254,14 @@ impl Garbage {
     }
 }
 
-/// The owner references that are left, for the version of the object that was seen.
+/// The patch that removes these owners, with a resource version precondition.
 fn without_owners(meta: &ObjectMeta, owners: &[String]) -> Patch<serde_json::Value> {
     let all = meta.owner_references.iter().flatten();
     let left: Vec<_> = all.filter(|o| !owners.contains(&o.uid)).collect();
     of_version(meta, json!({"metadata": {"ownerReferences": left}}))
 }
 
-/// The same owners, none of which the version of the object that was seen holds back.
+/// The patch that clears `blockOwnerDeletion` on all owners, with a resource version precondition.
 fn unblocked(meta: &ObjectMeta) -> Patch<serde_json::Value> {
     let free = |owner: &OwnerReference| OwnerReference {
         block_owner_deletion: Some(false),

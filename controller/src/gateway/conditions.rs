@@ -1,4 +1,4 @@
-//! A list of conditions, of which others may write some.
+//! Edits a list of Gateway API conditions, preserving those of other controllers.
 
 use crate::common::seconds;
 use jiff::Timestamp;
@@ -12,13 +12,13 @@ pub(super) struct Conditions {
 }
 
 impl Conditions {
-    /// Those that stand in a part of an object's status.
+    /// The existing conditions in one part of an object's status.
     pub fn of(object: &Object, part: &Value, now: Timestamp) -> Self {
         let all = list(&part["conditions"]).to_vec();
         Conditions { all, generation: object.metadata.generation, now }
     }
 
-    /// Its time changes only with its status.
+    /// Sets a condition; `lastTransitionTime` changes only with its status.
     pub fn set(mut self, kind: &str, holds: bool, reason: &str, message: &str) -> Self {
         let status = if holds { "True" } else { "False" };
         let old = self.all.iter_mut().find(|condition| condition["type"] == kind);
@@ -35,7 +35,7 @@ impl Conditions {
         self
     }
 
-    /// One that holds, with its own name as the reason, unless there is a fault.
+    /// Sets a condition to true, with its type as the reason, or to false if there is an error.
     pub fn unless(self, kind: &str, fault: Option<&Fault>) -> Self {
         match fault {
             None => self.set(kind, true, kind, ""),
@@ -43,7 +43,7 @@ impl Conditions {
         }
     }
 
-    /// One that is there only as long as a fault is.
+    /// Sets a condition to true if there is an error, and removes it otherwise.
     pub fn only_if(mut self, kind: &str, fault: Option<&Fault>) -> Self {
         let Some(fault) = fault else {
             self.all.retain(|condition| condition["type"] != kind);

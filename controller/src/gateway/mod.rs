@@ -1,5 +1,5 @@
-//! The Gateway API, once it is installed: the class `rkube`, and the status of classes, Gateways and routes that the
-//! nodes serve. What they serve is decided in [`rkube_api::gateway`].
+//! The Gateway API controller, active once the CRDs are installed: creates the GatewayClass `rkube` and writes the
+//! status of the classes, Gateways and routes that the nodes serve. [`rkube_api::gateway`] decides what they serve.
 
 mod conditions;
 mod shell;
@@ -14,17 +14,14 @@ use rkube_runtime::{Plan, Reconcile};
 use serde_json::Value;
 use std::sync::Arc;
 
-/// What can be done.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Set these fields of these objects' statuses. One action, so that an object that can't be written holds up no
-    /// other.
+    /// Patch the statuses of these objects. A single action, so that one failed write does not block the others.
     Report(Vec<(Arc<Object>, Value)>),
-    /// Make the class `rkube`.
+    /// Create the GatewayClass `rkube`.
     CreateClass,
 }
 
-/// The rule.
 #[derive(Debug)]
 pub struct Rule;
 

@@ -1,4 +1,4 @@
-//! Feeds the rule and carries out what it says.
+//! The Gateway controller: builds the reconciler's view from the watches and executes its actions.
 
 use super::{Action, Rule, View};
 use crate::claim::{of_version, unless_gone, unless_there};
@@ -55,7 +55,7 @@ pub(crate) async fn start(ctx: Context) {
 }
 
 impl Gateways {
-    /// Only onto the version that was seen: the lists hold others' entries too.
+    /// Uses a resource version precondition, because the lists also hold other controllers' entries.
     async fn report(&self, object: &Object, status: Value) -> Result<(), ClientError> {
         let resource = resource(object.kind, split_api_version(&object.api_version).1);
         let patch = of_version(&object.metadata, json!({"status": status}));

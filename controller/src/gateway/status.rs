@@ -1,4 +1,4 @@
-//! What the status of each kind is to say.
+//! Computes the status of GatewayClasses, Gateways and routes.
 
 use super::conditions::Conditions;
 use jiff::Timestamp;
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// What works, in the words of upstream's conformance suite and in the order that it asks for.
+/// The supported features, named as in upstream's conformance suite and sorted as it requires.
 const FEATURES: &[&str] = &[
     "GRPCRoute",
     "Gateway",
@@ -47,19 +47,19 @@ const FEATURES: &[&str] = &[
     "ReferenceGrant",
     "TLSRoute",
 ];
-/// The schema has no room for more.
+/// The limit of the CRD's schema.
 const MOST_ADDRESSES: usize = 16;
 
 /// All objects of the Gateway API, and what they refer to.
 #[derive(Clone, Default)]
 pub struct View {
-    /// Of whatever class.
+    /// The objects of all classes.
     pub objects: Objects,
     /// All Services.
     pub services: Store<Service>,
-    /// Those with certificates.
+    /// The TLS Secrets.
     pub secrets: Store<Secret>,
-    /// Where all Gateways are reached.
+    /// The addresses of all Gateways.
     pub addresses: BTreeSet<String>,
 }
 
@@ -69,7 +69,7 @@ pub(super) fn class(class: &Object, refusal: Option<Fault>, now: Timestamp) -> V
     json!({"conditions": conditions.done(), "supportedFeatures": features})
 }
 
-/// How many routes are attached to each listener of a Gateway, by their places.
+/// How many routes are attached to each listener of a Gateway, by listener index.
 pub(super) fn attached(routes: &[Route], gateway: usize) -> BTreeMap<usize, u32> {
     let mut counts = BTreeMap::new();
     for route in routes {
@@ -159,7 +159,7 @@ fn check_certificates(view: &View, listener: &Listener) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Browsers may use a connection to one of two such listeners for the other, and are told to make a new one.
+/// A browser may reuse a connection to one of two overlapping listeners for the other, and is then asked to reconnect.
 fn overlap(gateway: &Gateway, listener: &Listener) -> Option<Fault> {
     let ends_tls = |listener| gateway.serves(listener) == Some(Protocol::Https);
     let other = gateway.listeners.iter().filter(|other| ends_tls(other)).find(|other| {
@@ -171,7 +171,8 @@ fn overlap(gateway: &Gateway, listener: &Listener) -> Option<Fault> {
     ends_tls(listener).then(|| Fault::new("OverlappingHostnames", message))
 }
 
-/// Other controllers' entries stay, and all keep their places, or two controllers would sort them for ever.
+/// Other controllers' entries are kept and the order is preserved; otherwise two controllers would reorder them
+/// forever.
 pub(super) fn route(view: &View, route: &Route, now: Timestamp) -> Value {
     let mut left: Vec<&Parent> = route.parents.iter().collect();
     let mut entries = Vec::new();

@@ -1,4 +1,4 @@
-//! From objects to their statuses.
+//! Tests of the statuses that the Gateway controller writes.
 
 use super::*;
 use crate::testing::at;
@@ -25,7 +25,7 @@ impl Cluster {
         cluster
     }
 
-    /// Writes an object's spec, and gives its status once all is said. Longer names are younger.
+    /// Writes an object's spec and returns its status after reconciling. Longer names are younger.
     fn put(&mut self, kind: &str, name: &str, spec: &str) -> Value {
         let (namespace, name) = name.split_once('/').unwrap();
         let spec = parse_value(&format!("spec: {{{spec}}}")).unwrap()["spec"].take();
@@ -65,7 +65,7 @@ impl Cluster {
     }
 }
 
-/// The conditions that say more than that all is well; `!` before those that are false.
+/// The conditions whose reason is not the default; `!` marks false ones.
 fn told(part: &Value) -> String {
     let all = part["conditions"].as_array().expect("conditions").iter();
     let tell = |c: &Value| {

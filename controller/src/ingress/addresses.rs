@@ -1,4 +1,4 @@
-//! Where the nodes' proxy is reached, for the status of Ingresses and Gateways.
+//! The addresses of the nodes' ingress proxy, for the status of Ingresses and Gateways.
 
 use crate::balancer::{settings, settings_store};
 use crate::common::annotation;
@@ -16,12 +16,12 @@ use std::sync::Arc;
 pub(crate) struct Addresses {
     nodes: Store<Node>,
     settings: Store<ConfigMap>,
-    /// The last address of the settings that could be read.
+    /// The last valid virtual IP from the settings.
     own: Mutex<Option<Dual<IpAddr>>>,
 }
 
 impl Addresses {
-    /// Tells a queue when they change, and of nodes only while anybody cares.
+    /// Triggers `queue` when the addresses change; for node changes, only while `is_needed` returns true.
     pub async fn follow(
         ctx: &Context,
         queue: &WorkQueue<()>,
@@ -47,7 +47,7 @@ impl Addresses {
         entrances(self.nodes.list().iter().map(AsRef::as_ref).filter(is_closed))
     }
 
-    /// Those that the settings give it, or else the nodes' own.
+    /// The virtual IPs from the settings, or else the node addresses.
     pub fn now(&self) -> BTreeSet<String> {
         let mut own = self.own.lock();
         *own = settings(&self.settings).ingress_after(*own);

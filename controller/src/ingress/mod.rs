@@ -1,5 +1,5 @@
-//! Ingresses that the nodes serve: their status lists the addresses at which they are reached. Events report
-//! unsupported annotations and paths that an older Ingress has taken.
+//! The Ingress controller: publishes the addresses of the Ingresses that the nodes serve. Events report unsupported
+//! annotations and paths that an older Ingress has taken.
 
 mod addresses;
 mod shell;
@@ -15,33 +15,31 @@ use rkube_runtime::{Plan, Reconcile};
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
-/// All Ingresses and what decides on them.
+/// All Ingresses and what their status depends on.
 #[derive(Clone, Debug, Default)]
 pub struct View {
-    /// Of whatever class.
+    /// The Ingresses of all classes.
     pub ingresses: Vec<Arc<Ingress>>,
     /// All classes.
     pub classes: Vec<Arc<IngressClass>>,
-    /// Where all are reached.
+    /// The addresses of all Ingresses.
     pub addresses: BTreeSet<String>,
     /// The addresses whose HTTP port belongs to a load balancer or another process.
     pub without_http: BTreeSet<String>,
     /// The same for the HTTPS port.
     pub without_https: BTreeSet<String>,
-    /// What was told, by the Ingress' uid.
+    /// The warnings already recorded, as Ingress uid and message.
     pub told: HashSet<(String, String)>,
 }
 
-/// What can be done.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Say in its status that it is reached at these addresses.
+    /// Write these addresses to its status.
     Publish(Arc<Ingress>, BTreeSet<String>),
     /// Emit a warning event with this reason and message.
     Warn(Arc<Ingress>, &'static str, String),
 }
 
-/// The rule.
 #[derive(Debug)]
 pub struct Rule;
 
@@ -81,15 +79,15 @@ impl Reconcile for Rule {
     }
 }
 
-/// The addresses that stand in its status.
+/// The addresses in the Ingress's status.
 fn published(ingress: &Ingress) -> BTreeSet<String> {
     let balancer = ingress.status.as_ref().and_then(|status| status.load_balancer.as_ref());
     let points = balancer.and_then(|balancer| balancer.ingress.as_ref()).into_iter().flatten();
     points.filter_map(|point| point.ip.clone().or(point.hostname.clone())).collect()
 }
 
-/// The first thing that is lost, and how many more there are. Others' namespaces are not named: their owners may
-/// be strangers.
+/// Describes the first conflicting path and counts the others. An Ingress of another namespace is not named, since it
+/// may belong to another tenant.
 fn text(lost: &[Lost], own: &str) -> String {
     let Some(first) = lost.first() else { return String::new() };
     let host = if first.host.is_empty() { "every host" } else { &first.host };

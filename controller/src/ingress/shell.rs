@@ -1,4 +1,4 @@
-//! Feeds the rule and carries out what it says.
+//! The Ingress controller: builds the reconciler's view from the caches and executes its actions.
 
 use super::{Action, Addresses, Rule, View};
 use crate::{

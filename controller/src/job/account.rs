@@ -1,4 +1,4 @@
-//! The books of a job: which ends of pods its status accounts for.
+//! Accounts for a Job's finished pods in its status: `uncountedTerminatedPods` and the counters.
 
 use super::{
     pods::is_tracked,
@@ -10,20 +10,19 @@ use k8s_openapi::api::batch::v1::{JobStatus, UncountedTerminatedPods};
 use rkube_runtime::Pod;
 use std::{collections::HashSet, sync::Arc};
 
-/// So many pods are let go in one look at most, which bounds the list in the status.
+/// The maximum number of finalizers removed in one sync, which bounds the lists in the status.
 const MOST: usize = 500;
 
-/// See the module.
 pub(super) struct Account {
-    /// The status as it is to be, but for conditions.
+    /// The updated status, except for conditions.
     pub status: JobStatus,
-    /// The pods that are new on its lists.
+    /// The pods that are newly added to `uncountedTerminatedPods`.
     pub listed: Vec<Arc<Pod>>,
-    /// The pods that nothing needs to hold once the status is written.
+    /// The pods whose finalizer can be removed once the status is written.
     pub settled: Vec<Arc<Pod>>,
 }
 
-/// Brings the books up to date.
+/// Updates the status from the Job's pods.
 pub(super) fn account(progress: &Progress<'_>, verdict: Option<&Verdict>) -> Account {
     let mut account =
         Account { status: progress.status.clone(), listed: Vec::new(), settled: Vec::new() };
@@ -35,7 +34,7 @@ pub(super) fn account(progress: &Progress<'_>, verdict: Option<&Verdict>) -> Acc
         if progress.is_listed(pod) || !progress.is_valid(pod) {
             continue;
         }
-        // A job that fails takes with it whatever still runs.
+        // When a Job fails, its running pods count as failed.
         let end = progress.end_of(pod).or(failing.then_some(End::Failed));
         let list = match end {
             Some(End::Succeeded) if !progress.is_indexed() => &mut succeeded,
@@ -52,7 +51,7 @@ pub(super) fn account(progress: &Progress<'_>, verdict: Option<&Verdict>) -> Acc
     account
 }
 
-/// Whether a pod need not be held any longer.
+/// Whether a pod's finalizer can be removed.
 fn may_go(progress: &Progress<'_>, verdict: Option<&Verdict>, pod: &Pod) -> bool {
     let held = || progress.held.values().any(|held| held.metadata.uid == pod.metadata.uid);
     let over = verdict.is_some() || progress.job.metadata.deletion_timestamp.is_some();
@@ -64,8 +63,7 @@ fn may_go(progress: &Progress<'_>, verdict: Option<&Verdict>, pod: &Pod) -> bool
 }
 
 impl Account {
-    /// Turns uids into numbers once nothing holds their pods. What is left of the lists: succeeded
-    /// and failed.
+    /// Moves uids into the counters once their pods have no finalizer. Returns the remaining succeeded and failed uids.
     fn settle_counts(&mut self, progress: &Progress<'_>) -> (Vec<String>, Vec<String>) {
         let held = progress.pods.iter().filter(|pod| is_tracked(pod));
         let held: HashSet<&str> = held.map(|pod| uid(&pod.metadata)).collect();

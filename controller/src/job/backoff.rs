@@ -1,4 +1,4 @@
-//! How long a job waits after pods have failed: 10 s, doubling, to 10 min, as upstream.
+//! A Job's backoff after pod failures: from 10 s, doubling up to 10 min, as upstream.
 
 use super::{
     pods::{ended_at, failures_before},

@@ -1,10 +1,10 @@
-//! A job's conditions.
+//! Reads and sets a Job's conditions.
 
 use crate::common::seconds;
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobCondition, JobStatus};
 
-/// The condition, if it holds.
+/// The condition, if its status is `True`.
 pub(super) fn holding<'a>(status: &'a JobStatus, kind: &str) -> Option<&'a JobCondition> {
     status.conditions.iter().flatten().find(|c| c.type_ == kind && c.status == "True")
 }
@@ -15,7 +15,7 @@ pub(crate) fn finished(job: &Job) -> Option<&JobCondition> {
     holding(status, "Complete").or_else(|| holding(status, "Failed"))
 }
 
-/// Sets a condition and says whether that is news. One that never held is not denied.
+/// Sets a condition and returns whether it changed. A missing condition is not added as `False`.
 pub(super) fn set(
     status: &mut JobStatus,
     (kind, holds): (&str, bool),

@@ -1,13 +1,13 @@
-//! Completion indexes as a status lists them: `0,3-5`.
+//! Sets of completion indexes, in the status format `0,3-5`.
 
 use std::fmt;
 
-/// A set of indexes, as ranges in order that don't touch.
+/// A set of indexes, as sorted, non-adjacent ranges.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Indexes(Vec<(u32, u32)>);
 
 impl Indexes {
-    /// Reads a list; what is no number or not below `completions` is left out.
+    /// Parses a list, skipping entries that are not numbers below `completions`.
     pub fn parse(text: &str, completions: u32) -> Self {
         let mut indexes = Indexes::default();
         for part in text.split(',') {
@@ -48,7 +48,7 @@ impl Indexes {
         self.0.iter().map(|(first, last)| (last - first) as usize + 1).sum()
     }
 
-    /// How many both have.
+    /// The size of the intersection.
     pub fn shared_with(&self, other: &Indexes) -> usize {
         let of = |a: &(u32, u32), b: &(u32, u32)| {
             (a.1.min(b.1) + 1).saturating_sub(a.0.max(b.0)) as usize

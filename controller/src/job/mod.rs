@@ -1,18 +1,18 @@
-//! Jobs: pods that are to end well, so many of them or one for each index.
+//! The Job controller: runs pods until enough of them, or one per index, have succeeded.
 //!
-//! No end of a pod may be missed or counted twice, though a pod can be deleted at any time and this
-//! process can die between any two writes. So each pod is held by a finalizer until it is accounted
-//! for, in three steps: its uid goes on the status' list of uncounted pods, the finalizer goes, the
-//! uid becomes a number. Each look at a job takes the steps that are due; wherever the last one
-//! stopped, the next goes on. An index that succeeded needs no list, since it can't succeed twice.
+//! No finished pod may be missed or counted twice, although a pod can be deleted at any time and this process can crash
+//! between any two writes. So each pod has a finalizer until it is accounted for, in three steps: its uid is added to
+//! `uncountedTerminatedPods`, the finalizer is removed, and the uid is moved into a counter. Each sync takes the steps
+//! that are due and resumes where the last one stopped. A succeeded index skips the list, since it cannot succeed
+//! twice.
 //!
-//! Caches may lag behind what a former leader wrote. So the status is written only over the version
-//! that was seen, and a job's pods are listed once in each term before anything is done about them.
-//! From then on the cache shows what this leader writes as soon as it is written. It may still show
-//! pods that were gone by then: one that is older than the list is asked for before it counts.
+//! Caches may lag behind a former leader's writes. So the status is written with a resource version precondition, and a
+//! Job's pods are listed live once per term before anything is done to them. From then on the cache has this leader's
+//! writes immediately. It may still show pods that were already deleted: a pod older than the list is confirmed with a
+//! live read before it counts.
 //!
-//! How long a job waits after failures follows from its pods that are still there, and so outlives
-//! this process. A pod that somebody deleted is replaced at once.
+//! The backoff after failures is derived from the Job's existing pods, so it survives a restart. A pod that another
+//! client deleted is replaced immediately.
 
 mod account;
 mod backoff;

@@ -1,5 +1,5 @@
-//! Lets go of pods that no job will account for any more: nobody controls them, or their job is gone
-//! or has ended.
+//! Removes the tracking finalizer from pods that no Job will account for: they have no controller, or their Job is gone
+//! or finished.
 
 use super::{
     conditions::finished,
@@ -19,17 +19,16 @@ use rkube_runtime::{
 };
 use std::sync::Arc;
 
-/// A pod and its job, if that is there.
+/// A pod and its Job, if that exists.
 pub(super) struct View {
     pub pod: Arc<Pod>,
     pub job: Option<Arc<Job>>,
 }
 
-/// Let go of the pod.
+/// Remove the pod's tracking finalizer.
 #[derive(Debug, PartialEq)]
 pub(super) struct Untrack;
 
-/// The rule.
 pub(super) struct Rule;
 
 impl Reconcile for Rule {
@@ -63,7 +62,7 @@ pub(super) struct Orphans {
     pub pods: Store<Pod>,
 }
 
-/// Runs beside the controller of jobs, until the future is dropped.
+/// Runs beside the Job controller until the future is dropped.
 pub(super) async fn start(ctx: &Context) {
     let queue = WorkQueue::new("job-orphan-pod", &ctx.metrics);
     let (jobs, pods) = (ctx.caches.store::<Job>(), ctx.caches.store::<Pod>());
@@ -107,7 +106,7 @@ impl Controller for Orphans {
         Some(View { pod, job })
     }
 
-    /// A job that the cache lacks may be too new for it.
+    /// Confirms with a live read that the Job is gone; it may just be too new for the cache.
     async fn act(&self, key: &ObjectKey, view: &View, _: Untrack) -> Result<(), ActError> {
         let owner = controller_of(&view.pod.metadata).filter(|_| view.job.is_none());
         if let Some(owner) = owner {

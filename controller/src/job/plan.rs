@@ -1,4 +1,4 @@
-//! What to do about a job.
+//! Plans the actions for a Job.
 
 use super::{
     account::{Account, account},
@@ -23,56 +23,46 @@ use std::{
     sync::Arc,
 };
 
-/// So many pods are created or deleted at most in one go; the rest follows when these are there.
+/// The maximum number of pods created or deleted in one sync.
 const BURST: usize = 500;
 
-/// A job and the pods that might be its own.
+/// A Job and the pods that it might own.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// The job.
     pub job: Arc<Job>,
-    /// The pods of its namespace that it owns or that nobody controls.
+    /// The pods of its namespace that it owns or that have no controller.
     pub pods: Vec<Arc<Pod>>,
-    /// Names of pods that a new one could collide with, whoever's they are.
+    /// Pod names that a new pod could collide with, whatever their owner.
     pub taken: HashSet<String>,
-    /// Its namespace is being deleted, which waits for all pods before it turns to the job.
+    /// Its namespace is being deleted, which waits for all pods to be gone before it deletes the Job.
     pub is_namespace_going: bool,
 }
 
-/// What can be done.
 #[derive(Debug, PartialEq)]
 pub enum Action {
-    /// Make a pod its own.
+    /// Adopt a pod.
     Adopt(Arc<Pod>),
-    /// Let a pod go.
+    /// Release a pod.
     Release(Arc<Pod>),
-    /// Write the status over the version that was seen.
+    /// Write the status, with a resource version precondition.
     Record {
-        /// To be merged into it.
+        /// A merge patch for the status.
         status: Value,
-        /// The pods whose ends it lists from now on.
+        /// The pods that it adds to `uncountedTerminatedPods`.
         listed: Vec<Arc<Pod>>,
     },
-    /// Make sure that the job is still as it was seen.
+    /// Verify with a live read that the Job is unchanged.
     Confirm,
     /// Record an event.
-    Tell {
-        /// Whether it is a warning.
-        warning: bool,
-        /// In one word.
-        reason: String,
-        /// For people.
-        message: String,
-    },
-    /// Take the finalizer off pods whose ends the status accounts for.
+    Tell { warning: bool, reason: String, message: String },
+    /// Remove the finalizer from pods that the status accounts for.
     Untrack(Vec<Arc<Pod>>),
-    /// End running pods; what becomes of them no longer matters.
+    /// Delete running pods without counting their outcome.
     Delete(Vec<Arc<Pod>>),
     /// Create pods.
     Create(Vec<Pod>),
 }
 
-/// The rule.
 #[derive(Debug)]
 pub struct Rule;
 
@@ -89,13 +79,13 @@ impl Reconcile for Rule {
         let claimed = claim(&job.metadata, &selector(job), &view.pods);
         let mut plan = Plan::of(claimed.release.into_iter().map(Action::Release).collect());
         if !claimed.adopt.is_empty() {
-            // They bring the next look, at which they count.
+            // The adoptions trigger the next sync, in which the pods count.
             plan.actions.extend(claimed.adopt.into_iter().map(Action::Adopt));
             return plan;
         }
         let mut progress = Progress::of(job, spec, claimed.owned);
         if view.is_namespace_going {
-            // No successor will come to take over from them.
+            // No replacement pod will be created to inherit their failure counts.
             progress.held.retain(|_, pod| pod.metadata.deletion_timestamp.is_none());
         }
         let verdict = verdict(&progress, now);
@@ -111,13 +101,13 @@ impl Reconcile for Rule {
     }
 }
 
-/// Whether the job is left to this controller.
+/// Whether this controller manages the Job (`managedBy`).
 pub(super) fn is_ours(job: &Job) -> bool {
     let manager = job.spec.as_ref().and_then(|spec| spec.managed_by.as_deref());
     manager.is_none_or(|name| name == "kubernetes.io/job-controller")
 }
 
-/// What selects the job's pods. One that does not parse selects nothing; the API server lets none pass.
+/// The Job's selector. An invalid one selects nothing; the API server rejects those anyway.
 pub(super) fn selector(job: &Job) -> LabelSelector {
     let selector = job.spec.as_ref().and_then(|spec| spec.selector.as_ref());
     selector.and_then(|s| LabelSelector::from_typed(s).ok()).unwrap_or_else(LabelSelector::nothing)
@@ -127,7 +117,7 @@ fn tell(warning: bool, reason: &str, message: &str) -> Action {
     Action::Tell { warning, reason: reason.into(), message: message.into() }
 }
 
-/// Ends the job: first it says so, then its pods go, then it has ended.
+/// Finishes the Job: sets the interim condition, deletes its pods, then sets the terminal condition.
 fn end(
     plan: &mut Plan<Action>,
     progress: &Progress<'_>,
@@ -166,7 +156,7 @@ fn farewell(progress: &Progress<'_>, verdict: &Verdict) -> Vec<Action> {
     warning.into_iter().chain([tell(false, "Completed", "Job completed")]).collect()
 }
 
-/// Sees that as many pods run as should.
+/// Keeps the desired number of pods running.
 fn go_on(
     plan: &mut Plan<Action>,
     view: &View,
@@ -191,7 +181,7 @@ fn go_on(
     }
 }
 
-/// Says that the job rests or goes on. The time for which it was active counts from then.
+/// Updates the `Suspended` condition. Resuming restarts `startTime`.
 fn rest_or_resume(
     progress: &Progress<'_>,
     status: &mut JobStatus,
@@ -211,7 +201,7 @@ fn rest_or_resume(
     })
 }
 
-/// Writes the status if it says anything new, and says whether it does.
+/// Plans a status write if anything changed, and returns whether it did.
 fn record(plan: &mut Plan<Action>, progress: &Progress<'_>, account: &Account) -> bool {
     let news = typed_diff(progress.job.status.as_ref(), &account.status);
     let Some(status) = news else { return false };
@@ -225,7 +215,7 @@ fn push_pods(plan: &mut Plan<Action>, action: fn(Vec<Arc<Pod>>) -> Action, pods:
     }
 }
 
-/// The pods to create or to delete. Where both are due, what is too much goes first.
+/// The pods to create or to delete. If both are due, deletions come first.
 fn scale(
     plan: &mut Plan<Action>,
     view: &View,
@@ -263,14 +253,13 @@ fn wanted(progress: &Progress<'_>) -> usize {
     match progress.spec.completions {
         _ if progress.is_suspended() => 0,
         Some(all) => number(all.saturating_sub(progress.succeeded)).min(side_by_side),
-        // One success is enough; the pods that still run may end as they like.
+        // One success is enough; the remaining pods run to completion.
         None if progress.succeeded > 0 => progress.active.len(),
         None => side_by_side,
     }
 }
 
-/// The running pods that are too many: second ones of an index, those without a sound one, and then
-/// whatever costs least.
+/// The surplus active pods: duplicates of an index, pods without a valid index, and then the cheapest to delete.
 fn surplus(progress: &Progress<'_>, wanted: usize) -> Vec<Arc<Pod>> {
     let ranked = |pods: &[Arc<Pod>], count| victims(pods, &HashMap::new(), count);
     let (mut surplus, mut left) = (Vec::new(), Vec::new());
@@ -295,7 +284,7 @@ fn surplus(progress: &Progress<'_>, wanted: usize) -> Vec<Arc<Pod>> {
     surplus
 }
 
-/// Of the first indexes that lack a pod, so many, those that need not wait after a failure.
+/// Takes the first `count` indexes without a pod, and returns those that are not in backoff.
 fn due_indexes(
     plan: &mut Plan<Action>,
     progress: &Progress<'_>,

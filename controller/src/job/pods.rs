@@ -1,4 +1,4 @@
-//! What a job reads from its pods.
+//! Reads the Job-related state of a pod.
 
 use crate::{
     claim,
@@ -10,7 +10,7 @@ use kube::api::Patch;
 use rkube_runtime::Pod;
 use serde_json::{Value, json};
 
-/// Holds a pod until its end is accounted for.
+/// The finalizer that keeps a pod until its outcome is accounted for.
 pub(super) const TRACKING: &str = "batch.kubernetes.io/job-tracking";
 /// Names a pod's index, as an annotation and as a label.
 pub(super) const INDEX: &str = "batch.kubernetes.io/job-completion-index";
@@ -24,8 +24,8 @@ pub(super) fn is_tracked(pod: &Pod) -> bool {
     pod.metadata.finalizers.iter().flatten().any(|finalizer| finalizer == TRACKING)
 }
 
-/// The patch that lets go of a pod. If it was seen to run, only of that version: one that has ended since
-/// counts.
+/// The patch that removes the tracking finalizer. For a running pod it has a resource version precondition, because a
+/// pod that has finished meanwhile must be counted.
 pub(super) fn untracked(pod: &Pod) -> Patch<Value> {
     if !is_terminal(pod) {
         return claim::without_finalizer(&pod.metadata, TRACKING);
@@ -36,7 +36,7 @@ pub(super) fn untracked(pod: &Pod) -> Patch<Value> {
     } }))
 }
 
-/// The pod's completion index, if it has a sound one.
+/// The pod's completion index, if it has a valid one.
 pub(super) fn index_of(pod: &Pod) -> Option<u32> {
     annotation(&pod.metadata, INDEX)?.parse().ok()
 }
@@ -48,7 +48,8 @@ pub(super) fn failures_before(pod: &Pod) -> (i32, i32) {
     (counted.max(0), ignored.max(0))
 }
 
-/// When the pod ended: with its last container, or else when it was last ready, or was told to end.
+/// When the pod finished: when its last container terminated, or else when it became unready, was deleted or was
+/// created.
 pub(super) fn ended_at(pod: &Pod) -> Timestamp {
     let containers = containers_ended_at(pod);
     let unready = || {
@@ -74,7 +75,7 @@ fn containers_ended_at(pod: &Pod) -> Option<Timestamp> {
     statuses.iter().map(ended).collect::<Option<Vec<_>>>()?.into_iter().max()
 }
 
-/// How often the containers of a pod that still runs were started again.
+/// The total container restarts of a pod that is still running.
 pub(super) fn restarts(pod: &Pod) -> i32 {
     let Some(status) = pod.status.as_ref().filter(|_| matches!(phase(pod), "Running" | "Pending"))
     else {

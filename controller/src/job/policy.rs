@@ -1,4 +1,4 @@
-//! What a job's policies make of its pods' ends.
+//! Evaluates a Job's pod failure policy and success policy.
 
 use super::indexes::Indexes;
 use crate::common::{name, namespace};
@@ -10,17 +10,17 @@ use rkube_runtime::Pod;
 /// What a pod's failure means.
 #[derive(Debug, PartialEq)]
 pub(super) enum Failure {
-    /// One more towards the limit.
+    /// It counts towards the backoff limit.
     Counts,
-    /// The index has failed for good.
+    /// The index has failed permanently.
     EndsIndex,
-    /// The job has failed; why.
+    /// The Job has failed, with this message.
     EndsJob(String),
-    /// Nothing.
+    /// It is ignored.
     Ignored,
 }
 
-/// What the first rule that fits says of a failed pod.
+/// Applies the first matching rule to a failed pod.
 pub(super) fn judge(policy: Option<&PodFailurePolicy>, pod: &Pod) -> Failure {
     let rules = policy.into_iter().flat_map(|policy| &policy.rules).enumerate();
     for (index, rule) in rules {
@@ -32,14 +32,14 @@ pub(super) fn judge(policy: Option<&PodFailurePolicy>, pod: &Pod) -> Failure {
             "FailJob" => {
                 return Failure::EndsJob(format!("{what} matching FailJob rule at index {index}"));
             }
-            // An action of a later version: upstream passes over such rules.
+            // An action from a later version: upstream skips such rules.
             _ => {}
         }
     }
     Failure::Counts
 }
 
-/// What of the pod fits the rule, in words.
+/// Describes how the pod matches the rule, if it does.
 fn matched(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
     let (status, meta) = (pod.status.as_ref()?, &pod.metadata);
     let key = format!("{}/{}", namespace(meta), name(meta));
@@ -71,7 +71,7 @@ fn fits(wanted: &PodFailurePolicyOnExitCodesRequirement, code: i32) -> bool {
     }
 }
 
-/// The first rule by which these indexes are success enough.
+/// The first success policy rule that these succeeded indexes satisfy.
 pub(super) fn success(policy: &SuccessPolicy, done: &Indexes, completions: u32) -> Option<usize> {
     if done.len() == 0 {
         return None;

@@ -1,4 +1,4 @@
-//! How far a job is: what its status has counted and what its pods add to that.
+//! A Job's progress: what its status has counted, plus what its pods add.
 
 use super::{
     indexes::Indexes,
@@ -20,24 +20,23 @@ pub(super) enum End {
     Failed,
 }
 
-/// See the module.
 pub(super) struct Progress<'a> {
     pub job: &'a Job,
     pub spec: &'a JobSpec,
     pub status: JobStatus,
-    /// Its pods, by index and name.
+    /// Its pods, sorted by index and name.
     pub pods: Vec<Arc<Pod>>,
-    /// Those that are neither ended nor going.
+    /// The pods that are neither terminal nor terminating.
     pub active: Vec<Arc<Pod>>,
-    /// How many succeeded: pods, or indexes of a job that has some.
+    /// The number of succeeded pods, or of succeeded indexes for an Indexed Job.
     pub succeeded: i32,
-    /// How many pods failed, but for those that don't count.
+    /// The number of failed pods, excluding ignored failures.
     pub failed: i32,
     /// The indexes that succeeded.
     pub done: Indexes,
-    /// The indexes that failed for good.
+    /// The indexes that failed permanently.
     pub lost: Indexes,
-    /// By index, the failed pod that is kept until another one has taken over its count of failures.
+    /// By index, the failed pod that is kept until a replacement has inherited its failure count.
     pub held: HashMap<u32, Arc<Pod>>,
     listed: HashSet<String>,
 }
@@ -75,18 +74,18 @@ impl<'a> Progress<'a> {
         self.spec.completions.and_then(|n| u32::try_from(n).ok()).unwrap_or(0)
     }
 
-    /// Whether the job is to rest.
+    /// Whether `spec.suspend` is set.
     pub fn is_suspended(&self) -> bool {
         self.spec.suspend == Some(true)
     }
 
-    /// Whether a pod that is going away is replaced only once it has ended.
+    /// Whether a terminating pod is replaced only once it is terminal.
     pub fn waits_for_ends(&self) -> bool {
         self.spec.pod_replacement_policy.as_deref() == Some("Failed")
             || self.spec.pod_failure_policy.is_some()
     }
 
-    /// How many of its pods are going away.
+    /// How many of its pods are terminating.
     pub fn terminating(&self) -> usize {
         self.pods.iter().filter(|pod| is_terminating(pod)).count()
     }
@@ -96,7 +95,7 @@ impl<'a> Progress<'a> {
         self.listed.contains(uid(&pod.metadata))
     }
 
-    /// Whether the pod can count at all: one of a job with indexes needs a sound one.
+    /// Whether the pod can count at all: a pod of an Indexed Job needs a valid index.
     pub fn is_valid(&self, pod: &Pod) -> bool {
         !self.is_indexed() || index_of(pod).is_some_and(|index| index < self.completions())
     }
@@ -116,7 +115,7 @@ impl<'a> Progress<'a> {
         judge(self.spec.pod_failure_policy.as_ref(), pod) != Failure::Ignored
     }
 
-    /// The valid pods that nothing accounts for yet and that ended so.
+    /// The valid pods with this outcome that are not accounted for yet.
     pub fn fresh(&self, end: End) -> impl Iterator<Item = &Arc<Pod>> {
         self.pods.iter().filter(move |pod| {
             is_tracked(pod)
@@ -166,7 +165,7 @@ impl<'a> Progress<'a> {
         }
     }
 
-    /// Of each index that is to be tried again, the pod that failed last.
+    /// The last failed pod of each index that will be retried.
     fn find_held(&self) -> HashMap<u32, Arc<Pod>> {
         let active: HashSet<u32> = self.active.iter().filter_map(|pod| index_of(pod)).collect();
         let rank = |pod: &Pod| {

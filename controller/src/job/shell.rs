@@ -1,4 +1,4 @@
-//! Feeds the rule from the caches and carries out what it says.
+//! The Job controller: builds the reconciler's view from the caches and executes its actions.
 
 use super::{
     conditions::finished,
@@ -38,15 +38,15 @@ pub(super) struct Jobs {
     pub caught_up: Mutex<HashMap<ObjectKey, CaughtUp>>,
 }
 
-/// The pods of a job were compared with the cache.
+/// Records that a Job's cached pods were compared with a live list.
 pub(super) struct CaughtUp {
     /// The job's uid.
     job: String,
-    /// The revision at which they were listed; 0 if there were none before this leader's.
+    /// The revision of the list; 0 if the Job had no pods before this leader's.
     at: u64,
 }
 
-/// Where the versions of a foreign server are no numbers, each is taken for old.
+/// Parses a resource version. A non-numeric version from another API server counts as 0, that is, as stale.
 fn revision(version: &Option<String>) -> u64 {
     version.as_ref().and_then(|version| version.parse().ok()).unwrap_or(0)
 }
@@ -78,14 +78,14 @@ fn is_going(namespace: &Namespace) -> bool {
     namespace.metadata.deletion_timestamp.is_some()
 }
 
-/// Whether no controller has looked at the job yet, so that there can't be pods of its own.
+/// Whether no controller has synced the Job yet, so that it cannot have pods.
 fn is_new(job: &Job) -> bool {
     job.status.as_ref().is_none_or(|status| *status == JobStatus::default())
 }
 
 impl Jobs {
-    /// The cache may lag behind what a former leader did to the job's pods. Once a view of them has
-    /// been compared with what there is, later ones show all that this leader does.
+    /// The cache may lag behind a former leader's changes to the Job's pods. Once a view has been compared with a live
+    /// list, later views reflect all of this leader's changes.
     async fn catch_up(&self, view: &View) -> Result<(), ClientError> {
         let (key, job) = (ObjectKey::of(&view.job.metadata), uid(&view.job.metadata));
         if is_new(&view.job) || self.caught_up.lock().get(&key).is_some_and(|c| c.job == job) {
@@ -116,8 +116,8 @@ impl Jobs {
         pods.map_err(ClientError::of::<Pod>("list", &key))
     }
 
-    /// A pod that was gone when the job's pods were listed has been counted, though the cache may
-    /// learn of it only now.
+    /// Verifies that a pod older than the live list still has its finalizer. A pod that was already gone then has been
+    /// counted, even if the cache only shows it now.
     async fn is_held(&self, key: &ObjectKey, pod: &Pod) -> Result<(), ClientError> {
         let listed_at = self.caught_up.lock().get(key).map_or(0, |caught_up| caught_up.at);
         if revision(&pod.metadata.resource_version) > listed_at {
@@ -133,7 +133,7 @@ impl Jobs {
         }
     }
 
-    /// Sees what became of a pod that was seen otherwise than it is.
+    /// Refreshes a stale pod in the cache with a live read.
     async fn look_again(&self, pod: &Pod) -> Result<(), ClientError> {
         match self.control.client.get_live::<Pod>(&ObjectKey::of(&pod.metadata)).await? {
             Some(live) if live.metadata.uid == pod.metadata.uid => self.pods.apply(live),
@@ -222,7 +222,7 @@ impl Jobs {
         unless_gone(self.control.client.patch::<Pod>(&key, untracked(pod)).await)
     }
 
-    /// A pod that is there already is one that the cache does not show yet: the job is looked at again.
+    /// `AlreadyExists` means that the cache does not have the pod yet; the error makes the Job sync again.
     async fn create(&self, job: &Job, pods: &[Pod]) -> Result<(), ClientError> {
         let owner = reference(job);
         in_batches(pods, async |pod| self.control.create_one(&owner, pod).await).await

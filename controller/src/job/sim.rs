@@ -1,5 +1,5 @@
-//! The controller against a model of the API server: late caches, lost answers, deaths between any two
-//! writes, pods that are deleted. Whatever happens, each end of a pod counts once.
+//! Simulates the controller against a model API server with stale caches, lost responses, crashes between any two
+//! writes and deleted pods. Each finished pod is counted exactly once.
 
 use super::{
     conditions::finished,
@@ -25,7 +25,7 @@ fn seeds() -> std::ops::Range<u64> {
     0..std::env::var("SIM_SEEDS").map_or(15, |n| n.parse().unwrap())
 }
 
-/// One life of the controllers, with what their caches have seen.
+/// One run of the controllers, with their caches.
 struct Life {
     jobs: Jobs,
     orphans: Orphans,
@@ -60,7 +60,7 @@ fn tell<K: Stored + DeserializeOwned>(store: &Store<K>, object: &Value, gone: bo
 }
 
 impl Life {
-    /// Moves the caches on to these places in the history.
+    /// Advances the caches to these positions in the history.
     fn see(&mut self, model: &Model, to: [usize; 2]) {
         let state = model.0.lock();
         for (kind, object, gone) in &state.history[self.seen[0].min(to[0])..to[0]] {
@@ -114,7 +114,7 @@ impl Sim {
         }
     }
 
-    /// A kubelet goes on with a pod.
+    /// A kubelet advances a pod's phase.
     fn run_pod(&mut self, fails: bool) {
         let pods: Vec<Pod> = self.pods().into_iter().filter(|pod| !is_terminal(pod)).collect();
         if pods.is_empty() {
@@ -137,7 +137,7 @@ impl Sim {
         state.write(key, object);
     }
 
-    /// Somebody deletes a pod.
+    /// Another client deletes a pod.
     fn lose_pod(&mut self) {
         let pods = self.pods();
         if !pods.is_empty() {
@@ -179,7 +179,7 @@ impl Sim {
         }
     }
 
-    /// Lets everything come to rest.
+    /// Runs without faults until the Job has finished.
     async fn settle(&mut self, seed: u64) {
         self.model.heal();
         for _ in 0..400 {
@@ -199,7 +199,7 @@ impl Sim {
         panic!("seed {seed} does not converge: {}", self.story());
     }
 
-    /// All that was written, for whoever has to find out why a seed fails.
+    /// The history of writes, for debugging a failing seed.
     fn story(&self) -> String {
         let state = self.model.0.lock();
         let lines = state.history.iter().enumerate().map(|(i, (kind, object, gone))| {
@@ -221,7 +221,7 @@ impl Sim {
         lines.collect()
     }
 
-    /// How often pods were let go that had ended, or were about to.
+    /// How many terminal or terminating pods had their finalizer removed.
     fn ends(&self) -> usize {
         let state = self.model.0.lock();
         let mut held = std::collections::HashSet::new();

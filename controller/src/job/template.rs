@@ -1,7 +1,7 @@
-//! New pods of a job.
+//! Builds a Job's new pods.
 //!
-//! A job, or each of its indexes, has one endless row of names, and a new pod takes the first that is
-//! free. So who does not see a pod yet asks for its name and is refused, instead of making another.
+//! A Job, or each of its indexes, has a deterministic sequence of names, and a new pod takes the first free one. So a
+//! controller with a stale cache requests the same name and is rejected, instead of creating a duplicate.
 
 use super::{
     pods::{FAILURES, IGNORED_FAILURES, INDEX, TRACKING, failures_before},
@@ -17,7 +17,7 @@ use std::collections::HashSet;
 
 const INDEX_VARIABLE: &str = "JOB_COMPLETION_INDEX";
 
-/// So many pods for a job without indexes.
+/// `count` pods for a non-indexed Job.
 pub(super) fn alike(progress: &Progress<'_>, taken: &HashSet<String>, count: usize) -> Vec<Pod> {
     let base = name(&progress.job.metadata);
     names(progress, base, taken).take(count).map(|name| pod(progress, name, base)).collect()
@@ -37,7 +37,7 @@ pub(super) fn indexed(
     indexes.iter().filter_map(of).collect()
 }
 
-/// The job's name and the index, with room for a suffix.
+/// The Job's name and the index, truncated to leave space for a suffix.
 fn indexed_base(job: &str, index: u32) -> String {
     let index = index.to_string();
     let room = 63 - 6 - 1 - index.len();
@@ -77,7 +77,7 @@ fn pod(progress: &Progress<'_>, pod_name: String, base: &str) -> Pod {
     Pod { metadata, spec: template.spec.map(Into::into), status: None }
 }
 
-/// Tells the pod its index, and what the index has behind it.
+/// Adds the pod's completion index and the index's failure counts.
 fn with_index(progress: &Progress<'_>, mut pod: Pod, index: u32) -> Pod {
     let labels = pod.metadata.labels.get_or_insert_default();
     labels.insert(INDEX.into(), index.to_string());

@@ -1,4 +1,4 @@
-//! What the rule says of a job, as whole lists of actions.
+//! Tests of the Job reconciler, asserting complete action lists.
 
 use super::{
     plan::{Action, Rule, View},
@@ -114,7 +114,7 @@ fn an_end_is_listed_then_let_go_then_counted() {
     assert_eq!(pods[0].metadata.name.as_deref(), Some("a"));
     let expected = [json!({"record": listed}), json!({"untrack": ["a"]}), json!({"create": 1})];
     assert_eq!(told(first), expected);
-    // Whoever comes after a death between the two goes on where it stopped.
+    // After a crash between the two steps, the next sync resumes.
     let mut status = started();
     status["uncountedTerminatedPods"] = json!({"succeeded": ["a"]});
     let second = plan(&view(spec.clone(), status.clone(), vec![done.clone()]));
@@ -161,7 +161,7 @@ fn a_job_that_fails_takes_its_pods_with_it() {
         "uncountedTerminatedPods": {"failed": ["a", "b"]}});
     let expected = [json!({"record": status}), json!({"untrack": ["a"]}), json!({"delete": ["b"]})];
     assert_eq!(told(first), expected);
-    // A pod that is still going away keeps the job from having failed.
+    // A terminating pod delays the `Failed` condition.
     let mut going = with(pod("b", "Running"), "/metadata/finalizers", json!([]));
     going["metadata"]["deletionTimestamp"] = time(NOW);
     let mut status = started();
@@ -301,7 +301,7 @@ fn an_index_hands_on_how_often_it_failed() {
     let notes = |pod: &Pod| pod.metadata.annotations.clone().unwrap();
     assert_eq!(notes(&pods[0])[FAILURES], "1");
     assert_eq!((&*notes(&pods[1])[FAILURES], &*notes(&pods[1])[IGNORED_FAILURES]), ("0", "1"));
-    // The second failure is one too many; the first pod goes once it is replaced.
+    // The second failure exceeds the limit; the first pod is untracked once it is replaced.
     let again = with(of_index(0, "c", "Failed"), "/metadata/annotations", json!(notes(&pods[0])));
     let pods = vec![failed, again, of_index(1, "d", "Running")];
     let second = told(plan(&view(spec, status, pods)));

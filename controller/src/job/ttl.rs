@@ -1,4 +1,4 @@
-//! Deletes jobs that ended so long ago as their `ttlSecondsAfterFinished` says.
+//! The TTL-after-finished controller: deletes finished Jobs once `ttlSecondsAfterFinished` has expired.
 
 use super::conditions::finished;
 use crate::{
@@ -19,7 +19,6 @@ use std::sync::Arc;
 #[derive(Debug, PartialEq)]
 pub struct Delete;
 
-/// The rule.
 #[derive(Debug)]
 pub struct Rule;
 
@@ -81,7 +80,7 @@ impl Controller for Expired {
         self.jobs.get(key)
     }
 
-    /// Somebody may just have given the job more time, so the API server is asked.
+    /// Checks with a live read, because the TTL may just have been extended.
     async fn act(&self, key: &ObjectKey, _seen: &Arc<Job>, _: Delete) -> Result<(), ActError> {
         let live = self.client.get_live::<Job>(key).await?;
         let now = self.clock.now();

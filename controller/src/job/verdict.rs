@@ -1,4 +1,4 @@
-//! What ends a job.
+//! Decides whether a Job has succeeded or failed.
 
 use super::{
     conditions::holding,
@@ -22,18 +22,18 @@ impl Verdict {
         Some(Verdict { success, reason: reason.into(), message: message.into() })
     }
 
-    /// The condition that says that the job is about to end.
+    /// The interim condition, set before the Job's pods have terminated.
     pub fn announced(&self) -> &'static str {
         if self.success { "SuccessCriteriaMet" } else { "FailureTarget" }
     }
 
-    /// The condition that says that it has.
+    /// The terminal condition.
     pub fn enacted(&self) -> &'static str {
         if self.success { "Complete" } else { "Failed" }
     }
 }
 
-/// The first that holds: what was announced before, failures, successes.
+/// The first outcome that applies: an existing interim condition, then failures, then successes.
 pub(super) fn verdict(progress: &Progress<'_>, now: Timestamp) -> Option<Verdict> {
     announced(progress)
         .or_else(|| by_failure_policy(progress))
@@ -43,7 +43,7 @@ pub(super) fn verdict(progress: &Progress<'_>, now: Timestamp) -> Option<Verdict
         .or_else(|| by_completions(progress))
 }
 
-/// When the job will have been active for too long. None while it rests or is taken up again.
+/// When `activeDeadlineSeconds` expires. `None` while the Job is suspended or being resumed.
 pub(super) fn deadline(progress: &Progress<'_>) -> Option<Timestamp> {
     let seconds = progress.spec.active_deadline_seconds?;
     let start = progress.status.start_time.as_ref()?.0;
@@ -82,7 +82,7 @@ fn by_limits(progress: &Progress<'_>, now: Timestamp) -> Option<Verdict> {
     None
 }
 
-/// Pods that start their containers again fail without ending.
+/// With `restartPolicy: OnFailure`, container restarts count towards the backoff limit.
 fn restarted_too_often(progress: &Progress<'_>, limit: i32) -> bool {
     let template = progress.spec.template.spec.as_ref();
     let policy = template.and_then(|spec| spec.restart_policy.as_deref());

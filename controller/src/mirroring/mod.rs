@@ -1,4 +1,5 @@
-//! Endpoints that somebody wrote for a Service without selector, as the slices that everybody reads.
+//! The EndpointSlice mirroring controller: mirrors the manually written Endpoints of a Service without a selector into
+//! EndpointSlices.
 
 mod plan;
 mod shell;

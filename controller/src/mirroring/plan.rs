@@ -1,4 +1,4 @@
-//! What to do about the slices that mirror an Endpoints object.
+//! Plans the actions for the slices that mirror an Endpoints object.
 
 use crate::{
     common::{annotation, name},
@@ -15,48 +15,40 @@ use k8s_openapi::api::{
 use rkube_runtime::{Plan, Reconcile};
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
-/// So many addresses of a subset are mirrored at most, in one slice.
+/// The maximum number of addresses mirrored per subset, in one slice.
 const PER_SUBSET: usize = 1000;
-/// Our value of the label that says whose a slice is.
+/// This controller's value for the `managed-by` label.
 pub(super) const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
-/// The label of Endpoints whose slices are somebody else's matter.
+/// The label that opts Endpoints out of mirroring.
 const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
-/// The annotation of Endpoints that are no endpoints: leaders were once elected by them.
+/// The annotation of Endpoints that are used as a legacy leader election lock.
 const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
-/// Annotations that are about the Endpoints alone.
+/// Annotations that are not copied to the slices.
 const OWN: [&str; 2] = [
     "endpoints.kubernetes.io/last-change-trigger-time",
     "kubectl.kubernetes.io/last-applied-configuration",
 ];
 
-/// A Service and its Endpoints, as far as there are any, with the slices that mirror them.
+/// A Service and its Endpoints, if they exist, with the slices that mirror them.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// The Service.
     pub service: Option<Arc<Service>>,
     /// The Endpoints of its name.
     pub endpoints: Option<Arc<Endpoints>>,
-    /// The slices that this controller made.
+    /// The slices that this controller created.
     pub slices: Vec<Arc<EndpointSlice>>,
 }
 
-/// What can be done.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
     /// Write a slice.
     Write(endpointslice::Action),
-    /// Make sure that there is nothing to mirror, then delete its slices.
+    /// Verify with a live read that there is nothing to mirror, then delete these slices.
     Withdraw(Vec<Arc<EndpointSlice>>),
     /// Record a warning about the Endpoints.
-    Warn {
-        /// Its reason.
-        reason: &'static str,
-        /// Its text.
-        message: String,
-    },
+    Warn { reason: &'static str, message: String },
 }
 
-/// The rule.
 #[derive(Debug)]
 pub struct Rule;
 
@@ -90,7 +82,7 @@ impl Reconcile for Rule {
     }
 }
 
-/// Whether the Service has no selector and so these are its endpoints.
+/// Whether the Endpoints are mirrored: their Service has no selector, and they have not opted out.
 pub(super) fn is_mirrored(service: Option<&Service>, endpoints: &Endpoints) -> bool {
     let selector = |service: &Service| service.spec.as_ref().and_then(|s| s.selector.clone());
     let skips = endpoints.metadata.labels.as_ref().and_then(|l| l.get(SKIP));
@@ -248,7 +240,7 @@ mod tests {
         assert_eq!(json!(first), expected);
         assert_eq!(json!(second.ports), port(2));
         assert_eq!(actions(&view), []);
-        // One subset changes, the other goes.
+        // One subset changes, the other is removed.
         let subsets = json!([{"addresses": [{"ip": "10.0.0.9"}], "ports": port(2)}]);
         let metadata = json!({"labels": {"team": "x"}, "annotations": {"a": "c"}});
         view.endpoints = endpoints(metadata, subsets);

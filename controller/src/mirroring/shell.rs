@@ -1,4 +1,4 @@
-//! Feeds the rule from the caches and carries out what it says.
+//! The mirroring controller: builds the reconciler's view from the caches and executes its actions.
 
 use super::plan::{Action, MANAGER, Rule, View, is_mirrored};
 use crate::{
@@ -41,7 +41,7 @@ pub(crate) async fn start(ctx: Context) {
 }
 
 impl Mirrors {
-    /// Whether the API server has something to mirror, whatever the caches say.
+    /// Whether a live read shows Endpoints to mirror.
     async fn is_mirrored(&self, key: &ObjectKey) -> Result<bool, ClientError> {
         let client = &self.ctx.client;
         let Some(endpoints) = client.get_live::<Endpoints>(key).await? else { return Ok(false) };
@@ -71,7 +71,7 @@ impl Controller for Mirrors {
     async fn act(&self, key: &ObjectKey, view: &View, action: Action) -> Result<(), ActError> {
         match action {
             Action::Write(action) => write(&self.ctx.client, action).await?,
-            // The cache that is behind is about to bring the next look.
+            // The stale cache is about to catch up and trigger the next sync.
             Action::Withdraw(_) if self.is_mirrored(key).await? => {}
             Action::Withdraw(slices) => {
                 for slice in slices {

@@ -1,5 +1,5 @@
-//! Namespace deletion: everything in a namespace that goes away is deleted, pods first; when nothing
-//! is left the namespace's finalizer is removed.
+//! The namespace controller: deletes everything in a terminating namespace, pods first, and then removes the
+//! namespace's finalizer.
 
 mod plan;
 mod shell;

@@ -1,4 +1,4 @@
-//! What to do about a namespace that goes away.
+//! Plans the actions for a terminating namespace.
 
 use crate::common::seconds;
 use jiff::Timestamp;
@@ -9,17 +9,16 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// The finalizer that this controller removes.
 pub(super) const FINALIZER: &str = "kubernetes";
-/// Content is counted again at this pace while it goes away.
+/// How often the remaining content is recounted.
 const RECHECK: Duration = Duration::from_secs(2);
 
 /// A namespace and what is in it.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// The namespace.
     pub namespace: Arc<Namespace>,
     /// One for each kind of which something is left.
     pub content: Vec<Content>,
-    /// Versions of groups whose server does not say what it serves: there may be more of them.
+    /// Group versions whose discovery failed; the namespace may still have objects of them.
     pub undiscovered: Vec<String>,
 }
 
@@ -38,7 +37,6 @@ pub struct Content {
     pub finalizers: BTreeMap<String, usize>,
 }
 
-/// What can be done.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
     /// Delete all objects of a kind.
@@ -50,7 +48,6 @@ pub enum Action {
     Finalize,
 }
 
-/// The rule.
 #[derive(Debug)]
 pub struct Rule;
 
@@ -67,7 +64,7 @@ impl Reconcile for Rule {
         }
         let mut plan = Plan::none();
         let pods_left = view.content.iter().any(|c| c.resource == "pods.");
-        // Pods go first, so that nothing that they use goes before them.
+        // Pods are deleted first, so that nothing they use disappears under them.
         let turn = view.content.iter().filter(|c| !pods_left || c.resource == "pods.");
         let due = turn.filter(|c| c.staying > 0);
         plan.actions.extend(due.map(|c| Action::DeleteAll(c.kind)));
@@ -81,7 +78,7 @@ impl Reconcile for Rule {
     }
 }
 
-/// The conditions if they say something new.
+/// The conditions, if they have changed.
 fn conditions(view: &View, now: Timestamp) -> Option<Value> {
     let resources: Vec<_> = view
         .content
@@ -135,7 +132,7 @@ fn conditions(view: &View, now: Timestamp) -> Option<Value> {
     (old != new).then(|| json!(new))
 }
 
-/// As upstream says it.
+/// Upstream's message for failed discovery.
 fn undiscovered(versions: &[String]) -> Option<String> {
     let stale = |version: &String| format!("{version}: stale GroupVersion discovery: {version}");
     let each: Vec<_> = versions.iter().map(stale).collect();

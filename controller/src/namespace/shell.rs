@@ -1,4 +1,4 @@
-//! Feeds the rule from every kind's metadata and carries out what it says.
+//! The namespace controller: watches the metadata of every kind and executes the reconciler's actions.
 
 use super::plan::{Action, Content, FINALIZER, Rule, View};
 use crate::{
@@ -21,10 +21,10 @@ use rkube_runtime::{
 use serde_json::json;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-/// A kind may go while it is listed; nobody waits for it longer.
+/// How long to wait for a kind's first list; the kind may be removed meanwhile.
 const LISTED_WITHIN: Duration = Duration::from_secs(10);
 
-/// A kind of objects in namespaces; events are not cached.
+/// A namespaced kind; events are not cached.
 #[derive(Clone)]
 struct Kind {
     resource: Resource,
@@ -34,9 +34,9 @@ struct Kind {
 struct Namespaces {
     ctx: Context,
     namespaces: Store<Namespace>,
-    /// The place of one that is gone stays empty, so that an index stays valid.
+    /// A removed kind leaves an empty slot, so indexes stay valid.
     kinds: RwLock<Vec<Option<Kind>>>,
-    /// The versions of groups of which nobody says what they hold.
+    /// The group versions whose discovery failed.
     failed: RwLock<Vec<String>>,
     queue: WorkQueue<ObjectKey>,
 }
@@ -69,13 +69,13 @@ pub(crate) async fn start(ctx: Context) {
 }
 
 impl Namespaces {
-    /// Learns which kinds there are; a namespace is never declared empty by an old answer.
+    /// Refreshes the known kinds, so that a namespace is never declared empty from stale discovery.
     async fn discover(&self) -> Result<(), kube::Error> {
         let found = discover(self.ctx.client.kube()).await?;
         self.forget(&found);
         if *self.failed.read() != found.failed {
             self.failed.write().clone_from(&found.failed);
-            // Those that have waited for it can go on.
+            // Requeue the namespaces that were waiting for discovery.
             let going = |n: &Arc<Namespace>| n.metadata.deletion_timestamp.is_some();
             for namespace in self.namespaces.list().iter().filter(|n| going(n)) {
                 self.queue.add(ObjectKey::of(&namespace.metadata));
@@ -85,7 +85,7 @@ impl Namespaces {
         for resource in new.collect::<Vec<_>>() {
             let source = (!resource.is_event()).then(|| self.ctx.caches.metadata(&resource.api));
             if let Some(source) = &source {
-                // A kind may go while it is listed.
+                // The kind may be removed while it is listed.
                 if tokio::time::timeout(LISTED_WITHIN, source.wait_synced()).await.is_err() {
                     tracing::warn!(
                         resource = resource.dotted(),
@@ -106,7 +106,7 @@ impl Namespaces {
         self.kinds.read().iter().flatten().any(|k| k.resource == *resource)
     }
 
-    /// Lets go of kinds that are served no more.
+    /// Drops the kinds that are no longer served.
     fn forget(&self, found: &Found) {
         for place in self.kinds.write().iter_mut() {
             let Some(kind) = place.take_if(|kind| found.lacks(&kind.resource)) else { continue };
@@ -116,7 +116,7 @@ impl Namespaces {
         }
     }
 
-    /// What goes away in a namespace that goes away brings the next look.
+    /// Requeues a terminating namespace whenever one of its objects is deleted.
     fn listen(&self, source: &dyn MetaSource) {
         let (queue, namespaces) = (self.queue.downgrade(), self.namespaces.clone());
         source.on_change(Box::new(move |key, _old, new| {
@@ -148,7 +148,7 @@ impl Namespaces {
         Ok(())
     }
 
-    /// Nothing is created in a namespace that goes away, so what is empty now stays empty.
+    /// Nothing can be created in a terminating namespace, so once it is empty it stays empty.
     async fn finalize(&self, view: &View) -> Result<(), ActError> {
         let name = view.namespace.metadata.name.as_deref().unwrap_or("");
         self.discover().await?;
@@ -213,7 +213,7 @@ fn content(index: usize, kind: &Kind, name: &str) -> Option<Content> {
     })
 }
 
-/// The controller, beside which its kinds are kept up to date.
+/// The controller, shared with the task that refreshes its kinds.
 struct Shared(Arc<Namespaces>);
 
 impl std::ops::Deref for Shared {

@@ -1,5 +1,4 @@
-//! Where a cluster is reached from outside: the addresses of the nodes that take what comes for
-//! load balancers and Ingresses.
+//! The node addresses that accept external traffic for load balancers and Ingresses.
 
 use super::taint::condition;
 use k8s_openapi::api::core::v1::Node;
@@ -7,8 +6,8 @@ use rkube_api::family::Family;
 use rkube_api::ingress::EXCLUDED;
 use std::collections::BTreeSet;
 
-/// The addresses of these nodes, each of the kind that is furthest outside: `ExternalIP` before
-/// `InternalIP`. Nodes that are not ready or that are leaving take nothing, nor do those with the label for it.
+/// The addresses of these nodes, preferring `ExternalIP` to `InternalIP` in each IP family. Nodes that are not ready,
+/// are being deleted or have the exclusion label are skipped.
 pub(crate) fn entrances<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> BTreeSet<String> {
     nodes.into_iter().filter(|node| is_open(node)).flat_map(addresses).collect()
 }

@@ -1,4 +1,4 @@
-//! Gives each node its share of the pods' addresses.
+//! The node IPAM controller: allocates a pod CIDR to each node.
 
 use crate::common::name;
 use crate::context::Context;
@@ -14,32 +14,30 @@ use rkube_runtime::{
 use serde_json::json;
 use std::{collections::HashSet, sync::Arc};
 
-/// The length of a node's share of IPv6: that of any network.
+/// The prefix length of a node's IPv6 pod CIDR.
 const PREFIX_V6: u8 = 64;
 
-/// What can be done.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Give the node these ranges.
+    /// Assign these pod CIDRs to the node.
     Assign {
-        /// The node as it was seen.
         node: Arc<Node>,
-        /// `10.42.3.0/24`, one a family.
+        /// One per IP family, such as `10.42.3.0/24`.
         cidrs: Vec<IpNet>,
     },
-    /// Tell users that no range is left.
+    /// Record an event that no CIDR is left.
     TellFull(Arc<Node>),
 }
 
-/// The rule.
 #[derive(Clone, Debug)]
 pub struct Rule {
-    /// The cluster's ranges, each with the length of a node's share.
+    /// The cluster CIDRs, each with the prefix length of a node's subnet.
     networks: Vec<(IpNet, u8)>,
 }
 
 impl Rule {
-    /// Shares the ranges of `cidr`, that of IPv4 in parts of `node_prefix` bits; none if that makes no sense.
+    /// Allocates from the ranges in `cidr`, with IPv4 subnets of `node_prefix` bits; `None` if the settings are
+    /// invalid.
     pub fn new(cidr: &str, node_prefix: u8) -> Option<Self> {
         let share = |network: IpNet| {
             let prefix = if network.addr().is_ipv4() { node_prefix } else { PREFIX_V6 };
@@ -50,7 +48,7 @@ impl Rule {
         Some(Rule { networks: networks.collect::<Option<_>>()? })
     }
 
-    /// The shares of each family.
+    /// The subnets of each IP family.
     fn ranges(&self) -> impl Iterator<Item = impl Iterator<Item = IpNet>> {
         self.networks.iter().flat_map(|(network, prefix)| network.subnets(*prefix))
     }
@@ -85,7 +83,7 @@ struct Ipam {
     events: Recorder,
 }
 
-/// Runs the controller until the future is dropped. One worker, so no range is given twice.
+/// Runs the controller until the future is dropped. It has one worker, so no CIDR is assigned twice.
 pub(crate) async fn start(ctx: Context) {
     let cidr = ctx.config.cluster_cidr.clone();
     let Some(rule) = Rule::new(&cidr, ctx.config.node_cidr_mask_size) else {

@@ -1,4 +1,4 @@
-//! What to do about a node's health.
+//! Plans the actions that follow from a node's health.
 
 use super::taint::{condition, eviction, wanted};
 use crate::common::{is_ready, is_terminal, pod_condition, seconds};
@@ -10,40 +10,37 @@ use std::{sync::Arc, time::Duration};
 /// A node and its pods.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// The node.
     pub node: Arc<Node>,
-    /// When its lease or status was last seen to change, by this process' clock.
+    /// When its lease or status was last seen to change, by this process's clock.
     pub heard: Timestamp,
     /// The pods on it.
     pub pods: Vec<Arc<Pod>>,
-    /// The taints that drive pods away, each with the time from which it counts.
+    /// The `NoExecute` taints, each with the time from which it counts.
     pub driving: Vec<Taint>,
-    /// Whether any node of the cluster is Ready. If none is, the fault is likely here, and driving
-    /// pods away would help nobody.
+    /// Whether any node of the cluster is Ready. If none is, the problem is likely in the control plane, and evicting
+    /// pods would not help.
     pub any_ready: bool,
 }
 
-/// What can be done.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
     /// Write these conditions; others stay.
     PatchConditions(Vec<NodeCondition>),
-    /// Replace the node's taints, as far as nobody else has changed the node.
+    /// Replace the node's taints, with a resource version precondition.
     PatchTaints(Vec<Taint>),
-    /// The pod no longer serves.
+    /// Set the pod's `Ready` condition to false.
     MarkNotReady(Arc<Pod>),
-    /// Delete the pod for the node's taints.
+    /// Evict the pod because of the node's taints.
     Evict(Arc<Pod>),
-    /// Tell users that the node is not ready.
+    /// Record a `NodeNotReady` event.
     TellNotReady,
 }
 
-/// The rule.
 #[derive(Clone, Debug)]
 pub struct Rule {
-    /// A node not heard of for this long is NotReady.
+    /// A node without a heartbeat for this long is NotReady.
     pub grace_period: Duration,
-    /// Look again after this long at the latest.
+    /// The requeue interval for a node that is not ready.
     pub period: Duration,
 }
 
@@ -83,7 +80,7 @@ impl Reconcile for Rule {
 const NEVER: (&str, &str) = ("NodeStatusNeverUpdated", "Kubelet never posted node status.");
 const STOPPED: (&str, &str) = ("NodeStatusUnknown", "Kubelet stopped posting node status.");
 
-/// The conditions that only the kubelet can know, now unknown.
+/// The kubelet's conditions, set to `Unknown`.
 fn unknown(node: &Node, now: Timestamp) -> Vec<NodeCondition> {
     let conditions = node.status.as_ref().and_then(|s| s.conditions.as_deref()).unwrap_or_default();
     let kinds = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
@@ -107,8 +104,8 @@ fn unknown(node: &Node, now: Timestamp) -> Vec<NodeCondition> {
         .collect()
 }
 
-/// Whether a pod of a silent node counts as ready from before. A kubelet that speaks, even to say that
-/// its node is not ready, answers for its pods itself.
+/// Whether a pod of an unreachable node has a stale `Ready` condition. A kubelet that still reports, even that its node
+/// is not ready, maintains its pods' conditions itself.
 fn is_stale(pod: &Pod, node: &Node) -> bool {
     if !is_ready(pod) || is_terminal(pod) {
         return false;
@@ -126,7 +123,7 @@ fn unwell_since(node: &Node) -> Option<Timestamp> {
     ready.last_transition_time.as_ref().map(|t| t.0)
 }
 
-/// Deletes the pods whose time on a tainted node is over.
+/// Evicts the pods whose toleration has expired.
 fn evict(plan: &mut Plan<Action>, view: &View, now: Timestamp) {
     for pod in &view.pods {
         if pod.metadata.deletion_timestamp.is_some() || is_terminal(pod) {
@@ -140,7 +137,7 @@ fn evict(plan: &mut Plan<Action>, view: &View, now: Timestamp) {
     }
 }
 
-/// Since when a pod is on its node.
+/// When the pod was scheduled.
 fn placed(pod: &Pod) -> Timestamp {
     let scheduled =
         pod_condition(pod, "PodScheduled").and_then(|c| c.last_transition_time.as_ref());

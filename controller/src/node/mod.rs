@@ -1,9 +1,7 @@
-//! Nodes: their health, the taints that follow from it, the pods that have to leave, and the share of
-//! the pods' addresses that each node gets.
+//! The node controllers: health, taints from conditions, taint-based eviction, and pod CIDR allocation.
 //!
-//! A node is healthy as long as its lease is renewed or its status posted. When that was seen last is
-//! told by this process' own clock, so no node's clock matters and a controller that starts anew
-//! gives every node the full grace period.
+//! A node is healthy as long as its lease is renewed or its status posted. The last heartbeat is timed with this
+//! process's clock, so node clocks do not matter, and a restarted controller gives every node the full grace period.
 
 mod entrances;
 pub mod ipam;

@@ -1,4 +1,4 @@
-//! Feeds the lifecycle's rule from the caches and carries out what it says.
+//! The node lifecycle controller: builds the reconciler's view from the caches and executes its actions.
 
 use super::{
     lifecycle::{Action, Rule, View},
@@ -24,7 +24,7 @@ use rkube_runtime::{
 use serde_json::json;
 use std::{collections::HashMap, sync::Arc};
 
-/// Where the nodes' leases are.
+/// The namespace of node leases.
 const LEASES: &str = "kube-node-lease";
 
 struct Nodes {
@@ -37,14 +37,14 @@ struct Nodes {
     events: Recorder,
 }
 
-/// The nodes' signs of life, and when each was first seen.
+/// The nodes' latest heartbeats, and when each was first seen.
 struct Signs {
     leases: Store<Lease>,
     clock: Arc<dyn Clock>,
     heard: Mutex<HashMap<String, (Sign, Timestamp)>>,
 }
 
-/// What changes as long as a kubelet lives: its lease's renewal and its status' heartbeats.
+/// The timestamps that a running kubelet keeps updating: its lease renewal and its status heartbeat.
 #[derive(PartialEq)]
 struct Sign {
     renewed: Option<Timestamp>,
@@ -74,7 +74,7 @@ pub(crate) async fn start(ctx: Context) {
         let node = all.named("", &change.key.name).filter(|_| change.key.namespace == LEASES);
         let Some(node) = node else { return Vec::new() };
         noted.heard(&node);
-        // One that is well is looked at when its grace period would end.
+        // A healthy node is requeued anyway when its grace period would end.
         if is_well(&node) { Vec::new() } else { vec![change.key.name.clone()] }
     });
     let rule = Rule {
@@ -87,8 +87,8 @@ pub(crate) async fn start(ctx: Context) {
     ctx.run(controller, queue, 2).await;
 }
 
-/// Every node if whether any is ready at all may have changed, since that decides whether pods are
-/// driven away; else the one that changed.
+/// The changed node, or every node if the cluster went from no ready node to one or back, since that decides whether
+/// pods are evicted.
 fn concerned(nodes: &Store<Node>, change: &Change<Node>) -> Vec<String> {
     let [was, is] = [&change.old, &change.new].map(|node| node.as_deref().is_some_and(is_ready));
     if was == is || nodes.any(|node| name(&node.metadata) != change.key.name && is_ready(node)) {
@@ -101,14 +101,14 @@ fn is_ready(node: &Node) -> bool {
     condition(node, "Ready") == "True"
 }
 
-/// Whether neither a sign of life nor one more pod gives anything to do about the node.
+/// Whether the node is ready and has no `NoExecute` taint, so that neither a heartbeat nor a new pod requires a sync.
 fn is_well(node: &Node) -> bool {
     let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
     is_ready(node) && taints.all(|taint| taint.effect != "NoExecute")
 }
 
 impl Signs {
-    /// When the node's sign of life was last seen to change.
+    /// When the node's heartbeat was last seen to change.
     fn heard(&self, node: &Node) -> Timestamp {
         let (name, now) = (name(&node.metadata), self.clock.now());
         let sign = self.sign(node);
@@ -132,7 +132,7 @@ impl Signs {
 }
 
 impl Nodes {
-    /// The taints that drive the node's pods away, and since when.
+    /// The node's `NoExecute` taints, with the times from which they count.
     fn driving(&self, node: &Node) -> Vec<Taint> {
         let mut all = self.driving.lock();
         let known = all.entry(name(&node.metadata).to_owned()).or_default();
@@ -201,7 +201,7 @@ impl Controller for Nodes {
                 client.patch_status::<Node>(&node, Patch::Strategic(patch)).await?;
             }
             Action::PatchTaints(taints) => {
-                // The status was perhaps just written: what counts is the node as it is known now.
+                // The status may just have been written, so use the latest cached resource version.
                 let known = self.nodes.get(&node);
                 let version = known.and_then(|n| n.metadata.resource_version.clone());
                 let patch = json!({

@@ -1,4 +1,4 @@
-//! Taints that follow from a node's conditions, and when they drive a pod away.
+//! The taints that follow from a node's conditions, and when they evict a pod.
 
 use crate::common::{after, spec_seconds};
 use jiff::Timestamp;
@@ -26,15 +26,15 @@ pub(crate) fn condition<'a>(node: &'a Node, kind: &str) -> &'a str {
     conditions.filter(|c| c.type_ == kind).map(|c| c.status.as_str()).next().unwrap_or("")
 }
 
-/// Whether a node is given up: it is not ready, and somebody who knows that its machine is off has given it
-/// the taint for that. Nobody else could know that its pods have ended.
+/// Whether a node is not ready and has the `out-of-service` taint. An operator sets it after making sure that the
+/// machine is off; nothing else can know that its pods have stopped.
 pub(crate) fn is_given_up(node: &Node) -> bool {
     let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
     taints.any(|taint| taint.key == OUT_OF_SERVICE) && condition(node, "Ready") != "True"
 }
 
-/// The node's taints as its conditions want them, others left as they are; none if nothing changes.
-/// `evict` says whether pods may be driven away.
+/// The taints that the node's conditions require, with other taints preserved; `None` if nothing changes. `evict`
+/// allows adding `NoExecute` taints.
 pub(super) fn wanted(node: &Node, ready: &str, evict: bool, now: Timestamp) -> Option<Vec<Taint>> {
     let old = node.spec.as_ref().and_then(|s| s.taints.clone()).unwrap_or_default();
     let mut new: Vec<Taint> =
@@ -48,7 +48,7 @@ pub(super) fn wanted(node: &Node, ready: &str, evict: bool, now: Timestamp) -> O
     (old != new).then_some(new)
 }
 
-/// While no pods may be driven away a taint that does so stays if the node is still unwell.
+/// While eviction is disabled, an existing `NoExecute` taint stays as long as the node is unhealthy.
 fn keeps(taint: &Taint, node: &Node, ready: &str, evict: bool) -> bool {
     let evict = evict || taint.effect == "NoExecute";
     keys(node, ready, evict)
@@ -69,7 +69,7 @@ fn is_ours(taint: &Taint) -> bool {
 fn keys(node: &Node, ready: &str, evict: bool) -> Vec<(&'static str, &'static str)> {
     let health = match ready {
         "True" => None,
-        // A node that has not said yet is not ready, and nothing is driven away from it.
+        // A node that has not reported yet is not ready, but its pods are not evicted.
         "False" | "" => Some(NOT_READY),
         _ => Some(UNREACHABLE),
     };
@@ -88,8 +88,8 @@ fn keys(node: &Node, ready: &str, evict: bool) -> Vec<(&'static str, &'static st
     keys
 }
 
-/// The taints that drive pods away. Only this controller writes when it added one; any other counts
-/// from when it was first seen, which `known`, the former answer, tells.
+/// The node's `NoExecute` taints. Only this controller sets `timeAdded`; any other taint counts from when it was first
+/// seen, taken from `known`, the previous result.
 pub(super) fn driving(node: &Node, known: &[Taint], now: Timestamp) -> Vec<Taint> {
     let taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
     let timed = |taint: &Taint| {
@@ -101,8 +101,7 @@ pub(super) fn driving(node: &Node, known: &[Taint], now: Timestamp) -> Vec<Taint
     taints.filter(|t| t.effect == "NoExecute").map(timed).collect()
 }
 
-/// When a node's taints drive a pod away that is there since `since`; none if it tolerates them for
-/// ever.
+/// When the taints evict a pod that was scheduled at `since`; `None` if it tolerates them indefinitely.
 pub(super) fn eviction(pod: &Pod, taints: &[Taint], since: Timestamp) -> Option<Timestamp> {
     let tolerations = pod.spec.as_ref().and_then(|s| s.tolerations.as_deref()).unwrap_or_default();
     taints.iter().filter_map(|taint| leaves_at(tolerations, taint, since)).min()
@@ -149,7 +148,7 @@ mod tests {
             let pod: Pod = serde_json::from_value(pod).unwrap();
             let leaves = eviction(&pod, &[taint(UNREACHABLE)], at(0));
             assert_eq!(leaves, expected.map(at), "{tolerations}");
-            // One that came later has as much time from then on.
+            // For a pod that was scheduled later, the toleration counts from then.
             let leaves = eviction(&pod, &[taint(UNREACHABLE)], at(1000));
             assert_eq!(leaves, expected.map(|second| at(second + 900)), "{tolerations}");
         }

@@ -1,7 +1,7 @@
-//! ReplicaSets and ReplicationControllers: as many pods as the spec says.
+//! The ReplicaSet and ReplicationController controllers: keep the specified number of pods.
 //!
-//! Names of new pods follow from the set's uid and the pods that it already has, so a second attempt
-//! from the same view asks for the same names and creates nothing twice.
+//! The names of new pods are derived from the owner's uid and its existing pods, so a retry from the same view requests
+//! the same names and creates nothing twice.
 
 mod owner;
 mod plan;

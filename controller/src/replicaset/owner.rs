@@ -1,5 +1,4 @@
-//! The kinds that keep so many pods: ReplicaSets, and ReplicationControllers, which are told in a
-//! ReplicaSet's fields and so share its rule.
+//! Converts ReplicationControllers to ReplicaSets, so that both kinds share one reconciler.
 
 use k8s_openapi::{
     api::{
@@ -14,14 +13,12 @@ use k8s_openapi::{
 use rkube_runtime::Cached;
 use std::sync::Arc;
 
-/// How a kind is named, and what sets its status apart.
+/// A kind's names, and how its status differs.
 #[derive(Debug, PartialEq)]
 pub struct Owner {
-    /// As owner references have it.
     pub api_version: &'static str,
-    /// As owner references have it.
     pub kind: &'static str,
-    /// Whether its status counts the pods that are going away.
+    /// Whether its status has `terminatingReplicas`.
     pub counts_terminating: bool,
     /// The controller's name in metrics and logs.
     pub(super) controller: &'static str,
@@ -47,12 +44,11 @@ pub const REPLICATION_CONTROLLER: &Owner = &Owner {
     component: "replication-controller",
 };
 
-/// A kind that keeps so many pods.
+/// A kind that keeps a number of replicas.
 pub(super) trait Replicated: Cached {
-    /// What it is called.
     const OWNER: &'static Owner;
 
-    /// The object in a ReplicaSet's fields.
+    /// The object converted to a ReplicaSet.
     fn as_set(object: &Arc<Self>) -> Arc<ReplicaSet>;
 }
 

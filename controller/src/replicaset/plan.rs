@@ -1,4 +1,4 @@
-//! What to do about a ReplicaSet.
+//! Plans the actions for a ReplicaSet.
 
 use super::{owner::Owner, rank::victims};
 use crate::{
@@ -24,43 +24,41 @@ use std::{
     sync::Arc,
 };
 
-/// So many pods are created or deleted at most in one go; the rest follows when these are there.
+/// The maximum number of pods created or deleted in one sync.
 const BURST: usize = 500;
 
-/// A set and the pods that might be its own.
+/// A ReplicaSet and the pods that it might own.
 #[derive(Debug)]
 pub struct View {
-    /// The kind that it is of.
+    /// The owner's actual kind.
     pub owner: &'static Owner,
-    /// The set; one of another kind in a ReplicaSet's fields.
+    /// The ReplicaSet, or a ReplicationController converted to one.
     pub set: Arc<ReplicaSet>,
-    /// The pods of its namespace that it owns or that nobody controls.
+    /// The pods of its namespace that it owns or that have no controller.
     pub pods: Vec<Arc<Pod>>,
     /// Active pods per node, of this set and of the sets with the same owner.
     pub on_node: HashMap<String, usize>,
-    /// Names of pods that a new one could collide with, whoever's they are.
+    /// Pod names that a new pod could collide with, whatever their owner.
     pub taken: HashSet<String>,
 }
 
-/// What can be done.
 #[derive(Debug, PartialEq)]
 pub enum Action {
-    /// Make a pod its own.
+    /// Adopt a pod.
     Adopt(Arc<Pod>),
-    /// Let a pod go.
+    /// Release a pod.
     Release(Arc<Pod>),
-    /// Create pods, all at once.
+    /// Create these pods concurrently.
     Create(Vec<Pod>),
-    /// Delete pods, all at once.
+    /// Delete these pods concurrently.
     Delete(Vec<Arc<Pod>>),
     /// Merge this into the status.
     PatchStatus(Value),
 }
 
-/// The condition that tells of pods that could not be created or deleted.
+/// The condition that reports pods that could not be created or deleted.
 const FAILURE: &str = "ReplicaFailure";
 
-/// The rule.
 #[derive(Debug)]
 pub struct Rule;
 
@@ -73,7 +71,7 @@ impl Reconcile for Rule {
         if spec.template.is_none() {
             return Plan::none();
         }
-        // A selector that does not parse selects nothing; the API server lets none pass.
+        // An invalid selector selects nothing; the API server rejects those anyway.
         let selector =
             LabelSelector::from_typed(&spec.selector).unwrap_or_else(|_| LabelSelector::nothing());
         let claimed = claim(&view.set.metadata, &selector, &view.pods);
@@ -88,7 +86,7 @@ impl Reconcile for Rule {
             None => scale(view, &owned, &active, wanted),
         };
         match scale {
-            // The pods that come or go bring the next look, and with it the status.
+            // The pod changes trigger the next sync, which updates the status.
             Some(action) => plan.push(action),
             None => status(&mut plan, view, &owned, &active, now),
         }
@@ -138,7 +136,7 @@ fn new_pod(view: &View, template: &PodTemplateSpec, pod_name: String) -> Pod {
     Pod { metadata, spec: template.spec.clone().map(Into::into), status: None }
 }
 
-/// Reports what there is. The number of pods is right, so creating or deleting did not fail (any more).
+/// Plans the status patch. The number of pods is right, so any `ReplicaFailure` condition is removed.
 fn status(
     plan: &mut Plan<Action>,
     view: &View,
@@ -160,7 +158,7 @@ fn min_ready_seconds(view: &View) -> i32 {
     view.set.spec.min_ready_seconds.unwrap_or(0)
 }
 
-/// The status but for its conditions.
+/// The status without its conditions.
 fn counts(
     view: &View,
     owned: &[Arc<Pod>],
@@ -198,8 +196,8 @@ fn without_failure(status: Option<&ReplicaSetStatus>) -> Option<Vec<ReplicaSetCo
     (!kept.is_empty()).then_some(kept)
 }
 
-/// The merge patch that reports what there is and that creating or deleting pods failed; none if
-/// that is reported. The first failure of a reason stands.
+/// The status patch with the current counts and a `ReplicaFailure` condition; `None` if nothing changes. An existing
+/// condition with the same reason is kept.
 pub(super) fn failure(view: &View, reason: &str, message: &str, now: Timestamp) -> Option<Value> {
     let old = view.set.status.clone().unwrap_or_default();
     let owned: Vec<_> = view

@@ -1,4 +1,4 @@
-//! Which pods of a set go first when there are too many.
+//! Ranks a ReplicaSet's pods for scale-down.
 
 use crate::common::{annotation, is_ready, phase, pod_condition, uid};
 use jiff::Timestamp;
@@ -7,10 +7,9 @@ use std::{cmp::Reverse, collections::HashMap, sync::Arc};
 
 const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 
-/// The first `count` to delete: unassigned before assigned, pending before running, not ready before
-/// ready, cheaper before dearer, doubled up on a node before alone, ready for a short time before
-/// ready for long, more restarts before fewer, younger before older. `on_node` counts the pods per
-/// node of this set and of the sets with the same owner.
+/// The first `count` pods to delete: unassigned before assigned, pending before running, not ready before ready, lower
+/// deletion cost first, doubled up on a node before alone, recently ready before long ready, more restarts before
+/// fewer, younger before older. `on_node` counts the pods per node of this ReplicaSet and of those with the same owner.
 pub(crate) fn victims(
     pods: &[Arc<Pod>],
     on_node: &HashMap<String, usize>,

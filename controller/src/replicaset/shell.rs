@@ -1,4 +1,5 @@
-//! Feeds the rule from the caches and carries out what it says.
+//! The ReplicaSet and ReplicationController controller: builds the reconciler's view from the caches and executes its
+//! actions.
 
 use super::{
     owner::Replicated,
@@ -58,7 +59,7 @@ async fn start<K: Replicated>(ctx: Context) {
     ctx.run(controller, queue, 4).await;
 }
 
-/// What the set's events are about.
+/// The involved object of the owner's events.
 fn involved(view: &View) -> ObjectReference {
     ObjectReference {
         api_version: Some(view.owner.api_version.into()),
@@ -102,7 +103,7 @@ impl<K: Replicated> Replicas<K> {
         done
     }
 
-    /// A failure to report the failure is not worth more than the failure itself.
+    /// Sets the `ReplicaFailure` condition. An error here is only logged, since the original failure is returned.
     async fn report(&self, view: &View, reason: &str, error: &ClientError) {
         let Some(patch) = failure(view, reason, &error.message(), self.ctx.clock.now()) else {
             return;

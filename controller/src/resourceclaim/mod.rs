@@ -1,5 +1,5 @@
-//! Claims for devices, before and after the scheduler allocates them: pods get theirs from templates
-//! ([`pods`]), and what ended pods had becomes free for others ([`release`]).
+//! The ResourceClaim controller: creates pods' claims from templates ([`pods`]), and deallocates the claims of finished
+//! pods ([`release`]).
 
 mod pods;
 mod release;
@@ -13,7 +13,7 @@ use crate::{
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimConsumerReference as Consumer};
 use rkube_runtime::{ObjectKey, Pod};
 
-/// Runs the controller until the future is dropped, or a half of it falls.
+/// Runs the controller until the future is dropped or one of its halves fails.
 pub(crate) async fn start(ctx: Context) {
     ctx.caches.store::<Pod>().wait_synced().await;
     ctx.caches.store::<ResourceClaim>().wait_synced().await;
@@ -27,7 +27,7 @@ fn is_bound(pod: &Pod) -> bool {
     pod.node().is_some()
 }
 
-/// The pod that a claim was made for.
+/// The pod that a claim was created for.
 fn owner(claim: &ResourceClaim) -> Option<ObjectKey> {
     let owner =
         controller_of(&claim.metadata).filter(|o| o.api_version == "v1" && o.kind == "Pod")?;

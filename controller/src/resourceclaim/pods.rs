@@ -1,5 +1,5 @@
-//! A pod gets a claim of its own for each template that it names, and their names in its status. One that came to
-//! its node without the scheduler gets its reservations here too.
+//! Creates a ResourceClaim for each template that a pod references, and records the names in the pod's status. Also
+//! reserves claims for pods that bypassed the scheduler.
 
 use super::{Consumer, is_bound, owner};
 use crate::{
@@ -27,12 +27,12 @@ use rkube_runtime::{
 use serde_json::json;
 use std::sync::Arc;
 
-/// On a claim from a template: the entry of the pod's `resourceClaims` that it is for.
+/// The annotation on a generated claim that names its entry in the pod's `resourceClaims`.
 const ENTRY: &str = "resource.kubernetes.io/pod-claim-name";
-/// Names that are tried for one claim.
+/// How many names are tried for one claim.
 const NAMES: u8 = 4;
 
-/// A pod, its templates, and the claims under the names that its own have or may get.
+/// A pod, its templates, and the existing claims under its claims' current or candidate names.
 pub struct View {
     pub pod: Arc<Pod>,
     pub claims: Vec<Arc<ResourceClaim>>,
@@ -42,14 +42,14 @@ pub struct View {
 #[derive(Debug, PartialEq)]
 pub enum Action {
     Create(Box<ResourceClaim>),
-    /// Say in the pod's status which claim an entry stands for.
+    /// Record an entry's claim name in the pod's status.
     Record {
         entry: String,
         claim: String,
     },
     /// Add the pod to the claim's consumers.
     Reserve(Arc<ResourceClaim>),
-    /// Tell why a claim can't be made.
+    /// Record a warning that a claim cannot be created.
     Refuse(String),
 }
 
@@ -123,8 +123,8 @@ impl View {
     }
 }
 
-/// The names that an entry's claim has or may get. They follow from the pod, so that the API server refuses a
-/// second claim that a late cache or a lost answer would have us make.
+/// The current and candidate names of an entry's claim. They are derived from the pod, so that the API server rejects a
+/// duplicate caused by a stale cache or a lost response.
 fn names(pod: &Pod, entry: &PodResourceClaim) -> impl Iterator<Item = String> {
     let base = format!("{}-{}", name(&pod.metadata), entry.name);
     let generated = (0..NAMES).map(move |attempt| {
@@ -210,7 +210,7 @@ impl Controller for Shell {
         };
         match action {
             Action::Create(claim) => {
-                // If the name is taken, a later attempt sees by whom.
+                // If the name is taken, a later attempt sees the existing claim.
                 client.create(claim.as_ref()).await.inspect_err(|error| {
                     if !error.is_already_exists() && !error.is_namespace_terminating() {
                         tell(&error.to_string());

@@ -1,5 +1,5 @@
-//! Pods that will never run again lose their reservations. With the last one a claim gives its devices back, and if it
-//! was made for that pod it is deleted.
+//! Removes the reservations of pods that will never run again. A claim that loses its last reservation is deallocated,
+//! and deleted if it was created for that pod.
 
 use super::{Consumer, is_bound, owner};
 use crate::{
@@ -30,7 +30,7 @@ pub struct View {
 
 #[derive(Debug, PartialEq)]
 pub enum Action {
-    /// Go no further unless the API server too says that this pod is over: the cache may not have heard of it yet.
+    /// Stop unless a live read confirms that this pod is done; it may just be too new for the cache.
     Confirm(Consumer),
     /// Only these stay in `reservedFor`.
     Keep(Vec<Consumer>),
@@ -50,7 +50,7 @@ impl Reconcile for Rule {
         let (kept, over): (Vec<_>, Vec<_>) = consumers(claim).iter().cloned().partition(stays);
         let (is_unused, has_lost) = (kept.is_empty(), !over.is_empty());
         let is_deleted = claim.metadata.deletion_timestamp.is_some();
-        // Without the finalizer the allocation is somebody else's. With nothing but the finalizer, the scheduler
+        // Without the finalizer, the allocation was not made by the scheduler. With only the finalizer, the scheduler
         // is about to allocate.
         let is_protected = is_protected(claim);
         let mut plan = Plan::of(over.into_iter().map(Action::Confirm).collect());
@@ -62,7 +62,7 @@ impl Reconcile for Rule {
             && !is_deleted
             && pods.iter().any(|p| is_made_for(claim, &p.metadata) && is_done(p))
         {
-            // That of a pod that is gone is left to the garbage collector.
+            // The claim of a deleted pod is left to the garbage collector.
             plan.push(Action::Delete);
         }
         plan
@@ -73,7 +73,7 @@ fn is_pod(consumer: &Consumer) -> bool {
     consumer.resource == "pods" && consumer.api_group.as_ref().is_none_or(String::is_empty)
 }
 
-/// Whether nothing of the pod runs or ever will. That is for good, so no cache is too late to say it.
+/// Whether the pod does not run and never will. That state is permanent, so a stale cache cannot be wrong about it.
 fn is_done(pod: &Pod) -> bool {
     is_terminal(pod) || pod.metadata.deletion_timestamp.is_some() && !is_bound(pod)
 }
@@ -106,7 +106,7 @@ pub async fn start(ctx: &Context) {
 }
 
 impl Shell {
-    /// A finalizer that a failure in between leaves behind goes when the claim is deleted.
+    /// If the second write fails, the finalizer is removed when the claim is deleted.
     async fn deallocate(&self, key: &ObjectKey, claim: &ResourceClaim) -> Result<(), ClientError> {
         let client = &self.ctx.client;
         let patch = json!({"status": {"reservedFor": null, "allocation": null, "devices": null}});

@@ -1,4 +1,4 @@
-//! Both rules, step by step.
+//! Tests of both ResourceClaim reconcilers.
 
 use super::{pods, release};
 use crate::{common::name, testing::at};
@@ -22,7 +22,7 @@ fn pod(patch: Value) -> Arc<Pod> {
     patched(json!({"metadata": {"name": "p", "uid": "u"}, "spec": spec}), patch)
 }
 
-/// Made, allocated and reserved for the pod.
+/// A claim created for the pod, allocated and reserved.
 fn claim(patch: Value) -> Arc<ResourceClaim> {
     let claim = json!({
         "metadata": {"name": "c", "finalizers": ["resource.kubernetes.io/delete-protection"],

@@ -1,5 +1,5 @@
-//! The claims of a set's places: made from its templates, kept from pod to pod, and owned by whoever is
-//! to take them along when it goes.
+//! A StatefulSet's PersistentVolumeClaims: created from its templates, kept across pods, and given the owner that the
+//! retention policy requires.
 
 use super::{
     identity::{claim_name, pod_name},
@@ -13,7 +13,7 @@ use k8s_openapi::{
 use rkube_runtime::Pod;
 use std::sync::Arc;
 
-/// The claims of a place that are there.
+/// The existing claims of an ordinal.
 fn present<'a>(
     work: &'a Work,
     ordinal: i32,
@@ -24,7 +24,7 @@ fn present<'a>(
     })
 }
 
-/// The claims of a place that are still to be made.
+/// The claims of an ordinal that must still be created.
 pub(super) fn missing(work: &Work, ordinal: i32) -> Vec<PersistentVolumeClaim> {
     let templates = work.set.spec.volume_claim_templates.iter().flatten();
     let new = templates.map(|template| new_claim(work.set, template, ordinal));
@@ -50,8 +50,8 @@ fn new_claim(
     PersistentVolumeClaim { metadata, spec: template.spec.clone(), status: None }
 }
 
-/// A claim that must go before the place gets a new pod: it is being deleted, or about to be, since it
-/// belongs to the pod that was there before or to a former set of this name.
+/// A claim that must be gone before the ordinal gets a new pod: it is being deleted, or is about to be because it is
+/// owned by the previous pod or by a former StatefulSet of this name.
 pub(super) fn outgoing<'a>(work: &'a Work, ordinal: i32) -> Option<&'a Arc<PersistentVolumeClaim>> {
     let pod = pod_name(work.set, ordinal);
     let set = &work.set.metadata;
@@ -66,7 +66,7 @@ pub(super) fn outgoing<'a>(work: &'a Work, ordinal: i32) -> Option<&'a Arc<Persi
     present(work, ordinal).find(goes)
 }
 
-/// Warns of the claims of a place that another controller owns: the set's policy does not hold for them.
+/// Warns about an ordinal's claims that another controller owns; the retention policy does not apply to them.
 pub(super) fn contested(work: &Work, ordinal: i32) -> Vec<Action> {
     let is_policy = deletes(work.set, When::Deleted) || deletes(work.set, When::Scaled);
     let is_foreign =
@@ -82,8 +82,8 @@ pub(super) fn contested(work: &Work, ordinal: i32) -> Vec<Action> {
     foreign.map(warning).collect()
 }
 
-/// Plans that the claims of a pod have the owner that the set's policy names. `leaves` is a pod that
-/// is scaled away: under `whenScaled: Delete` it takes its claims along.
+/// Plans the owners that the retention policy requires for a pod's claims. `leaves` marks a pod that is scaled away:
+/// with `whenScaled: Delete` its claims are deleted with it.
 pub(super) fn own(work: &mut Work, ordinal: i32, pod: &Pod, leaves: bool) {
     let set = work.set;
     let wanted = match leaves && deletes(set, When::Scaled) {
@@ -99,8 +99,8 @@ pub(super) fn own(work: &mut Work, ordinal: i32, pod: &Pod, leaves: bool) {
     work.plan.actions.extend(changes);
 }
 
-/// The claim's owners once `wanted` alone stands for the set and its pod; none if that is so. Another
-/// controller of the claim decides about it, and what a former set or pod owns goes with it.
+/// The claim's owners with `wanted` replacing any reference to the StatefulSet or the pod; `None` if nothing changes. A
+/// claim with another controller does not get `wanted`, and one owned by a former StatefulSet or pod is left unchanged.
 fn owners_with(
     claim: &PersistentVolumeClaim,
     set: &StatefulSet,
@@ -131,14 +131,14 @@ fn set_owner(set: &StatefulSet) -> OwnerReference {
     controlled_by(&set.metadata, "apps/v1", "StatefulSet")
 }
 
-/// What may end a claim.
+/// The two cases of the retention policy.
 #[derive(Clone, Copy)]
 enum When {
     Deleted,
     Scaled,
 }
 
-/// Whether the set's policy deletes claims then.
+/// Whether the retention policy deletes claims in this case.
 fn deletes(set: &StatefulSet, when: When) -> bool {
     let policy = set.spec.persistent_volume_claim_retention_policy.as_ref();
     let word = policy.and_then(|policy| match when {

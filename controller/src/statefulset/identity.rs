@@ -1,4 +1,4 @@
-//! What makes a pod one of a set: its ordinal, and the names and labels that follow from it.
+//! The identity of a StatefulSet's pod: its ordinal, and the names and labels derived from it.
 
 use crate::{
     common::{controlled_by, name},
@@ -23,36 +23,37 @@ pub(super) fn wanted(set: &StatefulSet) -> Range<i32> {
     start..start.saturating_add(set.spec.replicas.unwrap_or(1).max(0))
 }
 
-/// The name of the pod in a place.
+/// The name of the pod with this ordinal.
 pub(super) fn pod_name(set: &StatefulSet, ordinal: i32) -> String {
     format!("{}-{ordinal}", name(&set.metadata))
 }
 
-/// The name of a set and the ordinal that a pod or claim of this name has in it.
+/// Splits a pod's or claim's name into its prefix and ordinal.
 pub(super) fn split(name: &str) -> Option<(&str, i32)> {
     let (set, digits) = name.rsplit_once('-')?;
     let ordinal: i32 = digits.parse().ok()?;
-    // Neither `web-01` nor `web-+1` is a name that a set gives.
+    // A StatefulSet never generates `web-01` or `web-+1`.
     (ordinal.to_string() == digits).then_some((set, ordinal))
 }
 
-/// The pod's place in the set; none if its name is not one of the set's.
+/// The pod's ordinal; `None` if its name does not belong to the StatefulSet.
 pub(super) fn ordinal_of(set: &StatefulSet, pod: &Pod) -> Option<i32> {
     let (parent, ordinal) = split(name(&pod.metadata))?;
     (parent == name(&set.metadata)).then_some(ordinal)
 }
 
-/// The name of the revision that the pod was made from.
+/// The name of the revision that the pod was created from.
 pub(super) fn revision_of(pod: &Pod) -> &str {
     pod.metadata.labels.as_ref().and_then(|l| l.get(POD_LABEL)).map_or("", String::as_str)
 }
 
-/// The labels by which a pod is found, without its revision's.
+/// A pod's identity labels, without the revision label.
 pub(super) fn labels(set: &StatefulSet, ordinal: i32) -> [(String, String); 2] {
     [(NAME_LABEL.into(), pod_name(set, ordinal)), (INDEX_LABEL.into(), ordinal.to_string())]
 }
 
-/// Those of its labels that a pod lacks; where the name is right, the index may be what a user made it.
+/// The identity labels to restore if the pod name label is wrong. If it is right, a user's change to the index label is
+/// kept.
 pub(super) fn missing_labels(
     set: &StatefulSet,
     ordinal: i32,
@@ -62,7 +63,7 @@ pub(super) fn missing_labels(
     (named != pod.metadata.name.as_ref()).then(|| labels(set, ordinal).into())
 }
 
-/// The pod of a place, made from a revision's template.
+/// The pod for an ordinal, built from a revision's template.
 pub(super) fn new_pod(
     set: &StatefulSet,
     template: PodTemplateSpec,
@@ -92,7 +93,7 @@ pub(super) fn new_pod(
     Pod { metadata, spec: Some(spec.into()), status: None }
 }
 
-/// A volume for each claim of the set; one of the template's own that has its name makes way.
+/// Adds a volume for each claim template, replacing a pod template volume of the same name.
 fn with_claims(set: &StatefulSet, ordinal: i32, own: Vec<Volume>) -> Vec<Volume> {
     let templates = set.spec.volume_claim_templates.iter().flatten();
     let mut volumes: Vec<Volume> = templates
@@ -111,7 +112,7 @@ fn with_claims(set: &StatefulSet, ordinal: i32, own: Vec<Volume>) -> Vec<Volume>
     volumes
 }
 
-/// The name of a place's claim of a template.
+/// The name of an ordinal's claim for a template.
 pub(super) fn claim_name(set: &StatefulSet, template: &str, ordinal: i32) -> String {
     format!("{template}-{}", pod_name(set, ordinal))
 }

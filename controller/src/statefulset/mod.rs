@@ -1,12 +1,11 @@
-//! StatefulSets: pods that each have a name, a place in the order and storage of their own.
+//! The StatefulSet controller: pods with a stable name, ordinal and storage.
 //!
-//! An identity is never there twice: a pod's name is free only once the API server says that the pod
-//! before it is gone, and nothing here ends a pod by force. So a set whose node is cut off waits until
-//! the node is back or somebody says that it is lost.
+//! An identity never exists twice: a pod's name is free only once the API server has removed the previous pod, and this
+//! controller never force-deletes. So a StatefulSet whose node is unreachable waits until the node is back or an
+//! operator declares it lost.
 //!
-//! A plan goes through the set's places from the lowest, then takes away what is too many from the
-//! highest, then replaces what has an old template. Where pods are managed in order, the first pod that
-//! is not available ends it.
+//! A plan creates missing pods from the lowest ordinal, then deletes surplus pods from the highest, then replaces pods
+//! with an old template. With `OrderedReady`, it stops at the first pod that is not available.
 
 mod claims;
 mod identity;

@@ -1,4 +1,4 @@
-//! What to do about a StatefulSet.
+//! Plans the actions for a StatefulSet.
 
 use super::{claims, identity, rollout, status};
 use crate::{
@@ -22,15 +22,14 @@ use std::{
     sync::Arc,
 };
 
-/// So many pods are created at most in one go; the rest follows when these are there.
+/// The maximum number of pods created in one sync.
 const BURST: usize = 500;
 
-/// A set and what concerns it.
+/// A StatefulSet and everything that its plan depends on.
 #[derive(Debug)]
 pub struct View {
-    /// The set.
     pub set: Arc<StatefulSet>,
-    /// The pods that it owns or that have one of its names, whoever's they are.
+    /// The pods that it owns or that have one of its names, whatever their owner.
     pub pods: Vec<Arc<Pod>>,
     /// The revisions of its namespace.
     pub revisions: Vec<Arc<ControllerRevision>>,
@@ -38,23 +37,21 @@ pub struct View {
     pub claims: HashMap<String, Arc<PersistentVolumeClaim>>,
 }
 
-/// A pod with the claims that must be there before it.
+/// A pod with the claims that must be created before it.
 #[derive(Debug, PartialEq)]
 pub struct NewPod {
-    /// The pod.
     pub pod: Pod,
-    /// Those of its claims that are not there yet.
+    /// The pod's claims that do not exist yet.
     pub claims: Vec<PersistentVolumeClaim>,
 }
 
-/// What can be done.
 #[derive(Debug, PartialEq)]
 pub enum Action {
-    /// Make a pod its own.
+    /// Adopt a pod.
     Adopt(Arc<Pod>),
-    /// Let a pod go.
+    /// Release a pod.
     Release(Arc<Pod>),
-    /// Change what is remembered of its templates.
+    /// Change its revision history.
     History(history::Change),
     /// Merge this into the status.
     PatchStatus(Value),
@@ -62,27 +59,20 @@ pub enum Action {
     Label(Arc<Pod>, Value),
     /// Give a claim these owners.
     OwnClaim {
-        /// The claim as it was seen.
         claim: Arc<PersistentVolumeClaim>,
         /// All its owners.
         owners: Vec<OwnerReference>,
     },
     /// Create claims that a pod waits for.
     CreateClaims(Arc<Pod>, Vec<PersistentVolumeClaim>),
-    /// Delete pods, all at once.
+    /// Delete these pods concurrently.
     Delete(Vec<Arc<Pod>>),
-    /// Create pods, all at once.
+    /// Create these pods concurrently.
     Create(Vec<NewPod>),
-    /// Tell users what is wrong.
-    Warn {
-        /// In one word.
-        reason: &'static str,
-        /// For people.
-        message: String,
-    },
+    /// Record a warning event.
+    Warn { reason: &'static str, message: String },
 }
 
-/// The rule.
 #[derive(Debug)]
 pub struct Rule;
 
@@ -92,7 +82,7 @@ impl Reconcile for Rule {
 
     fn reconcile(&self, view: &View, now: Timestamp) -> Plan<Action> {
         let set = view.set.as_ref();
-        // A selector that does not parse selects nothing; the API server lets none pass.
+        // An invalid selector selects nothing; the API server rejects those anyway.
         let selector = LabelSelector::from_typed(&set.spec.selector)
             .unwrap_or_else(|_| LabelSelector::nothing());
         let pods = claim_pods(set, &selector, &view.pods);
@@ -102,7 +92,7 @@ impl Reconcile for Rule {
         changes.extend(pods.adopt.into_iter().map(Action::Adopt));
         changes.extend(pods.release.into_iter().map(Action::Release));
         if !changes.is_empty() {
-            // What is its own afterwards brings the next look.
+            // The ownership changes trigger the next sync.
             return Plan::of(changes);
         }
         let mut work = Work::new(view, pods.owned, History::new(revisions.owned), now);
@@ -123,15 +113,15 @@ fn claim_pods(set: &StatefulSet, selector: &LabelSelector, pods: &[Arc<Pod>]) ->
     Claim { owned, ..claimed }
 }
 
-/// A reconcile under way.
+/// A reconcile in progress.
 pub(super) struct Work<'a> {
     pub view: &'a View,
     pub set: &'a StatefulSet,
     /// The set's pods by ordinal.
     pub pods: BTreeMap<i32, Arc<Pod>>,
-    /// The revision that was last rolled out to the end.
+    /// The last revision that was rolled out completely.
     pub current: Arc<ControllerRevision>,
-    /// The revision of the present template.
+    /// The revision of the current template.
     pub update: Arc<ControllerRevision>,
     pub collisions: i32,
     pub plan: Plan<Action>,
@@ -189,12 +179,12 @@ impl<'a> Work<'a> {
         if !coming.is_empty() {
             self.plan.push(Action::Create(coming));
         }
-        // Last, since claims that are refused must not keep anything else from happening.
+        // Last, so that rejected claims do not block the other actions.
         self.plan.actions.extend(awaited);
         self.forget();
     }
 
-    /// Sees to every place, the lowest first. Says whether what comes next may begin.
+    /// Creates or replaces the pod of each ordinal, lowest first. Returns whether the next phase may begin.
     fn fill(&mut self) -> bool {
         for ordinal in identity::wanted(self.set) {
             let settled = match self.pods.get(&ordinal).cloned() {
@@ -221,7 +211,7 @@ impl<'a> Work<'a> {
         true
     }
 
-    /// Takes away the pods that are too many, the highest first. Says whether what comes next may begin.
+    /// Deletes surplus pods, highest first. Returns whether the next phase may begin.
     fn shrink(&mut self) -> bool {
         let wanted = identity::wanted(self.set);
         let surplus = self.pods.iter().rev().filter(|(ordinal, _)| !wanted.contains(ordinal));
@@ -231,20 +221,20 @@ impl<'a> Work<'a> {
             return true;
         }
         let Some((highest, lower)) = surplus.split_first() else { return true };
-        // One that does not serve goes only if those below it do.
+        // An unavailable pod is deleted only if the surplus pods below it are available.
         if self.is_available(highest) || lower.iter().all(|pod| self.is_available(pod)) {
             self.delete(highest);
         }
         false
     }
 
-    /// Keeps labels and claims of the pods that are there as they are to be.
+    /// Repairs the labels and claim owners of the existing pods.
     fn tend(&mut self) {
         for (ordinal, pod) in self.pods.clone() {
             if let Some(labels) = identity::missing_labels(self.set, ordinal, &pod) {
                 self.plan.push(Action::Label(pod.clone(), json!(labels)));
             }
-            // As long as a pod may still stay, its claims are not tied to it.
+            // A surplus pod owns its claims only once it is being deleted.
             let leaves = !identity::wanted(self.set).contains(&ordinal);
             if !leaves || is_going(&pod) || self.is_leaving(&pod) {
                 claims::own(self, ordinal, &pod, leaves);
@@ -252,7 +242,7 @@ impl<'a> Work<'a> {
         }
     }
 
-    /// Creates the claims that somebody took away from pods that still wait for them.
+    /// Recreates the deleted claims of pending pods.
     fn awaited_claims(&self) -> Vec<Action> {
         let places = self.pods.range(identity::wanted(self.set));
         let waits =
@@ -267,7 +257,7 @@ impl<'a> Work<'a> {
     fn create(&mut self, ordinal: i32) {
         let pod_name = identity::pod_name(self.set, ordinal);
         if let Some(other) = self.view.pods.iter().find(|pod| name(&pod.metadata) == pod_name) {
-            // Somebody else's, or let go: the name is free once it is gone.
+            // Owned by another controller, or released: the name is free once that pod is gone.
             if !is_going(other) {
                 self.warn_of(
                     &pod_name,
@@ -294,14 +284,14 @@ impl<'a> Work<'a> {
         self.coming.push(NewPod { pod, claims: claims::missing(self, ordinal) });
     }
 
-    /// Tells why a pod can't be created.
+    /// Records why a pod cannot be created.
     fn warn_of(&mut self, pod: &str, why: &str) {
         let set = name(&self.set.metadata);
         let message = format!("create Pod {pod} in StatefulSet {set} failed error: {why}");
         self.plan.push(Action::Warn { reason: "FailedCreate", message });
     }
 
-    /// Plans the end of a pod, unless it is on its way already.
+    /// Plans a pod's deletion, unless it is already terminating or planned.
     pub fn delete(&mut self, pod: &Arc<Pod>) {
         if !is_going(pod) && !self.is_leaving(pod) {
             self.leaving.push(pod.clone());
@@ -332,7 +322,7 @@ impl<'a> Work<'a> {
         self.set.spec.pod_management_policy.as_deref() != Some("Parallel")
     }
 
-    /// Whether the pod serves, has done so for long enough, and stays.
+    /// Whether the pod is running, has been ready for `minReadySeconds`, and is not being deleted.
     pub fn is_available(&self, pod: &Pod) -> bool {
         let since = available_at(pod, status::min_ready_seconds(self.set));
         phase(pod) == "Running" && !is_going(pod) && since.is_some_and(|at| at <= self.now)

@@ -1,4 +1,4 @@
-//! How a set's pods come to a new template: from the highest to the lowest, so many at a time.
+//! Rolling updates of a StatefulSet: from the highest ordinal to the lowest, `maxUnavailable` at a time.
 
 use super::{
     identity::{revision_of, wanted},
@@ -13,14 +13,14 @@ use rkube_api::percent;
 use rkube_runtime::Pod;
 use std::sync::Arc;
 
-/// What is said of rolling updates; none if pods change only when somebody deletes them.
+/// The rolling update settings; `None` for the `OnDelete` strategy.
 fn rolling(set: &StatefulSet) -> Option<RollingUpdateStatefulSetStrategy> {
     let strategy = set.spec.update_strategy.clone().unwrap_or_default();
     let rolls = strategy.type_.as_deref() != Some("OnDelete");
     rolls.then(|| strategy.rolling_update.unwrap_or_default())
 }
 
-/// Whether a new pod of this place gets the present template.
+/// Whether a new pod with this ordinal gets the current template.
 pub(super) fn is_due(set: &StatefulSet, ordinal: i32) -> bool {
     let partition = rolling(set).and_then(|rolling| rolling.partition).unwrap_or(0);
     ordinal >= wanted(set).start.saturating_add(partition)
@@ -33,8 +33,8 @@ fn is_outdated(work: &Work, ordinal: i32, pod: &Pod) -> bool {
     due && stays && revision_of(pod) != name(&work.update.metadata)
 }
 
-/// Replaces outdated pods: those that don't serve at once, since nothing is lost, the others from the
-/// highest down, as long as not too many are away.
+/// Deletes outdated pods: unavailable ones immediately, since nothing is lost, and the others from the highest ordinal
+/// down, within `maxUnavailable`.
 pub(super) fn update(work: &mut Work) {
     let Some(rolling) = rolling(work.set) else { return };
     let places = wanted(work.set);
@@ -48,7 +48,7 @@ pub(super) fn update(work: &mut Work) {
     idle.iter().chain(serving.iter().take(may_go)).for_each(|pod| work.delete(pod));
 }
 
-/// How many pods may be away during an update, at least one.
+/// How many pods may be unavailable during an update, at least one.
 fn max_unavailable(rolling: &RollingUpdateStatefulSetStrategy, replicas: usize) -> usize {
     let number = match &rolling.max_unavailable {
         None => 1,
@@ -61,9 +61,9 @@ fn max_unavailable(rolling: &RollingUpdateStatefulSetStrategy, replicas: usize) 
     usize::try_from(number).unwrap_or(0).max(1)
 }
 
-/// Whether a pod that holds up all others is to be replaced out of turn: its template is neither the
-/// present one nor the one before the rollout, or its turn has come anyway. So a corrected template
-/// ends a rollout that is stuck, and a pod that fails for a moment does not upset the order.
+/// Whether an outdated pod that blocks all others is replaced out of order: its template is not the one from before the
+/// rollout, or its turn has come anyway. So a corrected template unblocks a stuck rollout, and a briefly failing pod
+/// does not upset the order.
 pub(super) fn gives_way(work: &Work, ordinal: i32, pod: &Arc<Pod>) -> bool {
     let above = ordinal.saturating_add(1)..wanted(work.set).end.max(ordinal.saturating_add(1));
     let mut above = work.pods.range(above);

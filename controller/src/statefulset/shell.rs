@@ -1,4 +1,4 @@
-//! Feeds the rule from the caches and carries out what it says.
+//! The StatefulSet controller: builds the reconciler's view from the caches and executes its actions.
 
 use super::{
     identity::{self, claim_name},
@@ -24,8 +24,8 @@ use rkube_runtime::{
 use serde_json::json;
 use std::{collections::HashMap, sync::Arc};
 
-/// So many pods are created at once; a failure among them keeps back the rest, so that a set whose pods
-/// are refused does not flood the API server.
+/// How many pods are created concurrently. A failure stops the later batches, so that a StatefulSet whose pods are
+/// rejected does not flood the API server.
 const BATCH: usize = 32;
 
 struct StatefulSets {
@@ -63,7 +63,7 @@ pub(crate) async fn start(ctx: Context) {
     ctx.run(controller, queue, 4).await;
 }
 
-/// The sets that a pod may concern: its own, and the one that would give a pod its name.
+/// The StatefulSets that a pod may affect: its controller, and the one that its name belongs to.
 fn sets_of(pod: &Pod) -> Vec<ObjectKey> {
     let namespace = namespace(&pod.metadata);
     let owner = controller_of(&pod.metadata).filter(|owner| owner.kind == "StatefulSet");
@@ -84,7 +84,7 @@ fn sets_of_claim(sets: &Store<StatefulSet>, claim: &ObjectKey) -> Vec<ObjectKey>
 }
 
 impl StatefulSets {
-    /// Records what came of a change to a pod.
+    /// Records the outcome of a change to a pod as an event.
     fn tell(&self, set: &StatefulSet, verb: &str, pod: &str, done: Result<(), String>) {
         let (mut reason, set_name) = (verb.to_owned(), name(&set.metadata));
         reason[..1].make_ascii_uppercase();
@@ -162,8 +162,8 @@ impl StatefulSets {
         done
     }
 
-    /// Whether the API server knows the set as it was seen. What takes pods or claims away asks first: a
-    /// late cache may not know yet that the set has grown again, or went back to its former template.
+    /// Whether a live read shows the same generation. Checked before deleting pods or claims: a stale cache may not
+    /// show yet that the StatefulSet was scaled up again or rolled back.
     async fn is_unchanged(&self, set: &StatefulSet) -> Result<bool, ClientError> {
         let live = self.ctx.client.get_live::<StatefulSet>(&ObjectKey::of(&set.metadata)).await?;
         let seen = &set.metadata;
@@ -173,7 +173,7 @@ impl StatefulSets {
     }
 }
 
-/// Every one is tried; the first failure counts.
+/// The first failure among the results.
 fn first_failure(done: Vec<Result<(), ClientError>>) -> Result<(), ClientError> {
     done.into_iter().find(Result::is_err).unwrap_or(Ok(()))
 }

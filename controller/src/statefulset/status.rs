@@ -1,4 +1,4 @@
-//! A set's status: how many pods there are, how many serve, and of which revision they are.
+//! Computes a StatefulSet's status: pod counts by readiness and revision.
 
 use super::{
     identity::revision_of,
@@ -9,7 +9,7 @@ use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetStatus};
 use rkube_runtime::Pod;
 use std::sync::Arc;
 
-/// Plans the patch that brings the status up to date, and a look when the next pod will be available.
+/// Plans the status patch, and a requeue for when the next pod becomes available.
 pub(super) fn sync(work: &mut Work) {
     let status = counted(work);
     let patch = typed_diff(work.set.status.as_ref(), &status);

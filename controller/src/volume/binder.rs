@@ -1,4 +1,4 @@
-//! Feeds the binder's two rules from the caches and carries out what they say.
+//! The PersistentVolume binder: builds the views of its claim and volume reconcilers and executes their actions.
 
 use super::{claim_of, claims, claims_of, is_let_go, volumes};
 use crate::{
@@ -21,7 +21,7 @@ use rkube_runtime::{
 use serde_json::json;
 use std::{cmp::Reverse, sync::Arc};
 
-/// What both halves work with.
+/// State shared by the claim and volume controllers.
 #[derive(Clone)]
 pub(super) struct Binder {
     pub client: Client,
@@ -33,10 +33,10 @@ pub(super) struct Binder {
     pub nodes: Store<Node>,
 }
 
-/// The half that looks at claims.
+/// The controller for claims.
 pub(super) struct Claims(pub Binder);
 
-/// The half that looks at volumes.
+/// The controller for volumes.
 pub(super) struct Volumes(pub Binder);
 
 /// Runs the binder until the future is dropped.
@@ -78,7 +78,7 @@ impl Binder {
         queue.feed(&self.volumes, move |change: &Change<PersistentVolume>| {
             let mut keys: Vec<_> =
                 change.both().filter_map(|volume| Some(claim_of(volume)?.1)).collect();
-            // A volume that nobody has may be what others wait for.
+            // An unclaimed volume may be what pending claims are waiting for.
             let free = change.new.as_ref().filter(|volume| claim_of(volume).is_none());
             keys.extend(free.into_iter().flat_map(|volume| {
                 waiting(&claims, |claim| match volume_name(claim) {
@@ -159,7 +159,7 @@ impl Binder {
     }
 }
 
-/// The claims without a volume for which this holds.
+/// The unbound claims that match `may_want`.
 fn waiting(
     claims: &Store<PersistentVolumeClaim>,
     may_want: impl Fn(&PersistentVolumeClaim) -> bool,
@@ -219,7 +219,7 @@ impl Controller for Claims {
         let claim = &view.claim;
         match action {
             claims::Action::Take(volume, is_choice) => {
-                // For a claim that is gone the volume would count as used, and be released.
+                // Check that the claim still exists; otherwise the volume would count as used and be released.
                 let live = client.get_live::<PersistentVolumeClaim>(key).await?;
                 if live.is_none_or(|live| live.metadata.uid != claim.metadata.uid) {
                     return Err(overtaken::<PersistentVolumeClaim>(key).into());

@@ -1,4 +1,4 @@
-//! What to do about a claim: give it a volume, or say what it waits for.
+//! Plans the actions for a claim: binds a volume, or reports what the claim is waiting for.
 
 use crate::common::{merge_diff, name, uid};
 use jiff::Timestamp;
@@ -15,14 +15,13 @@ use rkube_runtime::{EventType, Plan, Reconcile};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// A claim and all that may concern it.
+/// A claim and everything that its plan depends on.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// The claim.
     pub claim: Arc<PersistentVolumeClaim>,
     /// The volume that it names.
     pub named: Option<Arc<PersistentVolume>>,
-    /// For a claim that names none: the volumes that nobody has, and those kept for a claim of its name.
+    /// If the claim names no volume: the unclaimed volumes, and those reserved for a claim of its name.
     pub volumes: Vec<Arc<PersistentVolume>>,
     /// Its class.
     pub class: Option<Arc<StorageClass>>,
@@ -34,22 +33,21 @@ pub struct View {
     pub consumer_node: Option<Arc<Node>>,
 }
 
-/// What can be done.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Make the volume this claim's, as long as nobody has written it since. Whether we chose it.
+    /// Set the volume's `claimRef` to this claim, with a resource version precondition. The flag is true if the
+    /// controller chose the volume.
     Take(Arc<PersistentVolume>, bool),
-    /// Merge this into the claim, as long as nobody has written it since.
+    /// Merge this into the claim, with a resource version precondition.
     Patch(Value),
     /// Merge this into its status.
     Status(Value),
-    /// Make sure that the claim has no volume any more, then merge this into its status.
+    /// Verify with a live read that the claim has lost its volume, then merge this into its status.
     Lose(Value),
     /// Record an event.
     Tell(EventType, &'static str, String),
 }
 
-/// The rule.
 #[derive(Debug)]
 pub struct Rule;
 
@@ -70,7 +68,7 @@ impl Reconcile for Rule {
     }
 }
 
-/// A claim that had a volume has it for ever, or is lost.
+/// A claim that has been bound keeps its volume or becomes `Lost`.
 fn bound(view: &View, volume_name: &str) -> Vec<Action> {
     let lost = |reason, message| match status(&view.claim, "Lost", None) {
         Some(lost) => vec![Action::Lose(lost), tell(EventType::Warning, reason, message)],
@@ -197,7 +195,7 @@ fn select_node(view: &View, node: &Node) -> Action {
     tell(EventType::Warning, "FailedBinding", message)
 }
 
-/// The volume that a user, the scheduler or a provisioner keeps for this claim.
+/// The volume that a user, the scheduler or a provisioner has reserved for this claim.
 fn kept_for(view: &View) -> Option<&Arc<PersistentVolume>> {
     let is_kept = |volume: &&Arc<PersistentVolume>| {
         let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
@@ -205,7 +203,7 @@ fn kept_for(view: &View) -> Option<&Arc<PersistentVolume>> {
             && volume.metadata.deletion_timestamp.is_none()
             && is_enough(volume, &view.claim)
     };
-    // One that says the claim's uid is already its own.
+    // A volume whose `claimRef` has the claim's uid is already bound to it.
     let has_uid = |volume: &PersistentVolume| {
         let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
         reference.is_some_and(|reference| reference.uid.as_ref().is_some_and(|uid| !uid.is_empty()))
@@ -228,7 +226,7 @@ fn waits_for(pods: &[String]) -> Action {
     tell(EventType::Normal, reason, message)
 }
 
-/// Says on the claim who is to make its volume.
+/// Annotates the claim with the provisioner that is to create its volume.
 fn ask_provisioner(view: &View, class: &str) -> Vec<Action> {
     let failed = |message: String| vec![tell(EventType::Warning, "ProvisioningFailed", message)];
     let Some(class) = &view.class else {
@@ -240,7 +238,7 @@ fn ask_provisioner(view: &View, class: &str) -> Vec<Action> {
     }
     let mut actions = Vec::new();
     if annotation(&view.claim.metadata, PROVISIONER) != provisioner {
-        // Provisioners of long ago look for the old name.
+        // Old provisioners read the beta annotation.
         let annotations = json!({PROVISIONER: provisioner, OLD_PROVISIONER: provisioner});
         actions.push(Action::Patch(json!({"metadata": {"annotations": annotations}})));
     }
@@ -252,8 +250,8 @@ fn ask_provisioner(view: &View, class: &str) -> Vec<Action> {
     actions
 }
 
-/// What is still missing until claim and volume are bound to each other: the volume comes first, so
-/// that of two claims one is refused.
+/// The remaining steps to bind a claim and a volume. The volume is written first, so that only one of two competing
+/// claims succeeds.
 fn bind(claim: &PersistentVolumeClaim, volume: &Arc<PersistentVolume>) -> Vec<Action> {
     let mut actions = Vec::new();
     let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
@@ -276,8 +274,8 @@ fn bind(claim: &PersistentVolumeClaim, volume: &Arc<PersistentVolume>) -> Vec<Ac
     actions
 }
 
-/// Brings phase, modes and capacity in line with the volume. Once bound the capacity is changed by whoever
-/// makes the volume grow.
+/// Syncs the phase, access modes and capacity from the volume. Once the claim is bound, only the resizer changes its
+/// capacity.
 fn status(
     claim: &PersistentVolumeClaim,
     phase: &str,

@@ -1,4 +1,4 @@
-//! The claims of generic ephemeral volumes: each is made for its pod and goes with it.
+//! The generic ephemeral volume controller: creates claims that are owned by their pod and deleted with it.
 
 use super::claims_of;
 use crate::{
@@ -19,25 +19,21 @@ use rkube_runtime::{
 };
 use std::sync::Arc;
 
-/// A pod and the claims that have the names of its own.
+/// A pod and the existing claims under its claim names.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// The pod.
     pub pod: Arc<Pod>,
-    /// The claims that are there.
     pub claims: Vec<Arc<PersistentVolumeClaim>>,
 }
 
-/// What can be done.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Make this claim.
+    /// Create this claim.
     Create(Box<PersistentVolumeClaim>),
-    /// Tell that a volume can't have its claim.
+    /// Record a warning that a volume cannot get its claim.
     Refuse(String),
 }
 
-/// The rule.
 #[derive(Debug)]
 pub struct Rule;
 
@@ -112,7 +108,7 @@ fn has_ephemeral(pod: &Pod) -> bool {
     volumes.into_iter().flatten().any(|volume| volume.ephemeral.is_some())
 }
 
-/// The pods that may want a claim of this name: their names are its beginnings.
+/// The pods that may need a claim of this name: a pod's name is a prefix of its claims' names.
 fn pods_of(pods: &Store<Pod>, claim: &ObjectKey) -> Vec<ObjectKey> {
     let beginnings = claim.name.match_indices('-').map(|(at, _)| &claim.name[..at]);
     let named = beginnings.filter_map(|name| pods.named(&claim.namespace, name));

@@ -1,4 +1,4 @@
-//! Tells users who wants to see their claim grow that somebody else is to do it: the resizer of its driver.
+//! The volume expand controller: records an event on claims whose expansion is left to an external resizer.
 
 use super::{claim_of, provision::is_made_here};
 use crate::context::Context;
@@ -17,17 +17,15 @@ use std::sync::Arc;
 /// A claim and its volume.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// The claim.
     pub claim: Arc<PersistentVolumeClaim>,
     /// The volume that it names.
     pub volume: Arc<PersistentVolume>,
 }
 
-/// Tell the claim's user to wait.
+/// Record the `ExternalExpanding` event.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Wait;
 
-/// The rule.
 #[derive(Debug)]
 pub struct Rule;
 
@@ -44,7 +42,7 @@ impl Reconcile for Rule {
     }
 }
 
-/// What a claim has.
+/// The claim's current capacity.
 fn granted(claim: &PersistentVolumeClaim) -> Option<Quantity> {
     let capacity = claim.status.as_ref()?.capacity.as_ref()?;
     Quantity::parse(&capacity.get("storage")?.0).ok()

@@ -1,4 +1,4 @@
-//! The folders and devices that nodes keep for volumes, asked for through the API server's proxy of the node.
+//! Creates and removes the directories and block devices of local volumes, through the API server's node proxy.
 
 use async_trait::async_trait;
 use http::{Method, Request, StatusCode};
@@ -7,24 +7,23 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use std::{fmt, time::Duration};
 
-/// A node that does not answer for so long is asked again later.
+/// How long a request to a node may take; it is retried later.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A folder as its node describes it.
+/// A volume directory, as its node reports it.
 #[derive(Clone, Debug, Deserialize, PartialEq)]
 pub struct Folder {
     /// Where it is on the node.
     pub path: String,
-    /// Whether the node holds it to its size.
+    /// Whether the node enforces its size.
     pub enforced: bool,
 }
 
-/// What a node said instead.
+/// A failed request to a node.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Refusal {
-    /// The node has no room: another one may have.
+    /// The node has too little free space; another node may have enough.
     pub no_room: bool,
-    /// In its own words.
     pub message: String,
 }
 
@@ -36,10 +35,10 @@ impl fmt::Display for Refusal {
 
 impl std::error::Error for Refusal {}
 
-/// Who keeps the folders. Every call can be repeated.
+/// Manages volume directories on nodes. Every call is idempotent.
 #[async_trait]
 pub trait Folders: Send + Sync + 'static {
-    /// Makes a folder, or a block device, or makes it larger.
+    /// Creates or expands a directory or block device.
     async fn put(
         &self,
         node: &str,
@@ -48,7 +47,7 @@ pub trait Folders: Send + Sync + 'static {
         is_block: bool,
     ) -> Result<Folder, Refusal>;
 
-    /// Removes a folder with all that is in it.
+    /// Removes a directory with its contents.
     async fn remove(&self, node: &str, volume: &str) -> Result<(), Refusal>;
 }
 
@@ -87,7 +86,7 @@ impl Agents {
     }
 }
 
-/// The agent answers in plain text, the API server with a `Status` if it does not reach the agent.
+/// Parses an error response: plain text from the agent, or a `Status` if the API server cannot reach the agent.
 fn refusal(node: &str, status: StatusCode, body: &[u8]) -> Refusal {
     let told = serde_json::from_slice::<Value>(body).ok();
     let message = told.as_ref().and_then(|told| told["message"].as_str()).map(str::to_owned);
@@ -108,7 +107,7 @@ impl Folders for Agents {
         bytes: i64,
         is_block: bool,
     ) -> Result<Folder, Refusal> {
-        // An agent that knows no devices refuses the field, and still makes folders.
+        // An agent without block device support rejects the field, so it is omitted for directories.
         let body = match is_block {
             true => json!({"bytes": bytes, "block": true}),
             false => json!({"bytes": bytes}),

@@ -1,9 +1,9 @@
-//! Claims and volumes: which volume a claim gets, who makes one, and what becomes of it afterwards.
+//! PersistentVolumes and their claims: binding, provisioning and reclaiming.
 //!
-//! [`claims`] and [`volumes`] are the two halves of upstream's binder. A volume is taken for a claim
-//! before the claim names it, with the version that was seen, so that two claims never get one volume.
-//! [`provision`] and [`reclaim`] are those of the provisioner for volumes on the nodes' own disks, which
-//! knows no more of the binder than any provisioner does. [`ephemeral`] makes the claims of pods.
+//! [`claims`] and [`volumes`] are the two halves of upstream's binder. A volume's `claimRef` is written first, with a
+//! resource version precondition, so that two claims never get the same volume. [`provision`] and [`reclaim`] form the
+//! provisioner of node-local volumes, which interacts with the binder like any external provisioner. [`ephemeral`]
+//! creates the claims of generic ephemeral volumes.
 
 mod binder;
 mod claims;
@@ -35,21 +35,21 @@ pub(crate) fn claims_of(pod: &Pod) -> impl Iterator<Item = String> {
     volumes.into_iter().flatten().filter_map(|volume| claim_name(&pod.metadata, volume))
 }
 
-/// The claim that a volume is kept for.
+/// The volume's `claimRef` and that claim's key.
 fn claim_of(volume: &PersistentVolume) -> Option<(&ObjectReference, ObjectKey)> {
     let reference = volume.spec.as_ref()?.claim_ref.as_ref()?;
     let part = |text: &Option<String>| text.clone().unwrap_or_default();
     Some((reference, ObjectKey::new(part(&reference.namespace), part(&reference.name))))
 }
 
-/// Whether the API server says that a volume's claim has let go of it: the caches of claims and of volumes
-/// are not from one moment.
+/// Whether a live read shows that the volume's claim no longer holds it; the claim and volume caches are not
+/// synchronized.
 async fn is_let_go(client: &Client, volume: &PersistentVolume) -> Result<bool, ClientError> {
     let Some((reference, key)) = claim_of(volume) else { return Ok(true) };
     let claim = client.get_live::<PersistentVolumeClaim>(&key).await?;
     Ok(match hold(volume, reference, claim.as_ref()) {
         Hold::Gone | Hold::Elsewhere => true,
-        // A claim is given no volume that is being deleted.
+        // A terminating volume is never bound to a claim.
         Hold::Reserved => volume.metadata.deletion_timestamp.is_some(),
         Hold::Bound => false,
     })

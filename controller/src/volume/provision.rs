@@ -1,9 +1,9 @@
-//! What the provisioner of local volumes does about a claim: make its volume on the node that the
-//! scheduler chose, and make it larger.
+//! Plans the local provisioner's actions for a claim: creates its volume on the node that the scheduler selected, and
+//! expands it.
 //!
-//! Before a node is asked for a folder the claim says which one, and is held. So whatever happens in
-//! between, a folder that no volume came to stand for is found and removed. A node that is away keeps the
-//! claim from going, not from getting its volume on another one.
+//! Before a directory is requested from a node, the node is recorded on the claim together with a finalizer. So
+//! whatever fails in between, a directory without a PersistentVolume is found and removed. An unreachable node blocks
+//! the claim's deletion, but not provisioning on another node.
 
 use crate::common::{annotation as find, name, seconds, uid};
 use jiff::Timestamp;
@@ -19,47 +19,43 @@ use rkube_runtime::{EventType, Plan, Reconcile};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// On a claim, the nodes that were asked for a folder, the last one first; on a volume, the node that has it.
+/// On a claim, the nodes from which a directory was requested, latest first; on a volume, the node that has it.
 pub(super) const NODE: &str = "local.rkube.io/node";
-/// Holds a claim until a volume stands for its folder.
+/// The finalizer that keeps a claim until its directory has a PersistentVolume.
 pub(super) const OF_CLAIM: &str = "local.rkube.io/folder";
-/// Holds a volume until its folder is gone; upstream's name for that.
+/// The finalizer that keeps a volume until its directory is removed; the name is upstream's.
 pub(super) const OF_VOLUME: &str = "external-provisioner.volume.kubernetes.io/finalizer";
 const HOST: &str = "kubernetes.io/hostname";
 
-/// A claim with what its volume takes.
+/// A claim with its class, volume and node.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// The claim.
     pub claim: Arc<PersistentVolumeClaim>,
-    /// Its class.
     pub class: Option<Arc<StorageClass>>,
-    /// The volume that it has, or that was made for it.
+    /// The volume that it is bound to, or that was provisioned for it.
     pub volume: Option<Arc<PersistentVolume>>,
     /// The node that the scheduler chose for it.
     pub node: Option<Arc<Node>>,
 }
 
-/// What can be done.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Merge this into the claim, as long as nobody has written it since.
+    /// Merge this into the claim, with a resource version precondition.
     Patch(Value),
     /// Merge this into its status under the same condition.
     Status(Value),
-    /// Have the chosen node make the folder, and make a volume that stands for it.
+    /// Create the directory on the selected node, then its PersistentVolume.
     Make(Arc<Node>),
-    /// Have this node remove the folder, unless a volume stands for it.
+    /// Remove the directory from this node, unless it has a PersistentVolume.
     Remove(String),
-    /// The chosen node is gone: make sure of it, then let the scheduler choose again.
+    /// Verify that the selected node is gone, then let the scheduler select another.
     ChooseAgain(String),
-    /// Have the folder made so large, then say so on the volume.
+    /// Expand the directory to this size, then update the volume's capacity.
     Grow(Arc<PersistentVolume>, String, i64),
     /// Record an event.
     Tell(EventType, &'static str, String),
 }
 
-/// The rule.
 #[derive(Debug)]
 pub struct Rule;
 
@@ -82,7 +78,7 @@ impl Reconcile for Rule {
     }
 }
 
-/// Whether the claim waits for a volume of ours.
+/// Whether the claim is waiting for this provisioner.
 fn is_ours(view: &View) -> bool {
     annotation(&view.claim.metadata, PROVISIONER) == LOCAL_PROVISIONER
         && volume_name(&view.claim).is_empty()
@@ -121,12 +117,12 @@ fn make(view: &View, is_held: bool) -> Vec<Action> {
     }]
 }
 
-/// The nodes that may have a folder for a claim.
+/// The nodes that may have a directory for a claim.
 pub(super) fn asked(claim: &PersistentVolumeClaim) -> Vec<&str> {
     annotation(&claim.metadata, NODE).split(',').filter(|node| !node.is_empty()).collect()
 }
 
-/// Why no folder can be what a claim asks for.
+/// Why this provisioner cannot satisfy a claim.
 fn beyond_us(claim: &PersistentVolumeClaim) -> Option<String> {
     let spec = claim.spec.as_ref()?;
     let mut modes = spec.access_modes.iter().flatten();
@@ -146,7 +142,7 @@ fn beyond_us(claim: &PersistentVolumeClaim) -> Option<String> {
     Some(why.to_owned())
 }
 
-/// The patch by which the claim says whom we ask, and is held as long as that is anybody.
+/// The patch that records these nodes on the claim, with the finalizer unless the list is empty.
 pub(super) fn hold(claim: &PersistentVolumeClaim, nodes: &[&str]) -> Value {
     let mut held = claim.metadata.finalizers.clone().unwrap_or_default();
     held.retain(|finalizer| finalizer != OF_CLAIM);
@@ -155,7 +151,7 @@ pub(super) fn hold(claim: &PersistentVolumeClaim, nodes: &[&str]) -> Value {
     json!({"metadata": {"annotations": {NODE: nodes}, "finalizers": held}})
 }
 
-/// The claim has its volume, or wants none any more.
+/// Cleans up once the claim has its volume or no longer needs one.
 fn settle(view: &View) -> Vec<Action> {
     let made = made_for(&view.claim);
     let volume = view.volume.as_ref().filter(|volume| name(&volume.metadata) == made);
@@ -165,12 +161,12 @@ fn settle(view: &View) -> Vec<Action> {
     removed.chain([Action::Patch(hold(&view.claim, &[]))]).collect()
 }
 
-/// The name of the volume that is made for a claim.
+/// The name of the volume provisioned for a claim.
 pub(super) fn made_for(claim: &PersistentVolumeClaim) -> String {
     format!("pvc-{}", uid(&claim.metadata))
 }
 
-/// The volume that stands for a folder of a node.
+/// The PersistentVolume for a directory on a node.
 pub(super) fn volume_of(
     claim: &PersistentVolumeClaim,
     class: &StorageClass,
@@ -201,7 +197,7 @@ pub(super) fn volume_of(
     }))
 }
 
-/// A claim that asks for more than its volume holds.
+/// Expands the volume of a claim that requests more than its capacity.
 fn grow(view: &View, now: Timestamp) -> Vec<Action> {
     let Some(volume) = view.volume.as_ref().filter(|v| is_made_here(v)) else { return Vec::new() };
     let Some(node) = find(&volume.metadata, NODE) else { return Vec::new() };
@@ -240,12 +236,12 @@ fn grow(view: &View, now: Timestamp) -> Vec<Action> {
     ]
 }
 
-/// Whether this provisioner made the volume.
+/// Whether this provisioner created the volume.
 pub(super) fn is_made_here(volume: &PersistentVolume) -> bool {
     annotation(&volume.metadata, PROVISIONED_BY) == LOCAL_PROVISIONER
 }
 
-/// Whether a claim's volume is being made larger.
+/// Whether the claim has the `Resizing` condition.
 pub(super) fn is_growing(claim: &PersistentVolumeClaim) -> bool {
     let conditions = claim.status.as_ref().and_then(|status| status.conditions.as_ref());
     conditions.into_iter().flatten().any(|condition| condition.type_ == "Resizing")
@@ -255,8 +251,8 @@ fn is_of_growth(condition: &PersistentVolumeClaimCondition) -> bool {
     ["Resizing", "ControllerResizeError"].contains(&condition.type_.as_str())
 }
 
-/// What the status says of a claim whose volume can't grow; none if it says so already. The reason of the
-/// first failure stays: one that changes with every attempt would be news each time.
+/// The status patch for a failed expansion; `None` if one is already reported. The first message is kept, since one
+/// that changed with every attempt would cause a write each time.
 pub(super) fn grows_not(claim: &PersistentVolumeClaim, why: &str, now: Timestamp) -> Option<Value> {
     const ERROR: &str = "ControllerResizeError";
     let conditions = claim.status.as_ref().and_then(|status| status.conditions.clone());

@@ -1,4 +1,4 @@
-//! Feeds the provisioner's two rules from the caches and carries out what they say.
+//! The local volume provisioner: builds the views of its provision and reclaim reconcilers and executes their actions.
 
 use super::{
     claim_of, claims_of,
@@ -28,10 +28,10 @@ use rkube_runtime::{
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// So many nodes may be asked at once.
+/// The maximum number of concurrent requests to nodes, per controller.
 const WORKERS: usize = 8;
 
-/// What both halves work with.
+/// State shared by the provision and reclaim controllers.
 #[derive(Clone)]
 pub(super) struct Provisioner {
     pub client: Client,
@@ -44,10 +44,10 @@ pub(super) struct Provisioner {
     pub nodes: Store<Node>,
 }
 
-/// The half that makes volumes.
+/// The controller that provisions and expands volumes.
 pub(super) struct Makes(pub Provisioner);
 
-/// The half that removes them.
+/// The controller that reclaims volumes.
 pub(super) struct Removes(pub Provisioner);
 
 /// Runs the provisioner until the future is dropped.
@@ -74,7 +74,7 @@ pub(crate) async fn start(ctx: Context) {
     makes.feed(&shared.volumes, |change: &Change<PersistentVolume>| {
         change.both().filter_map(|volume| Some(claim_of(volume)?.1)).collect()
     });
-    // A volume that could not grow while it was in use may have done so for the next pod.
+    // A volume that could not be expanded while in use may have been expanded for the next pod.
     let claims = shared.claims.clone();
     makes.feed(&pods, move |change: &Change<Pod>| {
         let phase = |pod: &Arc<Pod>| pod.status.as_ref().and_then(|status| status.phase.clone());
@@ -111,7 +111,8 @@ impl Provisioner {
         Ok(self.client.get_live::<Node>(&ObjectKey::cluster(node)).await?.is_none())
     }
 
-    /// Removes a folder; who waits for that is told of a failure. A node that is gone for good has none.
+    /// Removes a directory, and records a failure as an event on `object`. On a deleted node there is nothing to
+    /// remove.
     async fn remove<K: Cached>(&self, who: &K, node: &str, volume: &str) -> Result<(), ActError> {
         match self.folders.remove(node, volume).await {
             Err(_) if self.is_gone(node).await? => Ok(()),
@@ -145,7 +146,7 @@ impl Makes {
         self.0.client.patch_status::<PersistentVolumeClaim>(&key, patch).await.map(drop)
     }
 
-    /// This node can't have the volume: the scheduler looks for another one.
+    /// Clears the selected node, so that the scheduler selects another.
     async fn choose_again(
         &self,
         claim: &PersistentVolumeClaim,
@@ -161,7 +162,7 @@ impl Makes {
     async fn make(&self, view: &provision::View, node: &Node) -> Result<(), ActError> {
         let (claim, node_name) = (view.claim.as_ref(), name(&node.metadata));
         let (Some(class), Some(size)) = (&view.class, requested(claim)) else { return Ok(()) };
-        // Who makes a folder for a claim that is not held any more leaves it behind.
+        // Check with a live read: a directory created after the claim's finalizer was removed would leak.
         let key = ObjectKey::of(&claim.metadata);
         let live = self.0.client.get_live::<PersistentVolumeClaim>(&key).await?;
         let is_held = |live: &PersistentVolumeClaim| {
@@ -189,7 +190,7 @@ impl Makes {
         let made = provision::volume_of(claim, class, node, &folder.path)?;
         match self.0.client.create(&made).await {
             Ok(_) => {}
-            // By an earlier attempt, whose answer was lost.
+            // Created by an earlier attempt whose response was lost.
             Err(error) if error.is_already_exists() => return Ok(()),
             Err(error) => return Err(error.into()),
         }

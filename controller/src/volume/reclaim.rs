@@ -1,7 +1,7 @@
-//! What the provisioner of local volumes does about a volume that nobody claims any more.
+//! Plans the local provisioner's actions for a released volume.
 //!
-//! The PersistentVolume is deleted first and held by a finalizer until the folder is gone: a volume that
-//! is being deleted is given to nobody.
+//! The PersistentVolume is deleted first and kept by a finalizer until its directory is removed, because a terminating
+//! volume is never bound again.
 
 use super::{
     provision::{NODE, OF_VOLUME, is_made_here},
@@ -14,35 +14,32 @@ use rkube_runtime::{Plan, Reconcile};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// A volume and where it is.
+/// A volume with its claim and node.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// The volume.
     pub volume: Arc<PersistentVolume>,
-    /// The claim that it is kept for.
+    /// The claim in its `claimRef`.
     pub claim: Option<Arc<PersistentVolumeClaim>>,
-    /// Whether its node is there.
+    /// Whether its node exists.
     pub has_node: bool,
 }
 
-/// What can be done.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Merge this into the volume, as long as nobody has written it since.
+    /// Merge this into the volume, with a resource version precondition.
     Patch(Value),
-    /// Make sure that nobody claims the volume, then delete it as it was seen.
+    /// Verify that the volume is unclaimed, then delete it with a resource version precondition.
     Delete,
-    /// Make sure that nobody claims the volume, then have this node remove the folder.
+    /// Verify that the volume is unclaimed, then remove its directory from this node.
     Remove(String),
-    /// Make sure that this node is gone for good, then tell the claim's users.
+    /// Verify that this node has been deleted, then record this warning on the claim.
     Mourn(String, String),
-    /// Make sure that this node is gone for good: nothing of the folder is left to remove.
+    /// Verify that this node has been deleted, so that there is no directory to remove.
     Forget(String),
-    /// Tell whoever deleted the volume what stays.
+    /// Record an event that says where the retained data is.
     Tell(String),
 }
 
-/// The rule.
 #[derive(Debug)]
 pub struct Rule;
 
@@ -80,13 +77,13 @@ impl Reconcile for Rule {
     }
 }
 
-/// What else holds the volume.
+/// The volume's other finalizers.
 fn holders(volume: &PersistentVolume) -> Vec<String> {
     let all = volume.metadata.finalizers.iter().flatten();
     all.filter(|finalizer| *finalizer != OF_VOLUME).cloned().collect()
 }
 
-/// Says where the data of a deleted volume are, and how they go.
+/// The message with the location of a deleted volume's data and how to remove it.
 fn kept(volume: &PersistentVolume, node: &str) -> String {
     let local = volume.spec.as_ref().and_then(|spec| spec.local.as_ref());
     let path = local.map(|local| local.path.as_str()).unwrap_or_default();

@@ -1,6 +1,6 @@
-//! Binder and provisioner against a model of the API server: late caches, lost answers, deaths between any
-//! two writes, claims that come and go under the same names. Whatever happens, no two claims have one
-//! volume, and no data goes that a claim holds.
+//! Simulates the binder and the provisioner against a model API server with stale caches, lost responses, crashes
+//! between any two writes, and claims that are recreated under the same names. No two claims share a volume, and no
+//! claimed data is deleted.
 
 use super::{
     binder::{Binder, Claims, Volumes},
@@ -31,18 +31,18 @@ fn seeds() -> std::ops::Range<u64> {
     0..std::env::var("SIM_SEEDS").map_or(30, |n| n.parse().unwrap())
 }
 
-/// The nodes' folders, by node and volume.
+/// The nodes' volume directories, by node and volume.
 #[derive(Clone)]
 struct Disks {
     model: Model,
     folders: Arc<Mutex<BTreeSet<(String, String)>>>,
-    /// The node that does not answer at all for now.
+    /// The node that is currently unreachable.
     away: Arc<Mutex<&'static str>>,
     dice: Arc<Mutex<Dice>>,
 }
 
 impl Disks {
-    /// A call is lost before or after it was heard, as long as anything is lost at all.
+    /// Whether a request or its response is lost; never once faults are disabled.
     fn loses(&self, node: &str) -> bool {
         let loses = self.model.0.lock().loses > 0;
         loses && (*self.away.lock() == node || self.dice.lock().once_in(6))
@@ -91,7 +91,7 @@ impl Folders for Disks {
     }
 }
 
-/// All that was written, for whoever has to find out why a seed fails.
+/// The history of writes, for debugging a failing seed.
 fn story(model: &Model) -> String {
     let state = model.0.lock();
     let lines = state.history.iter().enumerate().map(|(i, (kind, object, gone))| {
@@ -111,7 +111,7 @@ fn story(model: &Model) -> String {
     lines.collect()
 }
 
-/// One life of the controllers, with what their caches have seen.
+/// One run of the controllers, with their caches.
 struct Life {
     claims: Claims,
     volumes: Volumes,
@@ -168,7 +168,7 @@ fn new_life(model: &Model, disks: &Disks, lag: impl FnMut(usize) -> usize) -> Li
 }
 
 impl Life {
-    /// Moves the caches on to these places in the history.
+    /// Advances the caches to these positions in the history.
     fn see(&mut self, model: &Model, to: [usize; 2]) {
         let state = model.0.lock();
         let news = |at: usize| &state.history[self.seen[at].min(to[at])..to[at]];
@@ -211,7 +211,7 @@ impl Sim {
         self.model.0.lock().write((kind.to_owned(), name), object);
     }
 
-    /// A user makes or deletes a claim, or an administrator a volume.
+    /// A user creates or deletes a claim, or an administrator creates a volume.
     fn want(&mut self) {
         let name = format!("c{}", self.dice.roll(6));
         match self.dice.roll(4) {
@@ -220,7 +220,7 @@ impl Sim {
                 let claim = json!({"metadata": {"name": name, "namespace": "default"},
                     "spec": {"accessModes": ["ReadWriteOnce"], "storageClassName": class,
                         "resources": {"requests": {"storage": "1Gi"}}}});
-                // One of this name may be there.
+                // A claim of this name may already exist.
                 let _ = self.model.0.lock().create(CLAIMS, claim);
             }
             2 => {
@@ -238,14 +238,14 @@ impl Sim {
         }
     }
 
-    /// The scheduler chooses a node for a claim, or an administrator gives a volume free.
+    /// The scheduler selects a node for a claim, or an administrator makes a released volume available.
     fn help(&mut self, chance: usize) {
         if let Some(mut claim) = self.one_of(CLAIMS) {
             let chosen = &claim["metadata"]["annotations"]["volume.kubernetes.io/selected-node"];
             let waits = claim["spec"]["storageClassName"] == "local"
                 && claim["spec"]["volumeName"].is_null()
                 && claim["metadata"]["deletionTimestamp"].is_null();
-            // Now and then it gives up on a node.
+            // Occasionally it selects another node.
             if waits && (chosen.is_null() || self.dice.once_in(chance)) {
                 claim["metadata"]["annotations"]["volume.kubernetes.io/selected-node"] =
                     NODES[self.dice.roll(2)].into();
@@ -299,7 +299,7 @@ impl Sim {
             let dice = &mut self.dice;
             self.life =
                 new_life(&self.model, &self.disks, |length| length - dice.roll(length.min(30) + 1));
-            // Whoever begins looks at everything.
+            // A restarted controller resyncs everything.
             for half in 0..4 {
                 self.look_at(half).await;
             }
@@ -319,7 +319,7 @@ impl Sim {
         }
     }
 
-    /// Lets everything come to rest: until nobody writes any more.
+    /// Runs without faults until there are no more writes.
     async fn settle(&mut self, seed: u64) {
         self.model.heal();
         for _ in 0..200 {
@@ -359,7 +359,7 @@ async fn no_volume_is_shared_and_no_data_lost() {
             sim.check(seed);
         }
         sim.settle(seed).await;
-        // Each folder has its volume, and each volume its claim.
+        // Each directory has its volume, and each volume its claim.
         let made = sim.model.all(VOLUMES).into_iter().filter(|v| !v["spec"]["local"].is_null());
         let paths: BTreeSet<_> =
             made.map(|v| v["spec"]["local"]["path"].as_str().unwrap().to_owned()).collect();

@@ -1,4 +1,4 @@
-//! The binder's rules: whole lists of actions.
+//! Tests of the binder's reconcilers, asserting complete action lists.
 
 use super::{claims, volumes};
 use crate::testing::at;
@@ -239,7 +239,7 @@ mod of_claims {
         view.named = Some(volume("v", of_claim("other")));
         let message = "Two claims are bound to the same volume, this one is bound incorrectly";
         lost(&view, "ClaimMisbound", message);
-        // A volume that has grown says nothing about the file system on it.
+        // A larger volume does not imply that its file system has been expanded.
         view.named = Some(volume("v", of_claim("u")));
         assert_eq!(actions(&view), []);
         view.named = Some(volume("v", json!({})));

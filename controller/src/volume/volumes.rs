@@ -1,4 +1,4 @@
-//! What to do about a volume: say whose it is, and let go of it when its claim is gone.
+//! Plans the actions for a volume: updates its phase, and releases it when its claim is gone.
 
 use crate::common::{name, seconds, uid};
 use jiff::Timestamp;
@@ -10,24 +10,21 @@ use rkube_runtime::{EventType, Plan, Reconcile};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// A volume and the claim of the name that it is kept for.
+/// A volume and the claim that its `claimRef` names.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// The volume.
     pub volume: Arc<PersistentVolume>,
     /// The claim, if there is one.
     pub claim: Option<Arc<PersistentVolumeClaim>>,
 }
 
-/// What can be done.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
     /// Merge this into the status.
     Status(Value),
-    /// Make sure that its claim has let go of it, then merge this into the status.
+    /// Verify that its claim no longer holds it, then merge this into the status.
     Release(Value),
-    /// Make sure that its claim has let go of it, then merge this into the volume, as long as nobody has
-    /// written it since.
+    /// Verify that its claim no longer holds it, then merge this into the volume, with a resource version precondition.
     Free(Value),
     /// Record an event about the volume.
     Tell(EventType, &'static str, String),
@@ -35,11 +32,10 @@ pub enum Action {
     TellClaim(EventType, &'static str, String),
 }
 
-/// The rule.
 #[derive(Debug)]
 pub struct Rule;
 
-/// What a volume's claim makes of it.
+/// How a volume's claim relates to it.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Hold {
     /// The claim names the volume.
@@ -76,7 +72,7 @@ impl Reconcile for Rule {
         let Some(reference) = spec.and_then(|spec| spec.claim_ref.as_ref()) else {
             return Plan::of(phase(volume, "Available", now).into_iter().collect());
         };
-        // Kept for a claim that may still come.
+        // Reserved for a claim that may not exist yet.
         if reference.uid.as_deref().unwrap_or("").is_empty() {
             return Plan::of(phase(volume, "Available", now).into_iter().collect());
         }
@@ -112,7 +108,7 @@ fn in_phase(phase: &str, why: Option<(&str, &str)>, now: Timestamp) -> Value {
         "lastPhaseTransitionTime": seconds(now)})
 }
 
-/// The claim takes the volume when its turn comes, unless the two can't go together.
+/// The claim's sync will bind the volume; only a `volumeMode` mismatch is reported here.
 fn same_mode(volume: &PersistentVolume, claim: Option<&PersistentVolumeClaim>) -> Vec<Action> {
     let Some(claim) = claim else { return Vec::new() };
     if is_of_mode(volume, claim) {
@@ -131,7 +127,7 @@ fn same_mode(volume: &PersistentVolume, claim: Option<&PersistentVolumeClaim>) -
     ]
 }
 
-/// Forgets the claim, or only its uid if a user chose the claim for this volume.
+/// Clears the `claimRef`, or only its uid if a user reserved the volume for the claim.
 fn free(volume: &PersistentVolume) -> Action {
     let by_us = !annotation(&volume.metadata, BOUND_BY_CONTROLLER).is_empty();
     Action::Free(match by_us {
@@ -169,7 +165,7 @@ fn release(volume: &PersistentVolume, now: Timestamp) -> Vec<Action> {
     }
 }
 
-/// The reference by which a volume is a claim's.
+/// The `claimRef` for a claim.
 pub(super) fn reference_to(claim: &PersistentVolumeClaim) -> ObjectReference {
     ObjectReference {
         api_version: Some("v1".into()),

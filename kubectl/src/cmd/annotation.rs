@@ -1,4 +1,4 @@
-//! The annotation in which an object keeps what was applied last, and the patches that follow from it.
+//! The last-applied-configuration annotation, and the patches that are computed from it.
 
 use crate::client::PatchType;
 use crate::cmd::values::entry;
@@ -9,7 +9,7 @@ use serde_json::Value;
 
 /// Where the last applied manifest is kept on the object.
 pub const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
-/// Somebody else may write between our read and our write this often.
+/// How many times a write is retried after a conflict.
 pub const CONFLICT_RETRIES: u32 = 5;
 
 /// The manifest with itself as an annotation.
@@ -20,7 +20,7 @@ pub fn modified(object: &Value) -> Value {
     object
 }
 
-/// The manifest with its annotations' map in place, but without itself in it.
+/// The manifest with an annotations map, but without the last-applied annotation.
 pub fn unannotated(object: &Value) -> Value {
     let mut object = object.clone();
     let annotations = entry(&mut object, &["metadata", "annotations"]);
@@ -33,7 +33,7 @@ pub fn unannotated(object: &Value) -> Value {
     object
 }
 
-/// What was applied last; null if nobody knows.
+/// The last applied manifest; null if it is missing or invalid.
 pub fn last_applied(current: &Value) -> Value {
     let text = current["metadata"]["annotations"][LAST_APPLIED].as_str().unwrap_or("");
     serde_json::from_str(text).unwrap_or(Value::Null)

@@ -1,4 +1,4 @@
-//! `api-resources`, `api-versions`, `version`, `cluster-info`
+//! The commands `api-resources`, `api-versions`, `version` and `cluster-info`.
 
 use crate::context::Context;
 use crate::discovery::ApiResource;
@@ -49,7 +49,7 @@ pub struct VersionArgs {
 }
 
 pub async fn resources(ctx: &Context, args: &ApiResourcesArgs) -> Result<()> {
-    // Of several versions of a resource the preferred one, which comes first.
+    // Keep only the preferred version of each resource, which comes first.
     let mut seen = HashSet::new();
     let mut all: Vec<&ApiResource> = ctx
         .resources()

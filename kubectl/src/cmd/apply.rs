@@ -1,4 +1,4 @@
-//! `apply`: three-way merge here, or server-side apply there.
+//! `apply`: a client-side three-way merge, or server-side apply.
 
 use super::prune::{PruneFlags, prune};
 use super::{last_applied, migrate};

@@ -1,4 +1,4 @@
-//! `auth can-i`, `auth whoami`
+//! The commands `auth can-i` and `auth whoami`.
 
 use crate::context::Context;
 use crate::describe::{list, text};
@@ -96,7 +96,7 @@ async fn can_i(
     if allowed { Ok(()) } else { Err(Error::Exit(1)) }
 }
 
-/// `no`, and why if the server says so.
+/// `no`, with the reason if the server gives one.
 fn refusal(status: &Value) -> String {
     let reasons = [&status["reason"], &status["evaluationError"]].map(text);
     let given = reasons.iter().filter(|r| !r.is_empty());

@@ -1,4 +1,4 @@
-//! `autoscale`: a horizontal pod autoscaler for what can be scaled.
+//! `autoscale`: creates a HorizontalPodAutoscaler for a scalable object.
 
 use crate::client::query;
 use crate::cmd::annotation::modified;
@@ -88,7 +88,7 @@ async fn autoscale_object(ctx: &Context, args: &AutoscaleArgs, info: &Info) -> R
     args.change.report(ctx, &made, &object, "autoscaled")
 }
 
-/// Whether objects of a type can be scaled; the server is asked only about other types than ours.
+/// Whether a type has a scale subresource. Discovery is queried only for types other than the built-in workloads.
 async fn has_scale(ctx: &Context, resource: &ApiResource) -> Result<bool> {
     let kind = resource.kind.as_str();
     if matches!(kind, "Deployment" | "ReplicaSet" | "StatefulSet" | "ReplicationController") {

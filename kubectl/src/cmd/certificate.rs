@@ -1,4 +1,4 @@
-//! `certificate approve`, `certificate deny`
+//! The commands `certificate approve` and `certificate deny`.
 
 use crate::context::Context;
 use crate::describe::{list, text};
@@ -36,7 +36,7 @@ struct DecisionArgs {
     output: OutputFlags,
 }
 
-/// Somebody else may write between our read and our write this often.
+/// How many times an update is retried after a conflict.
 const RETRIES: u32 = 10;
 
 pub async fn run(ctx: &Context, args: &CertificateArgs) -> Result<()> {

@@ -1,4 +1,4 @@
-//! The flags of verbs that change something.
+//! The flags that all mutating commands share.
 
 use crate::client::query;
 use crate::context::Context;
@@ -34,7 +34,7 @@ pub struct ChangeFlags {
 }
 
 impl ChangeFlags {
-    /// The query of a write.
+    /// The query parameters of a write.
     pub fn query(&self, manager: &str) -> Vec<(&'static str, String)> {
         let manager = self.field_manager.as_deref().unwrap_or(manager);
         let mut pairs = vec![("fieldManager", manager.to_owned())];
@@ -44,12 +44,12 @@ impl ChangeFlags {
         pairs
     }
 
-    /// The query of a write, as text.
+    /// The query string of a write.
     pub fn query_text(&self, manager: &str) -> String {
         query(&self.query(manager))
     }
 
-    /// Prints what was done, or the object if `-o` asks for it.
+    /// Prints what was done, or the object if `-o` is set.
     pub fn report(&self, ctx: &Context, info: &Info, object: &Value, done: &str) -> Result<()> {
         let format = self.output.format(true)?;
         let object = self.output.shown(object.clone());
@@ -82,7 +82,7 @@ pub struct ValidateFlag {
 }
 
 impl ValidateFlag {
-    /// The pair for a write's query.
+    /// The `fieldValidation` query parameter.
     pub fn pair(&self) -> Result<(&'static str, String)> {
         let value = match self.validate.as_str() {
             "" | "strict" | "true" => "Strict",

@@ -1,5 +1,4 @@
-//! `cluster-info dump`: everything about a cluster's control plane and some namespaces, for others
-//! to look into.
+//! `cluster-info dump`: dumps the nodes, and the objects and logs of some namespaces, for debugging.
 
 use crate::client::{JSON, escape};
 use crate::context::Context;
@@ -40,7 +39,7 @@ pub struct DumpArgs {
     output: OutputFlags,
 }
 
-/// What is dumped of each namespace.
+/// The resources that are dumped for each namespace.
 const KINDS: [(&str, &str); 7] = [
     ("/api/v1", "events"),
     ("/api/v1", "replicationcontrollers"),

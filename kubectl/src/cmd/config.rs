@@ -1,4 +1,4 @@
-//! `config`: the kubeconfig itself.
+//! `config`: shows and edits the kubeconfig.
 
 use super::config_set::{self, CredentialFlags};
 use crate::context::Context;
@@ -210,8 +210,7 @@ fn view(
     Ok(())
 }
 
-/// As kubectl writes its own types: nothing for a list without entries, and a context always names
-/// its cluster and user.
+/// Matches kubectl's serialization: an empty list becomes null, and a context always has `cluster` and `user`.
 fn as_typed(value: &mut Value) {
     for (section, _) in SECTIONS {
         if value[section].as_array().is_some_and(Vec::is_empty) {

@@ -7,7 +7,7 @@ use crate::kubeconfig::{Kubeconfig, SECTIONS, named_entry, update};
 use base64::Engine;
 use serde_json::{Map, Value, json};
 
-/// Fields whose values are flags.
+/// The boolean fields.
 const FLAGS: [&str; 3] = ["insecure-skip-tls-verify", "disable-compression", "colors"];
 /// Fields whose values are bytes, in base64.
 const BYTES: [&str; 3] =
@@ -44,7 +44,7 @@ pub struct CredentialFlags {
 }
 
 impl CredentialFlags {
-    /// Refuses what no command understands.
+    /// Rejects an invalid `--exec-interactive-mode`.
     pub fn check(&self) -> Result<()> {
         match self.exec_interactive_mode.as_deref() {
             None | Some("IfAvailable" | "Never" | "Always") => Ok(()),
@@ -54,8 +54,8 @@ impl CredentialFlags {
         }
     }
 
-    /// Writes what was given into a user's entry. A user has one way to prove who it is: a command
-    /// replaces a provider and the other way round.
+    /// Writes the given flags into a user's entry. An exec plugin and an auth provider are mutually exclusive, so
+    /// setting one removes the other.
     pub fn write(&self, user: &mut Value) {
         if let Some(name) = &self.auth_provider {
             user["auth-provider"] = json!({"name": name, "config": null});
@@ -127,8 +127,8 @@ fn change(map: &mut Value, text: &str) {
     }
 }
 
-/// The place that a dotted name means: a section, the entry's name, which may have dots, and the
-/// fields below it; or fields of the file itself.
+/// Parses a dotted property into a section, an entry's name (which may contain dots) and the fields below it. Top-level
+/// fields have no section and name.
 fn parse_property<'a>(
     whole: &Value,
     property: &'a str,
@@ -172,7 +172,7 @@ fn value_of(field: &str, text: &str, raw_bytes: bool) -> Result<Value> {
     Ok(text.into())
 }
 
-/// What is wrong with base64, as Go says it.
+/// Formats a base64 error as Go does.
 fn go_base64_error(error: &base64::DecodeError) -> String {
     let at = match error {
         base64::DecodeError::InvalidByte(at, _) | base64::DecodeError::InvalidLastSymbol(at, _) => {
@@ -205,7 +205,7 @@ pub fn set(ctx: &Context, property: &str, text: &str, raw_bytes: bool) -> Result
     Ok(())
 }
 
-/// Takes one value, entry or section away.
+/// Removes one value, entry or section.
 pub fn unset(ctx: &Context, property: &str) -> Result<()> {
     let config = load(ctx)?;
     let (section, name, fields) = parse_property(&config.value, property)?;
@@ -252,7 +252,7 @@ fn remove_path(value: &mut Value, fields: &[&str]) {
     }
 }
 
-/// The kubeconfig; a file that is named but not there yet is made.
+/// Loads the kubeconfig. A file from `--kubeconfig` that does not exist yet counts as empty.
 pub fn load(ctx: &Context) -> Result<Kubeconfig> {
     match (&ctx.flags.kubeconfig, Kubeconfig::load(&ctx.flags)) {
         (Some(file), Err(_)) if !std::path::Path::new(file).exists() => {

@@ -129,7 +129,7 @@ async fn upload(ctx: &Context, args: &CpArgs, from: &Path, pod: &Info, to: &str)
         .map_err(|e| Error::msg(format!("failed to copy {}: {e}", from.display())))
 }
 
-/// The remote folder to unpack in, and the name there.
+/// The remote directory to unpack in, and the name there.
 async fn target(
     ctx: &Context,
     args: &CpArgs,

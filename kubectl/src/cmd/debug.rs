@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
-/// For a debug container to start.
+/// How long a debug container may take to start.
 const START: Duration = Duration::from_secs(300);
 
 /// Create debugging sessions for troubleshooting workloads and nodes.
@@ -101,7 +101,7 @@ pub async fn run(ctx: &Context, args: &DebugArgs) -> Result<()> {
     if args.profile == "legacy" && !args.quiet {
         ctx.io.note("--profile=legacy is deprecated and will be removed in the future. It is recommended to explicitly specify a profile, for example \"--profile=general\".");
     }
-    // A bare name is a pod's.
+    // A bare name refers to a pod.
     let pod = |n: &String| if n.contains('/') { n.clone() } else { format!("pods/{n}") };
     let typed: Vec<String> = args.resources.iter().map(pod).collect();
     let wanted = Wanted { args: &typed, files: Some(&args.files), ..Default::default() };
@@ -161,7 +161,7 @@ fn check(args: &DebugArgs) -> Result<()> {
     Ok(())
 }
 
-/// Five letters that are hardly taken.
+/// A random five-character name suffix.
 fn suffix() -> String {
     const LETTERS: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
     let mut number = RandomState::new().hash_one(std::process::id());
@@ -174,7 +174,7 @@ fn suffix() -> String {
         .collect()
 }
 
-/// The debug container, as the flags want it.
+/// Builds the debug container from the flags.
 fn container(args: &DebugArgs, name: &str) -> Result<Value> {
     let mut c = json!({"name": name, "terminationMessagePolicy": "File"});
     if !args.image.is_empty() {
@@ -383,7 +383,7 @@ async fn on_node(ctx: &Context, args: &DebugArgs, info: &Info) -> Result<(Info, 
     Ok((Info { object, ..made }, name))
 }
 
-/// A pod in the node's own namespaces, with its file system below `/host`.
+/// A pod in the node's host namespaces, with the node's file system at `/host`.
 fn node_pod(args: &DebugArgs, node: &str) -> Result<Value> {
     let name = if args.container.is_empty() { "debugger" } else { &args.container };
     let mut c = container(args, name)?;
@@ -436,7 +436,7 @@ async fn attach(ctx: &Context, args: &DebugArgs, pod: Info, container: String) -
     let pod = Info { object, ..pod };
     if state(&pod.object)["running"].is_object() {
         match super::exec::attach_to(ctx, &pod, &streams).await {
-            // It may have ended since.
+            // The container may have terminated meanwhile.
             Err(error) if !matches!(error, Error::Exit(_)) => {
                 let name = text(&pod.object["metadata"]["name"]);
                 ctx.io.note(format!(

@@ -1,4 +1,4 @@
-//! `delete`: by file, name or selector; waits until the objects are gone.
+//! `delete`: deletes objects by file, name or selector, and waits until they are gone.
 
 use crate::client::JSON;
 use crate::cmd::change::DryRun;
@@ -54,8 +54,8 @@ pub struct DeleteArgs {
 }
 
 impl DeleteArgs {
-    /// Whether a missing object is no error. That is the default for objects found by a selector,
-    /// which somebody else may have deleted meanwhile.
+    /// Whether a missing object is not an error. That is the default for objects found by a selector, which another
+    /// client may have deleted meanwhile.
     fn ignores_not_found(&self) -> bool {
         let select = &self.target.select;
         let is_found =
@@ -93,7 +93,7 @@ impl DeleteArgs {
     }
 }
 
-/// What `--cascade` means for the server.
+/// Maps `--cascade` to a propagation policy.
 pub fn propagation(cascade: &str) -> Result<&'static str> {
     match cascade {
         "background" | "true" => Ok("Background"),
@@ -167,7 +167,7 @@ pub async fn run(ctx: &Context, args: &DeleteArgs) -> Result<()> {
     Error::collect(errors)
 }
 
-/// Shows what would go, and asks.
+/// Lists the objects and prompts for confirmation.
 fn confirmed(ctx: &Context, infos: &[Info]) -> Result<bool> {
     ctx.io.line(format!("You are about to delete the following {} resource(s):", infos.len()));
     infos.iter().for_each(|info| ctx.io.line(info.shown()));
@@ -196,7 +196,7 @@ async fn selected(
     Ok((infos, unread))
 }
 
-/// Deletes one object and gives its uid.
+/// Deletes one object and returns its UID.
 async fn delete_object(
     ctx: &Context,
     args: &DeleteArgs,
@@ -234,8 +234,8 @@ fn report(ctx: &Context, args: &DeleteArgs, info: &Info) {
     ctx.io.line(format!("{kind} {:?} {how}{suffix}", info.name));
 }
 
-/// Waits until the object is gone, or another has its name. An empty uid takes any object for the
-/// one meant.
+/// Waits until the object is gone, or has been replaced by one with another UID. An empty `uid` matches any object of
+/// that name.
 pub async fn wait_gone(ctx: &Context, info: &Info, uid: &str, limit: Duration) -> Result<()> {
     let work = async {
         loop {
@@ -252,7 +252,7 @@ pub async fn wait_gone(ctx: &Context, info: &Info, uid: &str, limit: Duration) -
     })
 }
 
-/// Watches the object until it is gone. False if the watch has ended before: then try again.
+/// Watches the object until it is gone. Returns false if the watch ends first; the caller then retries.
 async fn gone(ctx: &Context, info: &Info, uid: &str) -> Result<bool> {
     let http = ctx.http().await?;
     let now = match http.get(&info.path()).await {
@@ -277,7 +277,7 @@ async fn gone(ctx: &Context, info: &Info, uid: &str) -> Result<bool> {
             Err(e) => return Err(e),
         }
     }
-    // A server that ends watches at once must not be asked in a tight loop.
+    // Avoid a tight loop with a server that closes watches immediately.
     tokio::time::sleep(Duration::from_millis(100)).await;
     Ok(false)
 }

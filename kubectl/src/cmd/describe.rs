@@ -1,4 +1,4 @@
-//! `describe`: fetches what belongs to an object and lays it out.
+//! `describe`: fetches an object's related objects and formats them.
 
 use crate::client::escape;
 use crate::context::Context;
@@ -51,7 +51,7 @@ pub async fn run(ctx: &Context, args: &DescribeArgs) -> Result<()> {
     Error::collect(errors)
 }
 
-/// The objects, what is missing, and whether names were only the beginnings of names.
+/// The objects, the errors for missing ones, and whether names were matched as prefixes.
 async fn found(ctx: &Context, args: &DescribeArgs) -> Result<(Vec<Info>, Vec<Error>, bool)> {
     let mut by_beginning = false;
     let http = ctx.http().await?;
@@ -99,7 +99,7 @@ async fn found(ctx: &Context, args: &DescribeArgs) -> Result<(Vec<Info>, Vec<Err
     Ok((infos, errors, by_beginning))
 }
 
-/// The objects whose names begin as the one that does not exist.
+/// The objects whose names have the missing object's name as a prefix.
 async fn beginning_with(ctx: &Context, info: &Info) -> Result<Vec<Info>> {
     let mut all = match resource::list(ctx, &info.resource, info.namespace.as_deref(), None).await {
         Ok(all) => all,
@@ -257,7 +257,7 @@ async fn items(ctx: &Context, path: &str) -> Result<Vec<Value>> {
     }
 }
 
-/// What an object with a selector owns.
+/// The objects that match an object's selector and are controlled by it.
 pub async fn owned(ctx: &Context, info: &Info, base: &str, plural: &str) -> Result<Vec<Value>> {
     let selector = crate::describe::selector_text(&info.object["spec"]["selector"]);
     let path = format!(
@@ -274,7 +274,7 @@ pub async fn owned(ctx: &Context, info: &Info, base: &str, plural: &str) -> Resu
     Ok(all)
 }
 
-/// The events about an object; none if the server has none to give.
+/// The events about an object; empty if they cannot be listed.
 async fn events_of(ctx: &Context, info: &Info) -> Vec<Value> {
     let mut fields = vec![
         format!("involvedObject.name={}", info.name),

@@ -1,4 +1,4 @@
-//! `diff`: what apply would change, by way of the server's dry run and `diff -u -N`.
+//! `diff`: shows what apply would change, using a server-side dry run and `diff -u -N`.
 
 use super::prune::candidates;
 use crate::client::{PatchType, query};
@@ -49,7 +49,7 @@ pub struct DiffArgs {
     concurrency: usize,
 }
 
-/// As diff itself: 1 says that something differs, more that something failed.
+/// Exits like `diff`: 1 means that something differs, and a higher code means an error.
 pub async fn run(ctx: &Context, args: &DiffArgs) -> Result<()> {
     match differences(ctx, args).await {
         Ok(0) => Ok(()),
@@ -159,7 +159,7 @@ async fn merged(
     http.patch(&format!("{}{}", info.path(), query(&pairs)), kind, &patch).await
 }
 
-/// An object that would be deleted; as kubectl, with its managed fields.
+/// An object that would be pruned. As in kubectl, it keeps its managed fields.
 fn shown(info: &Info) -> Value {
     let mut object = info.object.clone();
     if info.resource.kind == "Secret" {
@@ -175,7 +175,7 @@ fn without_managed_fields(mut object: Value) -> Value {
     object
 }
 
-/// A secret's values are not for the screen: only that they differ.
+/// Hides a Secret's values, and shows only whether they differ.
 fn mask(live: Option<&mut Value>, then: &mut Value) {
     let before = live.as_ref().map(|l| l["data"].clone()).unwrap_or(Value::Null);
     let after = then["data"].clone();
@@ -205,7 +205,7 @@ fn write(folder: &Path, info: &Info, object: &Value) -> Result<()> {
     Ok(std::fs::write(folder.join(name), yaml::to_string(object))?)
 }
 
-/// Runs the user's diff, else `diff -u -N`; gives its exit code.
+/// Runs `KUBECTL_EXTERNAL_DIFF`, or else `diff -u -N`, and returns its exit code.
 fn compare(ctx: &Context, root: &Path) -> Result<u8> {
     let custom = std::env::var("KUBECTL_EXTERNAL_DIFF").unwrap_or_default();
     let mut words: Vec<&str> = custom.split_whitespace().collect();

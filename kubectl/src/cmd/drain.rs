@@ -1,4 +1,4 @@
-//! `cordon`, `uncordon`, `drain`
+//! The commands `cordon`, `uncordon` and `drain`.
 
 use crate::client::PatchType;
 use crate::cmd::change::{ChangeFlags, DryRun};
@@ -110,7 +110,7 @@ struct Plan {
     refusals: Vec<String>,
 }
 
-/// Whether a pod began to end so long ago that it isn't waited for any more.
+/// Whether a pod has been terminating for so long that it is no longer waited for.
 fn is_skipped(args: &DrainArgs, pod: &Value, now: Timestamp) -> bool {
     let ending = text(&pod["metadata"]["deletionTimestamp"]).parse::<Timestamp>();
     let skips = args.skip_wait_for_delete_timeout;

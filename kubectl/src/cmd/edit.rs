@@ -1,4 +1,4 @@
-//! `edit`: the user's editor on the live object; what changed is sent as a patch.
+//! `edit`: opens the live object in the user's editor, and sends the changes as a patch.
 
 use crate::client::{PatchType, query};
 use crate::cmd::annotation::modified;
@@ -150,7 +150,7 @@ async fn send(ctx: &Context, args: &EditArgs, info: &Info, old: &Value, new: &Va
     Ok(())
 }
 
-/// Runs the editor on a file that only this user can read, and gives its new content.
+/// Runs the editor on a file that only this user can read, and returns its new content.
 pub fn in_editor(info: &Info, text: &str, why: &str, as_json: bool) -> Result<String> {
     let (path, mut file) = new_file(info, as_json)?;
     if !as_json {
@@ -167,7 +167,7 @@ pub fn in_editor(info: &Info, text: &str, why: &str, as_json: bool) -> Result<St
     Ok(lines.collect())
 }
 
-/// Stores what the user wrote, and says where.
+/// Saves the user's text to a file, and returns its path.
 fn stored(info: &Info, text: &str, as_json: bool) -> Result<PathBuf> {
     let (path, mut file) = new_file(info, as_json)?;
     file.write_all(text.as_bytes())?;

@@ -1,9 +1,9 @@
-//! Adds the lines of a manifest to a server's errors about its fields.
+//! Adds manifest positions to a server's field errors.
 
 use crate::error::Error;
 use crate::resource::Info;
 
-/// Adds to an error the place of each rejected field in the manifest.
+/// Adds the manifest position of each rejected field to an error.
 pub fn with_places(e: Error, info: &Info) -> Error {
     let (Some(manifest), Some(status)) = (&info.manifest, e.status()) else { return e };
     let mut lines: Vec<String> = Vec::new();

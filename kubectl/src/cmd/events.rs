@@ -1,4 +1,4 @@
-//! `events`
+//! `events`: lists and watches events.
 
 use crate::client::JSON;
 use crate::context::Context;

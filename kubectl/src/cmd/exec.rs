@@ -1,4 +1,4 @@
-//! `exec` and `attach`
+//! The commands `exec` and `attach`.
 
 use crate::context::Context;
 use crate::error::{Error, Result};
@@ -81,7 +81,7 @@ pub async fn exec(ctx: &Context, args: &ExecArgs) -> Result<()> {
     stream::join(ctx, process, &streams).await
 }
 
-/// The first object of the files, as it is typed.
+/// The first object of the files, as `TYPE/NAME`.
 async fn from_file(ctx: &Context, files: &[String]) -> Result<Option<String>> {
     if files.is_empty() {
         return Ok(None);
@@ -113,7 +113,7 @@ pub async fn attach_to(ctx: &Context, pod: &Info, streams: &Streams) -> Result<(
     stream::join(ctx, process, streams).await
 }
 
-/// A completed pod has no process to join, whatever is done to it.
+/// Rejects a completed pod, which has no process to connect to.
 pub fn check_phase(pod: &Info, doing: &str) -> Result<()> {
     match pod.object["status"]["phase"].as_str() {
         Some(phase @ ("Succeeded" | "Failed")) => {

@@ -1,11 +1,11 @@
-//! `explain`: what a field means, from the server's OpenAPI.
+//! `explain`: documents a field from the server's OpenAPI schema.
 
 use crate::context::Context;
 use crate::describe::{list, text};
 use crate::error::{Error, Result};
 use serde_json::Value;
 
-/// How wide descriptions are set.
+/// The line width of descriptions.
 const WIDTH: usize = 76;
 
 /// Get documentation for a resource.
@@ -145,10 +145,10 @@ fn list_fields<'a>(
     }
 }
 
-/// The schema that a field's value has in the end: behind references, lists and maps.
+/// The schema of a field's innermost value, after resolving references, lists and maps.
 fn inner<'a>(schemas: &'a Value, schema: &'a Value) -> &'a Value {
     let mut here = schema;
-    // Real schemas nest a few levels; a circle of references must end.
+    // Real schemas nest only a few levels. The limit stops reference cycles.
     for _ in 0..16 {
         here = if let Some(name) = reference(here) {
             &schemas[name]

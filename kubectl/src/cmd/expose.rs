@@ -1,4 +1,4 @@
-//! `expose`: a service for what is there already.
+//! `expose`: creates a Service for an existing object.
 
 use crate::cmd::annotation::modified;
 use crate::cmd::change::{ChangeFlags, DryRun};

@@ -1,4 +1,4 @@
-//! `get`: tables from the server, or the objects themselves; and what happens to them from now on.
+//! `get`: prints server-side tables or the objects themselves, and watches them.
 
 use crate::client::{JSON, TABLE, request_timeout};
 use crate::context::Context;
@@ -70,7 +70,7 @@ pub struct GetArgs {
     server_print: bool,
 }
 
-/// One question to the server: an object or a list.
+/// One request to the server: an object or a list.
 struct Target {
     resource: ApiResource,
     namespace: Option<String>,
@@ -109,7 +109,7 @@ async fn raw(ctx: &Context, path: &str) -> Result<()> {
     Ok(())
 }
 
-/// What to ask for, and whether rows need their kind to tell them apart.
+/// The targets to request, and whether rows need a kind prefix to be distinguishable.
 async fn targets(ctx: &Context, args: &GetArgs) -> Result<(Vec<Target>, bool)> {
     let mut targets = Vec::new();
     if !args.files.is_empty() {
@@ -198,7 +198,7 @@ fn table_options(args: &GetArgs, target: &Target, several: bool, wide: bool) -> 
     }
 }
 
-/// A table of one type, ready but for its printing.
+/// A table of one type, ready to print.
 struct Found<'a> {
     target: &'a Target,
     table: Value,
@@ -251,7 +251,7 @@ async fn tables(
     Error::collect(errors)
 }
 
-/// Neighbours of the same type share a table.
+/// Adjacent targets of the same type share a table.
 fn by_type(targets: &[Target]) -> impl Iterator<Item = &[Target]> {
     targets.chunk_by(|a, b| a.resource == b.resource)
 }
@@ -284,7 +284,7 @@ async fn fetch_table(
     }
 }
 
-/// The response itself, or a plain table of what it holds.
+/// The response if it is a Table, or else a minimal table of its objects.
 fn as_table(response: Value, now: jiff::Timestamp) -> Value {
     if response["kind"] == "Table" {
         return response;
@@ -402,7 +402,7 @@ async fn watch(ctx: &Context, args: &GetArgs, targets: &[Target], format: &Forma
         Ok(())
     };
     match request_timeout(&ctx.flags)? {
-        // As in kubectl, --request-timeout ends a watch, and that is no error.
+        // As in kubectl, `--request-timeout` ends a watch without an error.
         Some(limit) => tokio::time::timeout(limit, work).await.unwrap_or(Ok(())),
         None => work.await,
     }
@@ -488,7 +488,7 @@ impl Shown {
     }
 }
 
-/// Sorts by a field; what lacks it comes first.
+/// Sorts by a field. Items that lack it come first.
 fn sorted<T>(items: Vec<T>, path: &str, object: impl Fn(&T) -> &Value) -> Result<Vec<T>> {
     let template =
         relaxed(path).and_then(|p| Template::parse(&p)).map_err(|e| Error::msg(e.to_string()))?;

@@ -1,4 +1,4 @@
-//! `kustomize`: prints what a kustomization makes.
+//! `kustomize`: prints the output of a kustomization.
 
 use crate::context::Context;
 use crate::error::{Error, Result};

@@ -1,4 +1,4 @@
-//! `label` and `annotate`.
+//! The commands `label` and `annotate`.
 
 use crate::client::PatchType;
 use crate::cmd::change::{ChangeFlags, DryRun};
@@ -53,7 +53,7 @@ struct Common {
     change: ChangeFlags,
 }
 
-/// Which map of the metadata, and the words about it.
+/// A metadata map (labels or annotations), and its wording in the output.
 struct MetadataMap {
     field: &'static str,
     noun: &'static str,

@@ -1,4 +1,4 @@
-//! `apply set-last-applied`, `view-last-applied` and `edit-last-applied`.
+//! The commands `apply set-last-applied`, `view-last-applied` and `edit-last-applied`.
 
 use crate::client::PatchType;
 use crate::cmd::annotation::{LAST_APPLIED, last_applied, unannotated};

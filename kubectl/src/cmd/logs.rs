@@ -1,4 +1,4 @@
-//! `logs`
+//! `logs`: prints and follows container logs.
 
 use crate::client::query;
 use crate::context::Context;
@@ -147,7 +147,7 @@ fn source(args: &LogsArgs, pod: &Info, container: &str) -> Source {
     switch("previous", args.previous);
     switch("timestamps", args.timestamps);
     switch("insecureSkipTLSVerifyBackend", args.insecure_skip_tls_verify_backend);
-    // Many pods' whole logs are more than anybody reads.
+    // With a selector, default to the last 10 lines of each pod.
     let tail = args.tail.or(args.selector.as_ref().map(|_| 10)).filter(|n| *n >= 0);
     pairs.extend(tail.map(|n| ("tailLines", n.to_string())));
     let since = args.since.map(|d| d.as_secs_f64().ceil() as i64).filter(|s| *s > 0);
@@ -173,7 +173,7 @@ async fn show(ctx: &Context, args: &LogsArgs, source: &Source) -> Result<()> {
     }
 }
 
-/// Prints a log as it comes; by whole lines where a prefix needs it.
+/// Prints a log as it arrives, line by line if there is a prefix.
 async fn copy(
     ctx: &Context,
     pieces: impl Stream<Item = Result<bytes::Bytes>>,

@@ -1,4 +1,4 @@
-//! The verbs, one module each.
+//! The commands, one module each.
 
 mod annotation;
 pub mod api;
@@ -55,7 +55,7 @@ use crate::cli::Verb;
 use crate::context::Context;
 use crate::error::Result;
 
-/// Does what the verb says.
+/// Runs a command.
 pub async fn run(ctx: &Context, verb: Verb) -> Result<()> {
     match verb {
         Verb::Get(args) => get::run(ctx, &args).await,

@@ -1,4 +1,4 @@
-//! `patch`
+//! `patch`: updates fields of objects with a strategic merge, JSON merge or JSON patch.
 
 use crate::client::PatchType;
 use crate::cmd::change::{ChangeFlags, DryRun};

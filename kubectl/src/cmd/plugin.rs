@@ -1,4 +1,4 @@
-//! `plugin list`, and verbs that are programs of their own: `kubectl-NAME` in PATH.
+//! `plugin list`, and running plugins: executables named `kubectl-NAME` in `PATH`.
 
 use crate::context::Context;
 use crate::error::{Error, Result};
@@ -7,7 +7,7 @@ use std::env::consts::EXE_SUFFIX;
 use std::ffi::OsString;
 use std::path::{PathBuf, is_separator};
 
-/// What plugins' names begin with.
+/// The name prefixes of plugins.
 const PREFIXES: [&str; 2] = ["rkubectl-", "kubectl-"];
 
 /// Provides utilities for interacting with plugins.
@@ -76,8 +76,8 @@ pub fn run(ctx: &Context, args: &PluginArgs) -> Result<()> {
     }
 }
 
-/// Becomes the plugin that a command line means, the longest name first (`kubectl-a-b` before
-/// `kubectl-a` for `a b`). Comes back only if there is none, or with the error of its start.
+/// Replaces this process with the plugin for a command line, trying the longest name first (`kubectl-a-b` before
+/// `kubectl-a` for `a b`). Returns only if there is none, or with the error of starting it.
 pub fn become_plugin(args: &[OsString]) -> Option<std::io::Error> {
     let words: Vec<String> = args
         .iter()
@@ -91,7 +91,7 @@ pub fn become_plugin(args: &[OsString]) -> Option<std::io::Error> {
 
 fn find(words: &[String], folders: &[PathBuf]) -> Option<(PathBuf, usize)> {
     for used in (1..=words.len()).rev() {
-        // A slash could lead out of the folder.
+        // A slash could lead out of the directory.
         if words[..used].iter().any(|w| w.is_empty() || w.contains(is_separator)) {
             continue;
         }

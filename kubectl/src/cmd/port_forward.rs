@@ -1,4 +1,4 @@
-//! `port-forward`
+//! `port-forward`: forwards local ports to a pod.
 
 use crate::context::Context;
 use crate::describe::{list, text};
@@ -70,7 +70,7 @@ pub async fn run(ctx: &Context, args: &PortForwardArgs) -> Result<()> {
             tasks.spawn(serve(listener, local, link));
         }
     }
-    // Each task runs until the user ends the program.
+    // Each task runs until the user stops rkubectl.
     while tasks.join_next().await.is_some() {}
     Ok(())
 }
@@ -79,7 +79,7 @@ fn usage() -> Error {
     Error::Plain("error: TYPE/NAME and list of ports are required for port-forward\nSee 'rkubectl port-forward -h' for help and examples".into())
 }
 
-/// The service that is forwarded to: its ports are other than its pods'.
+/// The target Service, if there is one. Its ports differ from its pods' ports.
 async fn service(ctx: &Context, target: &str) -> Result<Option<Value>> {
     let Some((kind, name)) = target.split_once('/') else { return Ok(None) };
     let resource = ctx.resource(kind).await?;
@@ -110,7 +110,7 @@ fn forward(text: &str, pod: &Info, service: Option<&Value>) -> Result<Forward> {
     let local = match (local, local.parse::<u16>()) {
         ("", _) => 0,
         (_, Ok(port)) => port,
-        // `http` alone means the same port here as there.
+        // A port name alone means the same number locally and remotely.
         (_, Err(_)) if !text.contains(':') => remote_port,
         _ => return Err(bad("local", local)),
     };
@@ -157,7 +157,7 @@ async fn listen(addresses: &[String], port: u16) -> Result<Vec<TcpListener>> {
             let host = host.trim_matches(['[', ']']);
             match TcpListener::bind((host, port)).await {
                 Ok(listener) => {
-                    // Both families of localhost share the free port that the first one got.
+                    // Both IP families of localhost use the free port that the first one got.
                     port = listener.local_addr()?.port();
                     listeners.push(listener);
                 }

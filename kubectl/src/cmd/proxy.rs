@@ -1,4 +1,4 @@
-//! `proxy`: the API server on a local port, without credentials to bring along.
+//! `proxy`: serves the API on a local port, so that clients need no credentials.
 
 use crate::client::Http;
 use crate::context::Context;
@@ -14,9 +14,9 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// More connections than this wait.
+/// Further connections wait.
 const MAX_CONNECTIONS: usize = 256;
-/// For a request's head.
+/// How long a client may take to send a request's headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Run a proxy to the Kubernetes API server.
@@ -269,7 +269,7 @@ fn without_port(host: &str) -> &str {
     }
 }
 
-/// A file below a folder, and nothing above it.
+/// Serves a file from a directory. Paths outside of it get 404.
 fn serve_file(folder: &Path, name: &str) -> Response<Body> {
     let missing = || text_response(StatusCode::NOT_FOUND, "404 page not found\n");
     let name = Path::new(name);

@@ -1,4 +1,4 @@
-//! `apply --prune`: what was applied before and is in no manifest any more is deleted.
+//! `apply --prune`: deletes previously applied objects that are no longer in any manifest.
 
 use crate::cmd::annotation::LAST_APPLIED;
 use crate::cmd::change::DryRun;
@@ -8,7 +8,7 @@ use crate::error::{Error, Result};
 use crate::resource::{self, Info, SelectFlags};
 use std::collections::BTreeSet;
 
-/// Group, version and kind of what is pruned if nothing else is named.
+/// The group, version and kind of the objects that are pruned by default.
 const ALLOWED: [(&str, &str, &str); 16] = [
     ("", "v1", "ConfigMap"),
     ("", "v1", "Endpoints"),
@@ -54,7 +54,7 @@ pub struct PruneFlags {
 }
 
 impl PruneFlags {
-    /// Refuses to delete everything by accident.
+    /// Rejects pruning without a selector or `--all`, which could delete everything by accident.
     pub fn check(&self, selector: Option<&str>) -> Result<()> {
         if self.prune && !self.all && selector.is_none_or(str::is_empty) {
             return Err(Error::msg(
@@ -65,7 +65,7 @@ impl PruneFlags {
     }
 }
 
-/// Group, version and kind of what may be deleted.
+/// The group, version and kind of the objects that may be deleted.
 fn kinds(allowlist: &[String]) -> Result<Vec<(String, String, String)>> {
     if allowlist.is_empty() {
         let all = ALLOWED.iter();
@@ -83,7 +83,7 @@ fn kinds(allowlist: &[String]) -> Result<Vec<(String, String, String)>> {
     allowlist.iter().map(parse).collect()
 }
 
-/// Deletes what the selector selects, what apply made, and what was not applied just now.
+/// Deletes the objects that [`candidates`] finds.
 pub async fn prune(
     ctx: &Context,
     flags: &PruneFlags,
@@ -98,8 +98,8 @@ pub async fn prune(
     Error::collect(errors)
 }
 
-/// What the selector selects, what apply made, and what is not among the objects applied: those with
-/// their uids.
+/// The objects that match the selector, were created by apply, and are not in `applied`, which lists the applied
+/// objects with their UIDs.
 pub async fn candidates(
     ctx: &Context,
     allowlist: &[String],

@@ -1,4 +1,4 @@
-//! `--raw` of the verbs that write: one request as it is.
+//! `--raw` for mutating commands: sends one request unchanged.
 
 use crate::client::JSON;
 use crate::context::Context;
@@ -6,7 +6,7 @@ use crate::error::{Error, Result};
 use crate::manifest::FileFlags;
 use http::Method;
 
-/// Sends the one file that is named (nothing without one) and prints the response.
+/// Sends the one specified file, or no body for a DELETE without one, and prints the response.
 pub async fn send(ctx: &Context, method: Method, path: &str, files: &FileFlags) -> Result<()> {
     if !path.starts_with('/') {
         return Err(Error::msg(format!(

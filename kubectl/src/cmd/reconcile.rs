@@ -1,4 +1,4 @@
-//! `auth reconcile`: gives roles and bindings at least what a manifest says.
+//! `auth reconcile`: ensures that roles and bindings have at least the rules and subjects of a manifest.
 
 use crate::cmd::change::{ChangeFlags, DryRun};
 use crate::context::Context;

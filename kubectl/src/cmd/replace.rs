@@ -1,4 +1,4 @@
-//! `replace`
+//! `replace`: replaces objects with their manifests.
 
 use crate::client::query;
 use crate::cmd::annotation::modified;

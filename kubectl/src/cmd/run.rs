@@ -1,4 +1,4 @@
-//! `run`: one pod from an image.
+//! `run`: creates one pod from an image.
 
 use super::set_env::check_name;
 use crate::cmd::change::{ChangeFlags, DryRun};
@@ -149,7 +149,7 @@ pub async fn run(ctx: &Context, args: &RunArgs) -> Result<()> {
     result
 }
 
-/// Refuses what is no `[registry/]name[:tag][@digest]`.
+/// Rejects an image that does not match `[registry/]name[:tag][@digest]`.
 fn check_image(image: &str) -> Result<()> {
     const HOST: &str =
         r"(?:[A-Za-z0-9](?:[A-Za-z0-9.-]*[A-Za-z0-9])?|\[[0-9a-fA-F:]+\])(?::[0-9]+)?";
@@ -215,7 +215,7 @@ fn pod(args: &RunArgs) -> Result<Value> {
     }))
 }
 
-/// The service that `--expose` asks for.
+/// The Service for `--expose`.
 fn service(args: &RunArgs, port: i32) -> Result<Value> {
     let selector = labels(args)?;
     let mut metadata = json!({"name": args.name});
@@ -236,7 +236,7 @@ fn labels(args: &RunArgs) -> Result<Value> {
     }
 }
 
-/// Lays JSON from the command line over an object, as a patch of one of three types.
+/// Applies `--overrides` to an object, as a merge, JSON or strategic merge patch.
 pub fn apply_overrides(object: &mut Value, text: &str, kind: &str) -> Result<()> {
     let wrong = |why: String| Error::msg(format!("invalid overrides {text:?}: {why}"));
     let patch = rkube_api::yaml::parse_value(text).map_err(|e| wrong(e.to_string()))?;
@@ -265,7 +265,7 @@ pub fn apply_overrides(object: &mut Value, text: &str, kind: &str) -> Result<()>
     Ok(())
 }
 
-/// A map from `key=value` texts.
+/// Parses `key=value` strings into a map.
 pub fn pairs<'a>(texts: impl Iterator<Item = &'a str>) -> Result<Map<String, Value>> {
     texts
         .map(|text| {
@@ -324,7 +324,7 @@ async fn follow_log(ctx: &Context, args: &RunArgs, info: &Info) -> Result<()> {
     Ok(())
 }
 
-/// A pod that runs once ends with its container's code.
+/// Unless the restart policy is `Always`, waits for the pod and exits with its container's code.
 async fn exit_code(ctx: &Context, args: &RunArgs, info: &Info) -> Result<()> {
     if args.restart == "Always" {
         return Ok(());

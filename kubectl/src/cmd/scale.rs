@@ -1,4 +1,4 @@
-//! `scale`
+//! `scale`: sets the replica count through the scale subresource.
 
 use crate::client::PatchType;
 use crate::cmd::change::{ChangeFlags, DryRun};

@@ -1,4 +1,4 @@
-//! `set image`, `set env`, `set resources`; the rest is in `set_references`.
+//! The commands `set image`, `set env` and `set resources`. The others are in `set_references`.
 
 use super::{set_env, set_references};
 use crate::cmd::set_common::{Common, objects, pod_spec, send};
@@ -58,7 +58,7 @@ enum OfContainers {
 }
 
 impl SetArgs {
-    /// Whether `--user` names who is bound.
+    /// Whether `--user` is a subject to bind.
     pub fn binds_users(&self) -> bool {
         matches!(self.sub, Sub::Other(set_references::Other::Subject(_)))
     }
@@ -152,7 +152,7 @@ async fn set_on(
     send(ctx, common, info, object, done).await
 }
 
-/// The containers whose names fit; `*` fits all.
+/// The containers whose names match the pattern; `*` matches all.
 fn chosen<'a>(spec: &'a mut Value, pattern: &str) -> Vec<&'a mut Value> {
     let Some(spec) = spec.as_object_mut() else { return Vec::new() };
     let fits = |name: &str| match pattern.strip_suffix('*') {

@@ -1,4 +1,4 @@
-//! What the verbs below `set` have in common.
+//! Code that the `set` subcommands share.
 
 use crate::client::PatchType;
 use crate::cmd::change::{ChangeFlags, DryRun};
@@ -28,7 +28,7 @@ pub struct Common {
 }
 
 impl Common {
-    /// What these arguments and the flags name.
+    /// The selection from these arguments and the flags.
     pub fn wanted<'a>(&'a self, resources: &'a [String]) -> Wanted<'a> {
         Wanted {
             args: resources,
@@ -40,7 +40,7 @@ impl Common {
     }
 }
 
-/// The objects on the server, or as the files have them.
+/// The objects from the server, or with `local` from the files.
 pub async fn objects(
     ctx: &Context,
     wanted: &Wanted<'_>,
@@ -55,7 +55,7 @@ pub async fn objects(
     }
 }
 
-/// Sends the difference between the object as it was and as it shall be.
+/// Sends the difference between the current and the new object as a patch.
 pub async fn send(
     ctx: &Context,
     common: &Common,
@@ -65,7 +65,7 @@ pub async fn send(
 ) -> Result<()> {
     let change = &common.change;
     if new == info.object && !common.local {
-        // Nothing to do is nothing to say, as kubectl has it.
+        // As in kubectl, nothing is printed if nothing changes.
         return Ok(());
     }
     let mut object = new;

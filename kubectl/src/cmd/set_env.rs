@@ -1,4 +1,4 @@
-//! `set env`: variables from the command line, from config maps and secrets, and their list.
+//! `set env`: sets variables from the command line, ConfigMaps and Secrets, and lists them.
 
 use crate::cmd::values::key_value;
 use crate::context::Context;
@@ -74,7 +74,7 @@ fn variable_name(key: &str) -> String {
         .collect()
 }
 
-/// Refuses what kubectl does not take for a variable's name, though the server may.
+/// Rejects variable names that kubectl does not accept, even if the server would.
 pub fn check_name(name: &str) -> Result<()> {
     const SHAPE: &str = "a valid environment variable name must consist of alphabetic characters, digits, '_', '-', or '.', and must not start with a digit (e.g. 'my.env-name',  or 'MY_ENV.NAME',  or 'MyEnvName1', regex used for validation is '[-._a-zA-Z][-._a-zA-Z0-9]*')";
     let allowed = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
@@ -193,7 +193,7 @@ async fn resolved(
     Ok(None)
 }
 
-/// Where a variable's value comes from, in words.
+/// Describes the source of a variable's value.
 fn env_source(from: &Value) -> String {
     let text = |v: &Value| v.as_str().unwrap_or("").to_owned();
     for (field, word) in [("secretKeyRef", "secret"), ("configMapKeyRef", "configmap")] {

@@ -1,4 +1,4 @@
-//! `taint`
+//! `taint`: adds, updates and removes node taints.
 
 use crate::client::{PatchType, query};
 use crate::cmd::change::{ChangeFlags, DryRun, ValidateFlag};
@@ -97,7 +97,7 @@ async fn taint_node(
     let mut object = info.object.clone();
     object["spec"]["taints"] = json!(taints);
     if args.change.dry_run != DryRun::Client {
-        // The list is replaced as a whole: the version makes sure that nobody else changed it.
+        // The list is replaced as a whole, so the resource version guards against concurrent changes.
         let patch = json!({
             "metadata": {"resourceVersion": info.object["metadata"]["resourceVersion"]},
             "spec": {"taints": taints},

@@ -1,4 +1,4 @@
-//! `top`: what nodes and pods use, from metrics.k8s.io.
+//! `top`: the resource usage of nodes and pods, from metrics.k8s.io.
 
 use crate::client::{escape, query};
 use crate::context::Context;
@@ -12,7 +12,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 
 const BASE: &str = "/apis/metrics.k8s.io/v1beta1";
-/// Mebibytes are what memory is shown in.
+/// Memory is shown in mebibytes.
 const MEBI: i64 = 1 << 20;
 
 /// Display resource (CPU/memory) usage.
@@ -79,7 +79,7 @@ struct PodArgs {
     sum: bool,
 }
 
-/// Thousandths of a core, and bytes.
+/// CPU in millicores, and memory in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct Usage {
     cpu: i64,
@@ -142,7 +142,7 @@ async fn metrics(
     Ok(list(&http.get(&path).await?["items"]).to_vec())
 }
 
-/// The query of a list.
+/// The query string of a list request.
 fn selected(selector: &str, fields: &str) -> String {
     let pairs = [("labelSelector", selector), ("fieldSelector", fields)];
     let given = pairs.into_iter().filter(|(_, value)| !value.is_empty());
@@ -237,7 +237,7 @@ async fn pods(ctx: &Context, args: &PodArgs) -> Result<()> {
     Ok(())
 }
 
-/// There are pods, and no metrics of any: that is no wonder only as long as all are young.
+/// The error when there are pods but no metrics. That is expected only while all pods are new.
 fn without_metrics(pods: &[Value], now: Timestamp) -> Error {
     const FIRST_METRICS: SignedDuration = SignedDuration::from_mins(2);
     let age = |pod: &Value| -> Option<SignedDuration> {

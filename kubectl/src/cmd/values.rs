@@ -1,8 +1,8 @@
-//! Small tools for objects and for what the command line says of them.
+//! Helpers for JSON objects and `key=value` arguments.
 
 use serde_json::Value;
 
-/// The map at a path of keys, made where it is missing.
+/// The value at a path of keys. Missing maps are created.
 pub fn entry<'a>(object: &'a mut Value, path: &[&str]) -> &'a mut Value {
     path.iter().fold(object, |here, key| {
         if !here.is_object() {
@@ -12,7 +12,7 @@ pub fn entry<'a>(object: &'a mut Value, path: &[&str]) -> &'a mut Value {
     })
 }
 
-/// `key=value` at the first `=`.
+/// Splits `key=value` at the first `=`.
 pub fn key_value(text: &str) -> Option<(&str, &str)> {
     text.split_once('=').filter(|(k, _)| !k.is_empty())
 }

@@ -1,4 +1,4 @@
-//! `wait`
+//! `wait`: waits for a condition, creation or deletion of objects.
 
 use crate::client::JSON;
 use crate::context::Context;
@@ -57,7 +57,7 @@ impl Condition {
         if let Some(rest) = text.strip_prefix("jsonpath=") {
             let rest = rest.trim_matches('\'');
             let split = rest.find('}').map_or(rest.len(), |at| at + 1);
-            // The path may hold `==` in a filter: the value begins behind the closing brace.
+            // The path may contain `==` in a filter, so the value begins after the closing brace.
             let (path, value) = rest.split_at(split);
             let path = relaxed(path)
                 .and_then(|p| Template::parse(&p))
@@ -205,7 +205,7 @@ async fn wait_created(
     infos.iter().try_for_each(|info| report(ctx, args, info, &info.object))
 }
 
-/// Watches an object until something holds of it; gives the object as it was then.
+/// Watches an object until `holds` is true, and returns the object at that point. `late` is the message for a timeout.
 pub async fn until(
     ctx: &Context,
     info: &Info,
@@ -252,7 +252,7 @@ async fn look(
             Err(e) => return Err(e),
         }
     }
-    // A server that ends watches at once must not be asked in a tight loop.
+    // Avoid a tight loop with a server that closes watches immediately.
     tokio::time::sleep(Duration::from_millis(100)).await;
     Ok(None)
 }

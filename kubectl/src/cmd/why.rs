@@ -1,4 +1,4 @@
-//! `why`: the whole chain from a workload to the reason its pods aren't ready.
+//! `why`: fetches the objects that explain why a workload or its pods are not ready.
 
 use crate::client::escape;
 use crate::context::Context;
@@ -96,7 +96,7 @@ async fn gather(ctx: &Context, info: &Info) -> Result<Evidence> {
     Ok(evidence)
 }
 
-/// What an Ingress or a route leads to and depends on.
+/// Fetches the objects that an Ingress or a route depends on.
 async fn entrance(ctx: &Context, object: &Value) -> Result<Entrance> {
     let namespace = escape(text(&object["metadata"]["namespace"]));
     let networking = "/apis/networking.k8s.io/v1";
@@ -141,7 +141,7 @@ async fn parents(ctx: &Context, route: &Value) -> Result<BTreeMap<(String, Strin
     Ok(gateways)
 }
 
-/// An object: null if it does not exist, None if it may not be read.
+/// Fetches an object: null if it does not exist, `None` if it cannot be read.
 async fn named(ctx: &Context, path: &str) -> Result<Option<Value>> {
     match ctx.http().await?.get(path).await {
         Ok(object) => Ok(Some(object)),

@@ -1,9 +1,9 @@
-//! Horizontal pod autoscalers (autoscaling/v2).
+//! Describes HorizontalPodAutoscalers (autoscaling/v2).
 
 use super::{Page, date, list, number, plain, text};
 use serde_json::Value;
 
-/// An autoscaler with what its metrics were at the last look.
+/// Describes an autoscaler with its last observed metrics.
 pub fn describe(page: &mut Page, autoscaler: &Value, events: Option<&[Value]>) {
     let (spec, status) = (&autoscaler["spec"], &autoscaler["status"]);
     page.header(autoscaler, true);
@@ -72,7 +72,7 @@ fn behavior(page: &mut Page, behavior: &Value) {
     }
 }
 
-/// What is measured, what it is and what it should be.
+/// One metric, with its current and target value.
 fn metric(metric: &Value, current: &Value) -> String {
     let kind = text(&metric["type"]);
     let key = match kind {

@@ -1,4 +1,4 @@
-//! Deployments and replica sets.
+//! Describes Deployments and ReplicaSets.
 
 use super::{Page, controller, date, list, number, plain, pod, selector_text, text};
 use serde_json::Value;
@@ -41,7 +41,7 @@ pub fn deployment(page: &mut Page, d: &Value, replica_sets: &[Value], events: Op
     page.events(events);
 }
 
-/// The replica set with the deployment's revision, else the highest.
+/// Whether a ReplicaSet has the Deployment's revision, or else the highest one.
 pub fn is_newest(deployment: &Value, rs: &Value, all: &[Value]) -> bool {
     let own = revision(deployment);
     let wanted = match all.iter().any(|rs| revision(rs) == own) {
@@ -51,7 +51,7 @@ pub fn is_newest(deployment: &Value, rs: &Value, all: &[Value]) -> bool {
     revision(rs) == wanted
 }
 
-/// The revision that a deployment gives its replica sets.
+/// The revision annotation of a Deployment or a ReplicaSet.
 pub fn revision(object: &Value) -> i64 {
     text(&object["metadata"]["annotations"]["deployment.kubernetes.io/revision"])
         .parse()

@@ -1,9 +1,9 @@
-//! Any object: its fields with their names in words.
+//! Describes an object of any kind by listing its fields, with their names split into words.
 
 use super::{Page, plain, text};
 use serde_json::Value;
 
-/// An object of a kind without a description of its own.
+/// Describes an object whose kind has no dedicated describer.
 pub fn object(page: &mut Page, object: &Value, events: Option<&[Value]>) {
     let metadata = &object["metadata"];
     page.field(0, "Name", text(&metadata["name"]));
@@ -44,9 +44,9 @@ fn fields(page: &mut Page, level: usize, value: &Value) {
     }
 }
 
-/// `leaseDurationSeconds` becomes `Lease Duration Seconds`, `apiVersion` `API Version`. As kubectl,
-/// which takes the last of several capitals for the next word's (`nonResourceURLs`); what holds more
-/// than letters is left alone.
+/// `leaseDurationSeconds` becomes `Lease Duration Seconds`, and `apiVersion` becomes `API Version`. As in kubectl, the
+/// last of several capitals begins the next word (`nonResourceURLs`). Keys with characters other than letters and `-`
+/// are unchanged.
 fn words(key: &str) -> String {
     if key.chars().any(|c| !c.is_alphabetic() && c != '-') {
         return key.to_owned();

@@ -1,5 +1,4 @@
-//! Descriptions of objects for people. Pure: what an object alone doesn't say (its events, its
-//! pods) is handed in.
+//! Human-readable descriptions of objects. Pure: related objects (events, pods) are passed in.
 
 pub mod autoscaler;
 pub mod deployment;
@@ -17,15 +16,15 @@ use jiff::tz::TimeZone;
 use serde_json::Value;
 use std::fmt::Write;
 
-/// Annotations longer than this are cut.
+/// Annotations longer than this are truncated.
 const ANNOTATION_WIDTH: usize = 140;
 /// The annotation that only repeats the object.
 const HIDDEN: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
-/// Text under way: lines with tabs between what is to line up.
+/// A description being built: lines with tabs between the columns.
 pub struct Page {
     text: String,
-    /// For ages.
+    /// The current time, for ages.
     pub now: Timestamp,
 }
 
@@ -35,14 +34,14 @@ impl Page {
         Page { text: String::new(), now }
     }
 
-    /// A line, indented by two spaces a level.
+    /// Adds a line, indented by two spaces per level.
     pub fn line(&mut self, level: usize, text: impl AsRef<str>) {
         self.text.extend(std::iter::repeat_n("  ", level));
         self.text.push_str(text.as_ref());
         self.text.push('\n');
     }
 
-    /// `name:` and its value, lined up with its neighbours'.
+    /// Adds `name:` and its value, aligned with the adjacent fields.
     pub fn field(&mut self, level: usize, name: &str, value: impl AsRef<str>) {
         self.line(level, format!("{name}:\t{}", value.as_ref()));
     }
@@ -52,18 +51,18 @@ impl Page {
         align(&self.text, DESCRIBE)
     }
 
-    /// The text with its tabs, as kubectl leaves it in a few places.
+    /// The text with its tabs unaligned, as kubectl prints it in a few places.
     pub fn finish_unaligned(self) -> String {
         self.text
     }
 
-    /// `a=b` lines below each other.
+    /// Adds one `a=b` line for each label.
     pub fn labels(&mut self, title: &str, labels: &Value) {
         let lines = sorted_pairs(labels).into_iter().map(|(k, v)| format!("{k}={v}")).collect();
         self.lines(title, lines);
     }
 
-    /// `a: b` lines below each other, long ones cut.
+    /// Adds one `a: b` line for each annotation, and truncates long ones.
     pub fn annotations(&mut self, title: &str, annotations: &Value) {
         let mut lines = Vec::new();
         for (key, value) in sorted_pairs(annotations) {
@@ -81,7 +80,7 @@ impl Page {
         self.lines(title, lines);
     }
 
-    /// A title and lines that stand in one column beside it.
+    /// Adds a title, and lines in one column beside it.
     pub fn lines(&mut self, title: &str, lines: Vec<String>) {
         if lines.is_empty() {
             return self.line(0, format!("{title}:\t<none>"));
@@ -102,7 +101,7 @@ impl Page {
         self.annotations("Annotations", &metadata["annotations"]);
     }
 
-    /// The events about an object, oldest first; nothing is said if they are unknown.
+    /// Adds an object's events, oldest first, or nothing if they were not fetched.
     pub fn events(&mut self, events: Option<&[Value]>) {
         let Some(events) = events else { return };
         if events.is_empty() {
@@ -145,7 +144,7 @@ impl Page {
         }
     }
 
-    /// How long ago.
+    /// The age of a timestamp.
     pub fn age(&self, time: &Value) -> String {
         match timestamp(time) {
             Some(t) => crate::duration::human(self.now.as_second() - t.as_second()),
@@ -154,7 +153,7 @@ impl Page {
     }
 }
 
-/// Who reported an event.
+/// The component that reported an event.
 pub fn event_source(event: &Value) -> &str {
     match text(&event["source"]["component"]) {
         "" => text(&event["reportingComponent"]),
@@ -177,12 +176,12 @@ fn timestamp(value: &Value) -> Option<Timestamp> {
     value.as_str()?.parse().ok()
 }
 
-/// A string, or nothing.
+/// A JSON string, or empty.
 pub fn text(value: &Value) -> &str {
     value.as_str().unwrap_or("")
 }
 
-/// A list's items, or none.
+/// A JSON array's items, or empty.
 pub fn list(value: &Value) -> &[Value] {
     value.as_array().map(Vec::as_slice).unwrap_or(&[])
 }
@@ -192,7 +191,7 @@ pub fn number(value: &Value) -> i64 {
     value.as_i64().unwrap_or(0)
 }
 
-/// Text or number as text.
+/// A JSON string or number as text.
 pub fn plain(value: &Value) -> String {
     match value {
         Value::String(s) => s.clone(),
@@ -201,7 +200,7 @@ pub fn plain(value: &Value) -> String {
     }
 }
 
-/// `<none>` for nothing.
+/// `<none>` for an empty string.
 pub fn or_none(text: &str) -> &str {
     if text.is_empty() { "<none>" } else { text }
 }
@@ -249,7 +248,7 @@ pub fn sorted_pairs(map: &Value) -> Vec<(String, String)> {
     pairs
 }
 
-/// `Deployment/web`, if something controls the object.
+/// The object's controller, such as `Deployment/web`, if it has one.
 pub fn controller(object: &Value) -> Option<String> {
     let owners = list(&object["metadata"]["ownerReferences"]);
     let owner = owners.iter().find(|o| o["controller"] == true)?;

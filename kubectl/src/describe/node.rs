@@ -1,4 +1,4 @@
-//! Nodes.
+//! Describes Nodes.
 
 use super::{Page, date, list, sorted_pairs, text};
 use rkube_api::quantity::Quantity;
@@ -124,8 +124,7 @@ fn system(page: &mut Page, info: &Value) {
     }
 }
 
-/// What a pod asks for or may use of one resource: the containers' sum, or one init container's
-/// if that is more.
+/// A pod's request or limit for one resource: the containers' sum, or one init container's if that is more.
 fn wanted(pod: &Value, field: &str, resource: &str) -> Quantity {
     let of = |c: &Value| {
         Quantity::from_value(&c["resources"][field][resource]).unwrap_or(Quantity::from_i64(0))

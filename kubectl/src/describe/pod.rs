@@ -1,4 +1,4 @@
-//! Pods, and the pod templates of what makes them.
+//! Describes Pods and pod templates.
 
 use super::{Page, controller, date, list, number, or_none, plain, sorted_pairs, text};
 use rkube_api::quantity::Quantity;
@@ -380,7 +380,7 @@ fn volumes(page: &mut Page, volumes: &[Value], space: &str) {
     }
 }
 
-/// What a volume is made from.
+/// A volume's source.
 pub fn volume(page: &mut Page, v: &Value) {
     let yes = |v: &Value| (*v == true).to_string();
     if let Some(h) = v.get("hostPath") {

@@ -1,10 +1,10 @@
-//! The rules of roles in kubectl's table: taken apart to one resource or path each, put together
-//! again where only their verbs differ, and in the order of how Go prints them.
+//! Formats RBAC rules as kubectl's table: split into one resource or path each, merged where only their verbs differ,
+//! and sorted by Go's string form.
 
 use super::{list, text};
 use serde_json::Value;
 
-/// One resource, or one path, and what may be done with it.
+/// One resource or path, and its allowed verbs.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct SimpleRule {
     group: Option<String>,
@@ -20,7 +20,7 @@ impl SimpleRule {
         self.url.is_none() && other.url.is_none() && place(self) == place(other)
     }
 
-    /// As Go prints a rule, which is what kubectl sorts by.
+    /// Go's string form of a rule, by which kubectl sorts.
     fn key(&self) -> String {
         let one = |v: &Option<String>| v.clone().unwrap_or_default();
         format!(

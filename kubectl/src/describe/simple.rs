@@ -1,9 +1,9 @@
-//! Kinds with little to say: services, config maps, secrets, namespaces, service accounts.
+//! Describes Services, ConfigMaps, Secrets, Namespaces and ServiceAccounts.
 
 use super::{Page, list, map_text, number, or_none, plain, sorted_pairs, text};
 use serde_json::Value;
 
-/// A service with the endpoint slices that carry its name.
+/// A Service with its EndpointSlices.
 pub fn service(page: &mut Page, service: &Value, slices: &[Value], events: Option<&[Value]>) {
     let spec = &service["spec"];
     page.header(service, true);
@@ -147,7 +147,7 @@ fn decoded_length(base64: &str) -> usize {
     packed * 3 / 4
 }
 
-/// A namespace; quotas and limits are None where the server knows no such thing.
+/// A namespace. Quotas and limits are `None` if they could not be listed.
 pub fn namespace(
     page: &mut Page,
     object: &Value,

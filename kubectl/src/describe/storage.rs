@@ -1,4 +1,4 @@
-//! Volumes, claims, storage classes, quotas, limits, roles, bindings, ingresses, network policies.
+//! Describes volumes, claims, storage classes, quotas, limits, roles, bindings, Ingresses and NetworkPolicies.
 
 use super::{
     Page, date, list, map_text, number, or_none, plain, selector_text, sorted_pairs, text,
@@ -157,7 +157,7 @@ pub fn class(page: &mut Page, c: &Value, events: Option<&[Value]>) {
     page.events(events);
 }
 
-/// A quota: what is used of what there is.
+/// A quota with its usage.
 pub fn quota(page: &mut Page, q: &Value) {
     page.field(0, "Name", text(&q["metadata"]["name"]));
     page.field(0, "Namespace", text(&q["metadata"]["namespace"]));
@@ -188,7 +188,7 @@ pub fn quota(page: &mut Page, q: &Value) {
     quota_rows(page, 0, q);
 }
 
-/// What a quota allows and what of it is used.
+/// A quota's limits and usage.
 pub fn quota_rows(page: &mut Page, level: usize, q: &Value) {
     for (name, hard) in sorted_pairs(&q["status"]["hard"]) {
         let used = plain(&q["status"]["used"][&name]);
@@ -260,10 +260,10 @@ pub fn binding(page: &mut Page, b: &Value) {
     }
 }
 
-/// Services by name, each with its endpoint slices, or why it is not known.
+/// Services by name, each with its EndpointSlices or the error from fetching it.
 pub type Services = BTreeMap<String, Result<(Value, Vec<Value>), String>>;
 
-/// The names of the services that an ingress leads to.
+/// The names of an Ingress's backend Services.
 pub fn services_of(i: &Value) -> BTreeSet<String> {
     let rules = list(&i["spec"]["rules"]).iter().flat_map(|r| list(&r["http"]["paths"]));
     let backends = rules.map(|p| &p["backend"]).chain([&i["spec"]["defaultBackend"]]);

@@ -1,4 +1,4 @@
-//! StatefulSets, DaemonSets, Jobs, CronJobs, ReplicationControllers and their disruption budgets.
+//! Describes StatefulSets, DaemonSets, Jobs, CronJobs, ReplicationControllers and PodDisruptionBudgets.
 
 use super::deployment::conditions;
 use super::{Page, controller, date, list, number, or_none, plain, pod, selector_text, text};
@@ -236,7 +236,7 @@ pub fn budget(page: &mut Page, b: &Value, events: Option<&[Value]>) {
     page.events(events);
 }
 
-/// A workload that has conditions and a template, and nothing else of its own.
+/// A ReplicationController with its pods.
 pub fn replication_controller(
     page: &mut Page,
     rc: &Value,

@@ -1,11 +1,10 @@
-//! Ways through objects (`spec/template/spec/containers/image`, lists taken item by item), which
-//! kinds live outside of namespaces, and in which order kinds are created.
+//! Field paths (`spec/template/spec/containers/image`; lists are traversed item by item), cluster-scoped kinds, and the
+//! order in which kinds are created.
 
 use crate::kustomize::resource::Res;
 use serde_json::{Map, Value};
 
-/// Calls back with every value at a path. Where `create` is set, maps that are missing are made,
-/// and what is missing at the end is null.
+/// Calls `then` for every value at `path`. With `create`, missing maps are created and a missing leaf is set to null.
 pub fn visit(value: &mut Value, path: &str, create: bool, then: &mut dyn FnMut(&mut Value)) {
     if let Value::Array(items) = value {
         return items.iter_mut().for_each(|item| visit(item, path, create, then));
@@ -23,7 +22,7 @@ pub fn visit(value: &mut Value, path: &str, create: bool, then: &mut dyn FnMut(&
     }
 }
 
-/// The first key of a path; a slash within a key is written `\/`.
+/// Splits off the first key of a path. A slash within a key is written `\/`.
 fn step(path: &str) -> Option<(String, &str)> {
     if path.is_empty() {
         return None;
@@ -39,7 +38,7 @@ fn step(path: &str) -> Option<(String, &str)> {
     Some((path.replace("\\/", "/"), ""))
 }
 
-/// Where a kind keeps its pods' spec, if it has one.
+/// The path of the pod spec in a kind, if it has one.
 pub fn pod_spec(kind: &str) -> Option<&'static str> {
     match kind {
         "Pod" => Some("spec"),
@@ -65,7 +64,7 @@ const NOT_STORED: [&str; 6] = [
     "TokenReview",
 ];
 
-/// Whether a kind is cluster-scoped; unknown ones are taken for namespaced.
+/// Whether a kind is cluster-scoped. Unknown kinds count as namespaced.
 pub fn cluster_scoped(group: &str, kind: &str) -> bool {
     let mut known = rkube_api::registry::builtin().kinds.iter();
     known.any(|k| !k.namespaced && k.kind == kind && k.group == group) || NOT_STORED.contains(&kind)
@@ -133,7 +132,7 @@ mod tests {
         assert!(!cluster_scoped("longhorn.io", "Node") && !cluster_scoped("apps", "Deployment"));
     }
 
-    /// Where the table of types has a pod's spec below a type.
+    /// Finds the path of the pod spec within a type, according to the schema.
     fn path_to_pods(name: &str) -> Option<String> {
         let types = rkube_api::schema::builtin();
         let fields = &types.type_def(name)?.fields;

@@ -54,7 +54,7 @@ fn generated(k: &Kustomization, kind: &str, spec: &Value) -> Result<Res> {
     Ok(Res { hashed, ..Res::new(object) })
 }
 
-/// Long base64 is broken into lines of 70, which its hash counts too.
+/// Encodes as base64, wrapped at 70 characters. The line breaks affect the name hash.
 fn encoded(content: &[u8]) -> String {
     let text = BASE64.encode(content);
     if text.len() <= 70 {
@@ -129,7 +129,7 @@ fn unquoted(text: &str) -> &str {
     text
 }
 
-/// Puts what was generated in its place: new, or instead of or into what is there.
+/// Adds a generated object according to its `behavior`: create, replace or merge.
 fn add_generated(all: &mut Vec<Res>, made: Res, spec: &Value) -> Result<()> {
     let namespace = spec["namespace"].as_str().unwrap_or("");
     let at = all.iter().position(|r| {

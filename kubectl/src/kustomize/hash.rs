@@ -5,7 +5,7 @@ use crate::kustomize::resource::Res;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-/// `f2m7mc7gkh`, of the contents and the name.
+/// Hashes an object's contents and name, giving for example `f2m7mc7gkh`.
 pub fn of(object: &Value) -> String {
     hash(object, &object["metadata"]["name"])
 }
@@ -41,7 +41,8 @@ fn hash(object: &Value, name: &Value) -> String {
         .collect()
 }
 
-/// Adds the hashes that generators asked for: of the contents alone, so that a prefix changes none.
+/// Appends the hash suffixes that generators requested. Only the contents are hashed, so a name prefix does not change
+/// the suffix.
 pub(super) fn add(all: &mut [Res]) -> Result<(), String> {
     for res in all.iter_mut().filter(|r| r.hashed) {
         res.record_name();

@@ -1,4 +1,4 @@
-//! `images`: new names, tags and digests wherever containers name theirs.
+//! `images`: overrides the image name, tag or digest in all containers.
 
 use crate::kustomize::kustomization::Kustomization;
 use crate::kustomize::resource::Res;
@@ -35,7 +35,7 @@ fn walk(value: &mut Value, change: &Value) {
     }
 }
 
-/// The image after a change; None where another one is meant.
+/// Applies `change` to an image reference. Returns `None` if the change targets another image.
 fn changed(image: &str, change: &Value) -> Option<String> {
     let text = |field: &str| change[field].as_str().map(str::to_owned);
     let (name, tag, digest) = split_image(image);
@@ -64,7 +64,7 @@ fn changed(image: &str, change: &Value) -> Option<String> {
     Some(format!("{new_name}{tag}{digest}"))
 }
 
-/// Name, tag and digest; a registry's port is no tag.
+/// Splits an image reference into name, tag and digest. A registry port is not a tag.
 fn split_image(image: &str) -> (&str, Option<&str>, Option<&str>) {
     let (image, digest) = image.split_once('@').map_or((image, None), |(i, d)| (i, Some(d)));
     let slash = image.rfind('/').map_or(0, |at| at + 1);

@@ -1,4 +1,4 @@
-//! The file that says what is built.
+//! The kustomization file and access to the files that it references.
 
 use crate::kustomize::Restrictor;
 use crate::kustomize::resource::{Result, objects, plain};
@@ -36,7 +36,7 @@ pub const KNOWN: [&str; 27] = [
     "openapi",
 ];
 
-/// A kustomization with its place.
+/// A parsed kustomization and its directory.
 pub struct Kustomization {
     pub value: Value,
     pub folder: PathBuf,
@@ -44,17 +44,17 @@ pub struct Kustomization {
 }
 
 impl Kustomization {
-    /// The items of a list, none if it is not there.
+    /// The items of a list field; empty if the field is missing.
     pub fn list(&self, field: &str) -> &[Value] {
         self.value[field].as_array().map(Vec::as_slice).unwrap_or(&[])
     }
 
-    /// A text, empty if it is not there.
+    /// A string field; empty if the field is missing.
     pub fn text(&self, field: &str) -> &str {
         self.value[field].as_str().unwrap_or("")
     }
 
-    /// A file that it names.
+    /// Reads a referenced file, subject to the load restrictor.
     pub fn read(&self, name: &str) -> Result<Vec<u8>> {
         let path = self.folder.join(name);
         let real = path
@@ -70,12 +70,12 @@ impl Kustomization {
         std::fs::read(&real).map_err(|e| format!("'{}': {}", real.display(), plain(&e)))
     }
 
-    /// The text of a file that it names.
+    /// Reads a referenced file as text.
     pub fn read_text(&self, name: &str) -> Result<String> {
         rkube_api::text::decode(self.read(name)?).map_err(|e| format!("{name}: {e}"))
     }
 
-    /// The objects of a file that it names.
+    /// Parses the objects in a referenced file.
     pub fn objects(&self, name: &str) -> Result<Vec<Value>> {
         objects(name, &self.read_text(name)?)
     }

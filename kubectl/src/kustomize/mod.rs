@@ -1,9 +1,8 @@
-//! The builder behind `kustomize` and `-k`: from a folder with a kustomization to objects.
+//! The builder for `kustomize` and `-k`: turns a directory with a kustomization into objects.
 //!
-//! It knows resources, bases, components, generators, patches, prefixes, suffixes, namespaces,
-//! labels, annotations, images, replicas and replacements; everything else is refused by name.
-//! Nothing is fetched from elsewhere, and no file outside of a kustomization's folder is read
-//! unless that is allowed.
+//! Supports resources, bases, components, generators, patches, prefixes, suffixes, namespaces, labels, annotations,
+//! images, replicas and replacements. Any other field is rejected with an error that names it. Remote resources are not
+//! fetched, and files outside a kustomization's directory are read only if the [`Restrictor`] allows it.
 
 mod fields;
 mod generate;
@@ -24,30 +23,28 @@ use serde_json::Value;
 use std::path::{Path, PathBuf};
 
 const FILES: [&str; 3] = ["kustomization.yaml", "kustomization.yml", "Kustomization"];
-/// Most levels of nested kustomizations.
+/// The maximum nesting depth of kustomizations.
 const MAX_DEPTH: usize = 50;
 
 /// Which files a kustomization may read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Restrictor {
-    /// Files below the kustomization alone.
+    /// Only files in or below the kustomization's directory.
     RootOnly,
     /// Any file.
     None,
 }
 
-/// The objects of the kustomization in a folder, in the order in which they are to be created.
+/// Builds the kustomization in `dir` and returns its objects in creation order.
 ///
 /// # Errors
-/// What is wrong with it, with the file's name.
+///
+/// Fails if the kustomization is invalid. The message names the file.
 pub fn build(folder: &Path) -> Result<Vec<Value>> {
     build_with(folder, Restrictor::RootOnly, &mut Vec::new())
 }
 
-/// The same with another restrictor; `warnings` gets the deprecated fields.
-///
-/// # Errors
-/// What is wrong with it, with the file's name.
+/// Like [`build`], with a custom restrictor. Adds a warning to `warnings` for each deprecated field.
 pub fn build_with(
     folder: &Path,
     restrictor: Restrictor,
@@ -85,7 +82,7 @@ struct Layer {
 struct Builder<'a> {
     restrictor: Restrictor,
     warnings: &'a mut Vec<String>,
-    /// The folders that are being built, outermost first.
+    /// The directories that are being built, outermost first.
     above: Vec<PathBuf>,
 }
 
@@ -182,7 +179,7 @@ impl Builder<'_> {
         Ok(())
     }
 
-    /// Builds a folder's kustomization from its own resources and those that it is given.
+    /// Builds the kustomization in `dir` from its own resources and the `given` ones.
     fn layer(&mut self, folder: &Path, given: Vec<Res>) -> Result<Layer> {
         let k = self.load(folder)?;
         let component = k.text("kind") == "Component";

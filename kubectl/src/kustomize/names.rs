@@ -1,11 +1,11 @@
-//! Names that changed are changed where others refer to them.
+//! Updates references to objects that were renamed.
 
 use super::fields::{pod_spec, visit};
 use crate::kustomize::resource::Res;
 use serde_json::Value;
 
-/// The kind that is referred to, the kind that refers (`pods` for all that have a pod's spec,
-/// below which the path begins), and where.
+/// The referenced kind, the referring kind and the path of the reference. `pods` stands for every kind with a pod spec;
+/// its paths are relative to that spec.
 const REFERENCES: [(&str, &str, &str); 58] = [
     ("Deployment", "HorizontalPodAutoscaler", "spec/scaleTargetRef/name"),
     ("ReplicationController", "HorizontalPodAutoscaler", "spec/scaleTargetRef/name"),
@@ -71,7 +71,7 @@ const REFERENCES: [(&str, &str, &str); 58] = [
     ("Secret", "PodTemplate", "template/spec/volumes/secret/secretName"),
 ];
 
-/// Changes all references to names that changed.
+/// Updates all references to renamed objects.
 pub(super) fn fix(all: &mut [Res]) {
     let targets: Vec<Res> = all.iter().filter(|r| !r.before.is_empty()).cloned().collect();
     for res in all.iter_mut() {
@@ -93,7 +93,7 @@ pub(super) fn fix(all: &mut [Res]) {
     }
 }
 
-/// A binding refers to one kind of role alone, an autoscaler to one kind of workload.
+/// Whether the kind in a `roleRef` or `scaleTargetRef` is `target`. True for other references.
 fn role_fits(res: &Res, target: &str, path: &str) -> bool {
     match path {
         "roleRef/name" => res.object["roleRef"]["kind"] == target,
@@ -112,7 +112,7 @@ fn update_reference(place: &mut Value, kind: &str, namespace: &str, targets: &[R
         Value::Array(names) => {
             names.iter_mut().for_each(|n| update_reference(n, kind, namespace, targets))
         }
-        // A subject or a service with a namespace of its own.
+        // A subject or service reference, which has its own namespace field.
         Value::Object(map) => {
             if map.get("kind").is_some_and(|k| k != kind) {
                 return;
@@ -132,7 +132,7 @@ fn update_reference(place: &mut Value, kind: &str, namespace: &str, targets: &[R
     }
 }
 
-/// The object that had this name, in the same namespace if several had.
+/// Finds the object that had this name, preferring one in the same namespace.
 fn find<'a>(targets: &'a [Res], kind: &str, name: &str, namespace: &str) -> Option<&'a Res> {
     let named = || targets.iter().filter(|t| t.kind() == kind && t.has_name(name));
     let near = named().find(|t| t.has_namespace(namespace) || t.namespace() == namespace);

@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 pub fn run(k: &Kustomization, all: &mut Vec<Res>) -> Result<()> {
     for entry in k.list("patchesStrategicMerge") {
         let text = entry.as_str().unwrap_or("");
-        // A file's name, or the patch itself.
+        // The entry is a file name or an inline patch.
         let patches = match text.contains('\n') {
             true => objects("patchesStrategicMerge", text)?,
             false => k.objects(text)?,
@@ -77,7 +77,7 @@ fn json(all: &mut [Res], patch: &Value, target: &Value) -> Result<()> {
     Ok(())
 }
 
-/// A patch that names its object.
+/// Applies a strategic merge patch to the object that the patch itself identifies.
 fn strategic_by_id(all: &mut Vec<Res>, patch: &Value) -> Result<()> {
     let wanted = Res::new(patch.clone());
     let at = all.iter().position(|r| {
@@ -146,7 +146,7 @@ fn strategic(all: &mut [Res], at: usize, patch: &Value, options: &Value) -> Resu
     Ok(())
 }
 
-/// How the schema sees a value.
+/// The schema type of a value.
 enum Shape {
     Struct(TypeId),
     Field(FieldType),
@@ -160,8 +160,8 @@ fn of_field(ty: &FieldType) -> Shape {
     }
 }
 
-/// Lays a patch over a value: maps by key, lists by their merge key, null and
-/// `$patch: delete` remove, `$patch: replace` puts itself in the place.
+/// Applies a strategic merge patch: maps merge by key and lists by their merge key. Null and `$patch: delete` remove a
+/// value; `$patch: replace` replaces it.
 fn merge(schema: &Schema, shape: &Shape, place: &mut Value, patch: &Value) {
     let (Value::Object(into), Value::Object(from)) = (&mut *place, patch) else {
         *place = cleaned(patch);
@@ -189,7 +189,7 @@ fn merge(schema: &Schema, shape: &Shape, place: &mut Value, patch: &Value) {
     }
 }
 
-/// The shape of a field (of its items, for a list), and the key that tells its items apart.
+/// The shape of a field (of its items, for a list), and the list's merge key.
 fn inner(schema: &Schema, shape: &Shape, key: &str) -> (Shape, Option<String>) {
     match shape {
         Shape::Struct(id) => match schema.get(*id).fields.get(key) {
@@ -212,7 +212,7 @@ fn list(schema: &Schema, shape: &Shape, old: &mut Vec<Value>, new: &[Value], by:
         *old = rest.map(cleaned).collect();
         return;
     }
-    // Ports are told apart by number and protocol where both are said.
+    // Ports match by number, and also by protocol if both specify one.
     let same = |a: &Value, b: &Value| {
         a[by] == b[by]
             && (by != "containerPort"
@@ -220,7 +220,7 @@ fn list(schema: &Schema, shape: &Shape, old: &mut Vec<Value>, new: &[Value], by:
                 || a["protocol"].is_null()
                 || a["protocol"] == b["protocol"])
     };
-    // What the patch names comes first, in its order.
+    // Items from the patch come first, in the patch's order.
     let mut first = Vec::new();
     for item in new {
         let at = old.iter().position(|o| same(o, item));
@@ -235,7 +235,7 @@ fn list(schema: &Schema, shape: &Shape, old: &mut Vec<Value>, new: &[Value], by:
     old.splice(0..0, first);
 }
 
-/// Without directives and nulls.
+/// Copies a value without directives and nulls.
 fn cleaned(value: &Value) -> Value {
     match value {
         Value::Object(map) => {

@@ -57,7 +57,7 @@ fn apply_replacement(replacement: &Value, all: &mut [Res]) -> Result<()> {
     Ok(())
 }
 
-/// Selectors of replacements are names, no patterns.
+/// Escapes a selector, because replacements select by literal name rather than by pattern.
 fn exact(select: &Value) -> Value {
     let mut select = select.clone();
     for field in ["group", "version", "kind", "name", "namespace"] {
@@ -119,7 +119,7 @@ fn write(res: &mut Res, target: &Value, value: &Value) -> Result<()> {
     Ok(())
 }
 
-/// The value, or the old text with one of its parts replaced.
+/// Returns `value` or, with a delimiter, the old string with one part replaced.
 fn merged(place: &Value, options: &Value, value: &Value) -> Result<Value> {
     let Some(delimiter) = options["delimiter"].as_str().filter(|d| !d.is_empty()) else {
         return Ok(value.clone());
@@ -137,7 +137,7 @@ fn merged(place: &Value, options: &Value, value: &Value) -> Result<Value> {
     Ok(parts.join(delimiter).into())
 }
 
-/// `spec.containers.[name=x].image`, with `\.` for a dot in a key.
+/// Splits a path such as `spec.containers.[name=x].image`. A dot in a key is written `\.`.
 fn steps(path: &str) -> Vec<String> {
     let mut steps = vec![String::new()];
     let mut inside = false;
@@ -169,12 +169,12 @@ fn steps(path: &str) -> Vec<String> {
     steps
 }
 
-/// `[name=x]` as key and value.
+/// Parses `[name=x]` into key and value.
 fn condition(step: &str) -> Option<(&str, &str)> {
     step.strip_prefix('[')?.strip_suffix(']')?.split_once('=')
 }
 
-/// `[a.b]` is a key too.
+/// Strips the brackets from a key written as `[a.b]`.
 fn key(step: &str) -> &str {
     step.strip_prefix('[').and_then(|s| s.strip_suffix(']')).unwrap_or(step)
 }

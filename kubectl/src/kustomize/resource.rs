@@ -9,16 +9,16 @@ pub type Result<T, E = String> = std::result::Result<T, E>;
 /// An object with its former names, by which references find it.
 #[derive(Clone, Debug)]
 pub struct Res {
-    /// The object as it is by now.
+    /// The object in its current state.
     pub object: Value,
-    /// The names and namespaces it had, the first one first; the present one is not among them.
+    /// Its previous names and namespaces, oldest first.
     pub before: Vec<(String, String)>,
-    /// Its name gets a hash of its contents.
+    /// Whether a content hash is appended to its name.
     pub hashed: bool,
 }
 
 impl Res {
-    /// An object as it was read.
+    /// Wraps an object that was just read.
     pub fn new(object: Value) -> Self {
         Res { object, before: Vec::new(), hashed: false }
     }
@@ -28,7 +28,7 @@ impl Res {
         self.object["kind"].as_str().unwrap_or("")
     }
 
-    /// `apps`, or nothing.
+    /// `apps`, or empty for the core group.
     pub fn group(&self) -> &str {
         self.object["apiVersion"].as_str().and_then(|v| v.split_once('/')).map_or("", |(g, _)| g)
     }
@@ -39,28 +39,28 @@ impl Res {
         all.rsplit('/').next().unwrap_or(all)
     }
 
-    /// The present name.
+    /// The current name.
     pub fn name(&self) -> &str {
         self.object["metadata"]["name"].as_str().unwrap_or("")
     }
 
-    /// The present namespace, or nothing.
+    /// The current namespace, which may be empty.
     pub fn namespace(&self) -> &str {
         self.object["metadata"]["namespace"].as_str().unwrap_or("")
     }
 
-    /// Every name it has or had.
+    /// Whether this is the current name or a previous one.
     pub fn has_name(&self, name: &str) -> bool {
         self.name() == name || self.before.iter().any(|(n, _)| n == name)
     }
 
-    /// Every namespace it has or had; the default one may go without saying.
+    /// Whether this is the current namespace or a previous one. An empty namespace matches `default`.
     pub fn has_namespace(&self, namespace: &str) -> bool {
         let same = |own: &str| own == namespace || (own.is_empty() && namespace == "default");
         same(self.namespace()) || self.before.iter().any(|(_, n)| same(n))
     }
 
-    /// Keeps the present name among the former ones.
+    /// Records the current name and namespace as previous ones.
     pub fn record_name(&mut self) {
         let now = (self.name().to_owned(), self.namespace().to_owned());
         if !self.before.contains(&now) {
@@ -69,7 +69,7 @@ impl Res {
     }
 }
 
-/// The objects of a text; lists are taken apart.
+/// Parses the objects in `text`, flattening lists.
 pub fn objects(source: &str, text: &str) -> Result<Vec<Value>> {
     let wrong = |e: &YamlError| format!("{source}:{}:{}: {}", e.line, e.column, e.message);
     let documents = rkube_api::yaml::parse_documents(text).map_err(|e| wrong(&e))?;

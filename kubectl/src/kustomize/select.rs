@@ -1,14 +1,14 @@
-//! Which objects a patch or a replacement is about.
+//! Selects the objects that a patch or a replacement targets.
 
 use crate::kustomize::resource::Res;
 use rkube_api::selector::LabelSelector;
 use serde_json::Value;
 
-/// Whether an object fits a target; what a target doesn't say fits all.
+/// Whether an object matches a target. Fields that the target omits match anything.
 pub fn fits(res: &Res, target: &Value) -> Result<bool, String> {
     let text = |field: &str| target[field].as_str().filter(|t| !t.is_empty());
     let names = |own: Vec<&str>, wanted: &str| -> Result<bool, String> {
-        // Names are patterns that have to fit from end to end.
+        // Names are regular expressions, anchored at both ends.
         let pattern =
             regex::Regex::new(&format!("^(?:{wanted})$")).map_err(|e| format!("{wanted}: {e}"))?;
         Ok(own.iter().any(|n| pattern.is_match(n)))

@@ -93,7 +93,7 @@ fn put(res: &mut Res, path: &str, create: bool, pairs: &Map<String, Value>) {
     });
 }
 
-/// Where a kind selects pods by labels, and whether that place is made if it is missing.
+/// The paths of a kind's pod selectors, each with whether it is created if missing.
 fn selectors(kind: &str) -> &'static [(&'static str, bool)] {
     match kind {
         "Service" | "ReplicationController" => &[("spec/selector", true)],
@@ -129,7 +129,7 @@ fn selectors(kind: &str) -> &'static [(&'static str, bool)] {
     }
 }
 
-/// The metadata of what a kind makes.
+/// The paths of the metadata in a kind's templates.
 fn templates(kind: &str) -> &'static [(&'static str, bool)] {
     match kind {
         "ReplicationController" | "Deployment" | "ReplicaSet" | "DaemonSet" | "Job" => {

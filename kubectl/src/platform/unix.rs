@@ -10,7 +10,7 @@ use std::path::Path;
 use std::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The editor of a user who has not chosen one.
+/// The editor to use if none is configured.
 pub const DEFAULT_EDITOR: &str = "vi";
 
 /// Keeps stdin in raw mode until it is dropped.
@@ -66,7 +66,7 @@ pub fn exec(command: &mut Command) -> io::Error {
     command.exec()
 }
 
-/// Lets the shell run `line`, which may have options, with `file` as the last argument.
+/// Builds a shell command that runs `line`, which may have options, with `file` as the last argument.
 pub fn shell_command(line: &str, file: &Path) -> Command {
     let mut command = Command::new("sh");
     command.args(["-c", &format!("{line} \"$1\""), "sh"]).arg(file);

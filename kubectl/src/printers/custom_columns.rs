@@ -6,8 +6,8 @@ use rkube_api::jsonpath::{Template, relaxed, text_of};
 use serde_json::Value;
 use std::cell::RefCell;
 
-/// Headings and where their values stand. Remembers whether the headings were printed, and the
-/// widths, so that the rows of a watch line up.
+/// Column headers and their JSONPath expressions. Tracks whether the headers were printed, and the widths, so that the
+/// rows of a watch line up.
 #[derive(Debug)]
 pub struct CustomColumns {
     columns: Vec<(String, Template)>,
@@ -15,7 +15,7 @@ pub struct CustomColumns {
 }
 
 impl CustomColumns {
-    /// From `HEADING:path,HEADING:path`.
+    /// Parses `HEADER:path,HEADER:path`.
     pub fn parse(spec: &str, headers: bool) -> Result<Self> {
         let columns = spec.split(',').map(|part| {
             let (name, path) = part.split_once(':').ok_or_else(|| {
@@ -28,7 +28,7 @@ impl CustomColumns {
         Ok(Self::new(columns.collect::<Result<_>>()?, headers))
     }
 
-    /// From a file of two lines: headings, paths.
+    /// Parses a file with a line of headers and a line of paths.
     pub fn parse_file(text: &str, headers: bool) -> Result<Self> {
         let mut lines = text.lines();
         let (Some(names), Some(paths)) = (lines.next(), lines.next()) else {
@@ -53,7 +53,7 @@ impl CustomColumns {
         CustomColumns { columns, state: RefCell::new((!headers, Vec::new())) }
     }
 
-    /// The rows of these objects; the first time, below the headings.
+    /// Renders a row for each object. The first call also renders the headers.
     pub fn render(&self, objects: &[Value]) -> Result<String> {
         let mut state = self.state.borrow_mut();
         let mut text = String::new();

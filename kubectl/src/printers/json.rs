@@ -2,24 +2,24 @@
 
 use serde_json::Value;
 
-/// Several lines, with a newline at the end.
+/// Formats as indented JSON with a trailing newline.
 pub fn pretty(value: &Value) -> String {
     let mut bytes = Vec::new();
     let formatter = serde_json::ser::PrettyFormatter::with_indent(b"    ");
     let mut serializer = serde_json::Serializer::with_formatter(&mut bytes, formatter);
-    // A Value always serializes, and into memory nothing fails.
+    // Serializing a `Value` into memory cannot fail.
     let _ = serde::Serialize::serialize(&sorted(value), &mut serializer);
     let mut text = escape_html(&String::from_utf8_lossy(&bytes));
     text.push('\n');
     text
 }
 
-/// One line, without a newline.
+/// Formats as one line without a trailing newline.
 pub fn compact(value: &Value) -> String {
     escape_html(&sorted(value).to_string())
 }
 
-/// The same value with the keys of each object in order.
+/// Copies a value with the keys of each object sorted.
 fn sorted(value: &Value) -> Value {
     match value {
         Value::Object(map) => {
@@ -33,7 +33,7 @@ fn sorted(value: &Value) -> Value {
 }
 
 fn escape_html(json: &str) -> String {
-    // These characters can only stand inside strings.
+    // These characters can occur only inside strings.
     json.replace('<', "\\u003c")
         .replace('>', "\\u003e")
         .replace('&', "\\u0026")

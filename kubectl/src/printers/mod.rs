@@ -1,4 +1,4 @@
-//! From objects to text: `-o` and what stands behind it.
+//! The printers for the `-o` output formats.
 
 pub mod custom_columns;
 pub mod gotemplate;

@@ -1,4 +1,4 @@
-//! `-o`: which form an object is printed in.
+//! `-o`: selects the output format and renders objects in it.
 
 use super::custom_columns::CustomColumns;
 use super::gotemplate::GoTemplate;
@@ -24,10 +24,10 @@ pub struct OutputFlags {
     pub show_managed_fields: bool,
 }
 
-/// A form of output.
+/// An output format.
 #[derive(Debug)]
 pub enum Format {
-    /// The verb's own: a table, or one line a change.
+    /// The command's default output: a table, or one line per change.
     Human { wide: bool },
     /// JSON
     Json,
@@ -35,18 +35,18 @@ pub enum Format {
     Yaml,
     /// `pod/x`
     Name,
-    /// A template over the object.
+    /// A JSONPath template.
     JsonPath(Template),
-    /// Go's templates.
+    /// A Go template.
     GoTemplate(GoTemplate),
-    /// A table of the user's own.
+    /// A table with user-defined columns.
     CustomColumns(CustomColumns),
 }
 
 const ALLOWED: &str = "custom-columns,custom-columns-file,go-template,go-template-file,json,jsonpath,jsonpath-as-json,jsonpath-file,name,template,templatefile,wide,yaml";
 
 impl OutputFlags {
-    /// What `-o` asks for; `headers` is about custom columns.
+    /// Parses `-o`. `headers` applies only to custom columns.
     pub fn format(&self, headers: bool) -> Result<Format> {
         let (name, rest) = match self.output.split_once('=') {
             Some((name, rest)) => (name, Some(rest)),
@@ -109,8 +109,8 @@ impl OutputFlags {
         Ok(Format::GoTemplate(template))
     }
 
-    /// The object as it is shown: without managedFields unless they are requested. Templates get
-    /// the whole object, since they may use them.
+    /// Prepares an object for printing by removing `managedFields`, unless they are requested. Templates get the whole
+    /// object, since they may use them.
     pub fn shown(&self, mut object: Value) -> Value {
         let templated = match self.output.as_str() {
             "" => !self.template.is_empty(),
@@ -133,7 +133,7 @@ fn hide_managed_fields(object: &mut Value) {
 }
 
 impl Format {
-    /// The text of an object in a form that is not human; None for the human one.
+    /// Renders an object. Returns `None` for [`Format::Human`], which the caller prints.
     pub fn render(&self, object: &Value, named: &str) -> Result<Option<String>> {
         Ok(Some(match self {
             Format::Human { .. } => return Ok(None),
@@ -173,7 +173,7 @@ fn template_error(template: &GoTemplate, object: &Value, e: &str) -> Error {
     ))
 }
 
-/// The `List` that stands for several objects.
+/// Wraps objects in a `List`.
 pub fn list_of(objects: Vec<Value>) -> Value {
     serde_json::json!({
         "apiVersion": "v1", "kind": "List", "metadata": {"resourceVersion": ""}, "items": objects,

@@ -1,29 +1,29 @@
-//! Tables: those that the server made, and a plain one for servers that make none.
+//! Prints server-side tables, and builds a fallback table for servers that return none.
 
 use super::tabwriter::{TABLE, align_remembering};
 use crate::discovery::ApiResource;
 use serde_json::{Value, json};
 
-/// What the user wants to see of a table.
+/// Which columns of a table to show.
 #[derive(Clone, Debug, Default)]
 pub struct TableOptions {
-    /// Columns of lower priority too.
+    /// Include lower-priority columns.
     pub wide: bool,
-    /// No headings.
+    /// Omit the headers.
     pub no_headers: bool,
-    /// A column for the namespace in front.
+    /// Prepend a namespace column.
     pub with_namespace: bool,
     /// `pod/x` instead of `x`.
     pub with_kind: Option<ApiResource>,
-    /// All labels behind.
+    /// Append a column with all labels.
     pub show_labels: bool,
-    /// A column each.
+    /// Label keys that each get a column.
     pub label_columns: Vec<String>,
-    /// The kind of change in front (for watches).
+    /// Prepend the event type (for watches).
     pub with_event: bool,
 }
 
-/// Prints tables of one type; the headings once, columns never narrower than before.
+/// Prints tables of one resource type. Headers are printed once, and columns never shrink.
 #[derive(Debug)]
 pub struct TablePrinter {
     options: TableOptions,
@@ -46,7 +46,7 @@ impl TablePrinter {
         TablePrinter { options, columns: Vec::new(), widths: Vec::new(), headed }
     }
 
-    /// The text of a server's `Table`. Of a watch's tables only the first has columns.
+    /// Renders a server-side `Table`. In a watch, only the first table has column definitions.
     pub fn render(&mut self, table: &Value, event: &str) -> String {
         if let Some(definitions) = table["columnDefinitions"].as_array().filter(|d| !d.is_empty()) {
             self.columns = self.chosen(definitions);
@@ -64,7 +64,7 @@ impl TablePrinter {
     }
 
     fn chosen(&self, definitions: &[Value]) -> Vec<Column> {
-        // An attachment's attacher is a name too, but not its own.
+        // Only the first name column is the object's own name: a VolumeAttachment's attacher has that format too.
         let name = definitions.iter().position(|d| d["format"] == "name").unwrap_or(0);
         let shown = definitions
             .iter()
@@ -130,7 +130,7 @@ fn label_heading(label: &str) -> String {
     label.rsplit('/').next().unwrap_or(label).to_uppercase()
 }
 
-/// One line, without what would break the columns.
+/// Formats a cell as one line without control characters.
 fn cell_text(cell: &Value) -> String {
     match cell {
         Value::Null => String::new(),
@@ -142,7 +142,7 @@ fn cell_text(cell: &Value) -> String {
     }
 }
 
-/// A terminal must not obey what an object says.
+/// Escapes control characters, so that object data cannot control the terminal.
 fn escape(text: &str) -> String {
     if !text.contains(|c: char| c.is_control()) {
         return text.to_owned();

@@ -1,12 +1,12 @@
-//! Columns that line up, by the rule of Go's text/tabwriter: a cell ends with a tab, and a column
-//! is as wide as the widest of its cells in consecutive lines that have it.
+//! Aligns columns like Go's text/tabwriter: a cell ends with a tab, and a column is as wide as its widest cell in the
+//! consecutive lines that have that column.
 
 /// The layout of one kind of output.
 #[derive(Clone, Copy, Debug)]
 pub struct Layout {
-    /// No column is narrower, its padding included.
+    /// The minimum column width, including padding.
     pub min_width: usize,
-    /// Spaces behind the widest cell.
+    /// The number of spaces after the widest cell.
     pub padding: usize,
 }
 
@@ -21,7 +21,7 @@ pub fn align(text: &str, layout: Layout) -> String {
     lay_out(text, layout, None)
 }
 
-/// The same, with columns at least as wide as those of earlier calls.
+/// Like [`align`], with columns at least as wide as in earlier calls.
 pub fn align_remembering(text: &str, layout: Layout, remembered: &mut Vec<usize>) -> String {
     lay_out(text, layout, Some(remembered))
 }

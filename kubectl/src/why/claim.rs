@@ -1,4 +1,4 @@
-//! Why a claim has no volume, and why a pod's claims keep it off a node.
+//! Explains why a PersistentVolumeClaim is not bound, and why a pod's claims rule out a node.
 
 use super::node::{amount, term_fits};
 use super::{Evidence, Finding, pod, shown, warnings};
@@ -7,7 +7,7 @@ use rkube_api::claims::{LOCAL_FREE, LOCAL_PROVISIONER, NO_PROVISIONER, SELECTED_
 use rkube_api::quantity::Quantity;
 use serde_json::Value;
 
-/// A claim with all that keeps it from being bound.
+/// Explains a claim's state and what prevents it from binding.
 pub fn explain(claim: &Value, evidence: &Evidence) -> Finding {
     let phase = text(&claim["status"]["phase"]);
     let class = match class_name(claim) {
@@ -103,7 +103,7 @@ fn waits_for(claim: &Value, evidence: &Evidence) -> Finding {
     }
 }
 
-/// What the claims of a pod have against a node.
+/// The reasons why a pod's claims rule out a node.
 pub fn against(node: &Value, pod: &Value, evidence: &Evidence) -> Vec<String> {
     let used = pod::claims_of(pod);
     let claims =
@@ -128,7 +128,8 @@ fn on_node(claim: &Value, node: &Value, evidence: &Evidence) -> Option<String> {
     (!reaches).then(|| format!("volume {volume} of claim {name} can't be used there"))
 }
 
-/// Why a node's folders can't take a claim. None if they can, or its class wants something else.
+/// Why a node lacks the local storage capacity for a claim. `None` if it has enough, or if the claim's class uses
+/// another provisioner.
 fn short_of_room(claim: &Value, node: &Value, evidence: &Evidence) -> Option<String> {
     if class(claim, evidence)?["provisioner"] != LOCAL_PROVISIONER {
         return None;
@@ -163,7 +164,7 @@ fn selected_node(claim: &Value) -> &str {
     text(&claim["metadata"]["annotations"][SELECTED_NODE])
 }
 
-/// The pods that use a claim and have not ended.
+/// The non-terminated pods that use a claim.
 fn users<'a>(claim: &Value, evidence: &'a Evidence) -> Vec<&'a Value> {
     let name = text(&claim["metadata"]["name"]);
     let uses = |object: &&Value| {

@@ -1,5 +1,5 @@
-//! Why a Gateway or a route doesn't lead where it should. Its controller has said most of it in conditions, which
-//! lie deep in the status.
+//! Explains why a Gateway or a route does not serve traffic. Its controller reports most reasons in conditions that are
+//! nested deep in the status.
 
 use super::ingress::backend;
 use super::{Evidence, Finding, counted, shown, warnings};
@@ -8,14 +8,14 @@ use rkube_api::gateway::{GROUP, parent_gateway};
 use rkube_api::meta::{metadata_str, split_api_version};
 use serde_json::{Value, json};
 
-/// Whether it is a Gateway or a route.
+/// Whether the object is a Gateway or a route.
 pub fn concerns(object: &Value) -> bool {
     let kind = text(&object["kind"]);
     split_api_version(text(&object["apiVersion"])).0 == GROUP
         && (kind == "Gateway" || kind.ends_with("Route"))
 }
 
-/// What leads where, and what keeps it from doing so.
+/// Explains where traffic is routed and what prevents it.
 pub fn explain(object: &Value, evidence: &Evidence) -> Finding {
     if object["kind"] == "Gateway" { gateway(object, evidence) } else { route(object, evidence) }
 }
@@ -60,7 +60,7 @@ fn parent(route: &Value, reference: &Value, evidence: &Evidence) -> Option<Findi
     })
 }
 
-/// The Services of its own namespace; of others its conditions tell.
+/// Explains the backend Services in the route's namespace. The route's conditions cover the others.
 fn backends(route: &Value, evidence: &Evidence) -> Vec<Finding> {
     let mut services = Vec::new();
     for to in list(&route["spec"]["rules"]).iter().flat_map(|rule| list(&rule["backendRefs"])) {

@@ -1,5 +1,5 @@
-//! Why an Ingress doesn't lead where it should: its class, its annotations, the Services behind it, its
-//! certificates, and what others have taken.
+//! Explains why an Ingress does not serve traffic: its class, annotations, backend Services, certificates, and
+//! conflicts with older Ingresses.
 
 use super::{Evidence, Finding, chain, counted, policy, shown, warnings};
 use crate::describe::{list, text};
@@ -17,28 +17,27 @@ use std::collections::{BTreeMap, BTreeSet};
 use x509_parser::pem::Pem;
 use x509_parser::prelude::{GeneralName, X509Certificate};
 
-/// What is known of the way into the cluster.
+/// The objects needed to explain an Ingress or a route.
 #[derive(Default)]
 pub struct Entrance {
     /// The Services of the namespace.
     pub services: Vec<Value>,
     /// Their EndpointSlices.
     pub slices: Vec<Value>,
-    /// The classes of Ingresses; None if they may not be listed.
+    /// The IngressClasses; `None` if listing them is forbidden.
     pub classes: Option<Vec<Value>>,
     /// The Ingresses of all namespaces, as far as they may be listed.
     pub ingresses: Vec<Value>,
-    /// The Secrets that the Ingress names: null for those that do not exist, and none that may not be read.
+    /// The Secrets that the Ingress references. Missing ones are null; unreadable ones are omitted.
     pub secrets: BTreeMap<String, Value>,
-    /// The Gateways that a route names, by namespace and name; likewise.
+    /// The Gateways that a route references, by namespace and name. Missing ones are null; unreadable ones are omitted.
     pub gateways: BTreeMap<(String, String), Value>,
     /// The labels of the namespaces that NetworkPolicies may select the proxy by.
     pub namespaces: BTreeMap<String, BTreeMap<String, String>>,
-    /// Now.
     pub now: Timestamp,
 }
 
-/// What leads where, and what keeps it from doing so.
+/// Explains where traffic is routed and what prevents it.
 pub fn explain(object: &Value, evidence: &Evidence) -> Finding {
     let entrance = &evidence.entrance;
     let points = list(&object["status"]["loadBalancer"]["ingress"]).iter();
@@ -67,7 +66,7 @@ pub fn explain(object: &Value, evidence: &Evidence) -> Finding {
     finding
 }
 
-/// Who serves it, if it isn't the nodes.
+/// Reports which controller serves the Ingress, if the nodes do not.
 fn class(ingress: &Ingress, entrance: &Entrance) -> Option<Finding> {
     let classes = entrance.classes.as_ref()?;
     let named = |name: &str| classes.iter().find(|class| class["metadata"]["name"] == name);
@@ -88,7 +87,7 @@ fn class(ingress: &Ingress, entrance: &Entrance) -> Option<Finding> {
     Some(Finding::new(text))
 }
 
-/// Each Service's port that it leads to, and who is behind.
+/// Explains each backend Service port and its endpoints.
 fn backends(ingress: &Ingress, evidence: &Evidence) -> Vec<Finding> {
     let mut ways: Vec<(&IngressBackend, String)> = Vec::new();
     for rule in rules(ingress) {
@@ -145,7 +144,7 @@ pub(super) fn backend(backend: &IngressBackend, from: &str, evidence: &Evidence)
     finding
 }
 
-/// How many endpoints of a Service's port are ready, and how many there are; in its first family, as the proxy counts.
+/// Counts the ready endpoints and all endpoints of a Service port. Like the proxy, it uses only the primary IP family.
 fn endpoints(service: &Value, port: &str, slices: &[Value]) -> (usize, usize) {
     let (mut ready, mut all) = (BTreeSet::new(), BTreeSet::new());
     let of = |slice: &&Value| {
@@ -163,7 +162,7 @@ fn endpoints(service: &Value, port: &str, slices: &[Value]) -> (usize, usize) {
     (ready.len(), all.len())
 }
 
-/// What is wrong with the certificates that it names.
+/// Reports problems with the Ingress's TLS certificates.
 fn certificates(ingress: &Ingress, entrance: &Entrance) -> Vec<Finding> {
     let mut findings = Vec::new();
     for tls in ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten()) {
@@ -305,7 +304,7 @@ fn lone_canary(ingress: &Ingress, served: &[Ingress]) -> Vec<Finding> {
     lone.map(|rule| Finding::new(format!("{}{} {why}", rule.host, rule.path))).collect()
 }
 
-/// What older Ingresses have.
+/// Reports the paths that older Ingresses already serve.
 fn taken(ingress: &Ingress, served: &[Ingress]) -> Vec<Finding> {
     let mut lost = lost(served);
     let own = lost.remove(&name_of(ingress)).unwrap_or_default();
@@ -325,7 +324,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    /// One for `a.example`, good from 2020 to 2030.
+    /// A certificate for `a.example`, valid from 2020 to 2030.
     fn certificate() -> String {
         let mut params = rcgen::CertificateParams::new(vec!["a.example".to_owned()]).unwrap();
         params.not_before = rcgen::date_time_ymd(2020, 1, 1);

@@ -1,5 +1,5 @@
-//! Explains why something isn't ready, from objects and events. Pure functions: the caller fetches
-//! the objects. Every sentence names the numbers behind it.
+//! Explains why an object is not ready, from objects and events. The functions are pure: the caller fetches the
+//! objects. Each finding includes the relevant numbers.
 
 pub mod claim;
 pub mod gateway;
@@ -12,18 +12,17 @@ pub mod service;
 use crate::describe::{last_seen, list, number, text};
 use serde_json::Value;
 
-/// All that is known about a namespace and the nodes.
+/// The fetched objects of a namespace, and the nodes.
 #[derive(Default)]
 pub struct Evidence {
-    /// Everything that may be owned by something: replica sets, jobs, pods, …
+    /// Objects that may have an owner: ReplicaSets, Jobs, Pods, …
     pub objects: Vec<Value>,
     /// The events of the namespace.
     pub events: Vec<Value>,
-    /// The nodes.
     pub nodes: Vec<Value>,
     /// All pods on the nodes, of any namespace; None if they may not be listed.
     pub placed: Option<Vec<Value>>,
-    /// Kind and name of what pods refer to and what does not exist.
+    /// The kind and name of each object that pods reference but that does not exist.
     pub missing: Vec<(String, String)>,
     /// The claims of the namespace.
     pub claims: Vec<Value>,
@@ -35,26 +34,25 @@ pub struct Evidence {
     pub quotas: Vec<Value>,
     /// The network policies of the namespace.
     pub policies: Vec<Value>,
-    /// The way into the cluster, for an Ingress or a route.
+    /// Additional objects for an Ingress or a route.
     pub entrance: ingress::Entrance,
 }
 
 /// A sentence, with its details one level deeper.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Finding {
-    /// The sentence.
     pub text: String,
-    /// What stands below it.
+    /// The nested details.
     pub below: Vec<Finding>,
 }
 
 impl Finding {
-    /// A sentence alone.
+    /// Creates a finding without details.
     pub fn new(text: impl Into<String>) -> Self {
         Finding { text: text.into(), below: Vec::new() }
     }
 
-    /// The lines of the tree.
+    /// Renders the finding as the lines of a tree.
     pub fn lines(&self) -> Vec<String> {
         let mut out = vec![self.text.clone()];
         for (i, child) in self.below.iter().enumerate() {
@@ -83,7 +81,7 @@ pub fn shown(object: &Value) -> String {
     }
 }
 
-/// The whole chain from an object to its pods.
+/// Explains an object and its dependents, down to its pods.
 pub fn chain(object: &Value, evidence: &Evidence) -> Finding {
     if object["kind"] == "Pod" {
         return pod::explain(object, evidence);
@@ -146,7 +144,7 @@ fn wants_pods(object: &Value) -> bool {
     object["spec"]["replicas"].as_i64().is_some_and(|n| n > 0) && object["kind"] != "Service"
 }
 
-/// A replica set that was scaled away, a job or pod that ended well.
+/// Whether the object is a ReplicaSet scaled to zero, or a Job or Pod that succeeded.
 fn is_finished(object: &Value) -> bool {
     match text(&object["kind"]) {
         "ReplicaSet" => {
@@ -160,7 +158,7 @@ fn is_finished(object: &Value) -> bool {
     }
 }
 
-/// What an object owns, or what a service selects.
+/// The objects that an object owns, or the pods that a Service selects.
 fn owned<'a>(object: &Value, evidence: &'a Evidence) -> Vec<&'a Value> {
     let uid = &object["metadata"]["uid"];
     if object["kind"] == "Service" {
@@ -180,7 +178,7 @@ fn owned<'a>(object: &Value, evidence: &'a Evidence) -> Vec<&'a Value> {
     evidence.objects.iter().filter(owns).collect()
 }
 
-/// How far an object is, in numbers.
+/// Summarizes an object's progress in numbers.
 fn state(object: &Value, evidence: &Evidence) -> String {
     let (spec, status) = (&object["spec"], &object["status"]);
     let wanted = spec["replicas"].as_i64().unwrap_or(1);
@@ -254,7 +252,7 @@ fn complaint(condition: &Value) -> Finding {
     Finding::new(format!("condition {kind}={status} ({reason}): {message}{}", refusal(message)))
 }
 
-/// The quotas that have nothing left of something.
+/// The usage of each resource of each quota.
 fn full_quotas(evidence: &Evidence) -> Vec<Finding> {
     let mut findings = Vec::new();
     for quota in &evidence.quotas {
@@ -266,7 +264,7 @@ fn full_quotas(evidence: &Evidence) -> Vec<Finding> {
     findings
 }
 
-/// What has refused a request, judging by its message.
+/// Names the component that rejected a request, based on the error message.
 fn refusal(message: &str) -> &'static str {
     if message.contains("exceeded quota") {
         " [rejected by a resource quota]"
@@ -289,7 +287,7 @@ fn refusal(message: &str) -> &'static str {
     }
 }
 
-/// The warnings about an object, each text once, the newest first.
+/// The Warning events of an object, deduplicated, newest first.
 pub fn warnings(object: &Value, evidence: &Evidence) -> Vec<Finding> {
     let about = |e: &&Value| {
         let o = &e["involvedObject"];

@@ -1,5 +1,4 @@
-//! Why pods can't run on a node: problems of its own, and requirements of a pod that it doesn't
-//! meet.
+//! Explains why pods cannot run on a node: the node's own problems, and pod requirements that it does not meet.
 
 use super::Finding;
 use crate::describe::node::taint_text;
@@ -9,7 +8,7 @@ use rkube_api::selector::{Operator, Requirement};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// A node with its own troubles.
+/// Explains a node's problems.
 pub fn explain(node: &Value) -> Finding {
     let complaints = complaints(node);
     let state = if complaints.is_empty() { "ready" } else { "has problems" };
@@ -96,8 +95,8 @@ pub(super) fn term_fits(term: &Value, node: &Value) -> bool {
         && list(&term["matchFields"]).iter().all(|e| fits(e, node["metadata"]["name"].as_str()))
 }
 
-/// What a pod asks for, in thousandths of each resource: containers together, or the largest init
-/// container, and its overhead.
+/// A pod's requests, in thousandths of each resource: the sum of its containers or its largest init container, plus its
+/// overhead.
 fn requests(pod: &Value) -> BTreeMap<String, i64> {
     let spec = &pod["spec"];
     let of = |c: &Value| -> BTreeMap<String, i64> {
@@ -160,7 +159,7 @@ fn missing_resources(node: &Value, pod: &Value, placed: &[Value]) -> Vec<String>
     out
 }
 
-/// An amount as people write it: `700m`, `2`, `512Mi`.
+/// Formats an amount for display: `700m`, `2`, `512Mi`.
 pub(super) fn amount(name: &str, milli: i64) -> String {
     if name == "cpu" && milli % 1000 != 0 {
         return format!("{milli}m");

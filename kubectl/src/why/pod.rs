@@ -1,10 +1,10 @@
-//! Why a pod isn't ready.
+//! Explains why a pod is not ready.
 
 use super::{Evidence, Finding, claim, node, policy, shown, warnings};
 use crate::describe::{list, number, text};
 use serde_json::Value;
 
-/// Whether a pod is ready, or has ended as it should.
+/// Whether a pod is ready or has succeeded.
 pub fn is_ready(pod: &Value) -> bool {
     pod["metadata"]["deletionTimestamp"].is_null()
         && (condition(pod, "Ready").is_some_and(|c| c["status"] == "True")
@@ -15,7 +15,7 @@ fn condition<'a>(pod: &'a Value, kind: &str) -> Option<&'a Value> {
     list(&pod["status"]["conditions"]).iter().find(|c| c["type"] == kind)
 }
 
-/// A pod with all that keeps it from being ready.
+/// Explains a pod's state and what keeps it from being ready.
 pub fn explain(pod: &Value, evidence: &Evidence) -> Finding {
     let (spec, status) = (&pod["spec"], &pod["status"]);
     let ready = is_ready(pod);
@@ -124,7 +124,7 @@ fn references(pod: &Value, evidence: &Evidence) -> Vec<Finding> {
         .collect()
 }
 
-/// Kind and name of all that a pod can't start without.
+/// The kind and name of every object that a pod needs in order to start.
 pub fn needs(pod: &Value) -> Vec<(String, String)> {
     let spec = &pod["spec"];
     let mut found = Vec::new();

@@ -1,4 +1,4 @@
-//! Which policies keep a pod from talking.
+//! Explains which NetworkPolicies restrict a pod's traffic.
 
 use super::{Evidence, Finding};
 use crate::describe::{list, text};

@@ -1,4 +1,4 @@
-//! How a Service is reached from outside, and what is in the way.
+//! Explains how a Service is reached from outside the cluster, and what prevents it.
 
 use super::{Evidence, Finding};
 use crate::describe::{last_seen, list, number, text};
@@ -6,23 +6,23 @@ use rkube_api::balancer::CONDITION;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// Events that say what the condition says.
+/// Reasons of the events that repeat the Service's condition.
 const CONDITIONS: [&str; 7] =
     ["PortInUse", "NoNodes", "NoEndpoints", "NoAddress", "AddressInUse", "NotInPool", "BadPool"];
-/// The event of a node that has taken the Service's own address.
+/// The reason of the event that a node emits when it claims the Service's virtual IP.
 const MOVED: &str = "AddressTaken";
-/// Events of a node whose own program has a port, and of one that has it no more.
+/// The reasons of the events that a node emits when a local process takes or releases a port.
 const TAKEN: &str = "PortTakenOnNode";
 const FREE: &str = "PortServedOnNode";
 
-/// Whether an event is among what [`outside`] tells.
+/// Whether [`outside`] already covers an event.
 pub fn is_told(event: &Value) -> bool {
     let reason = text(&event["reason"]);
     event["involvedObject"]["kind"] == "Service"
         && (reason == TAKEN || reason == MOVED || CONDITIONS.contains(&reason))
 }
 
-/// What there is to say of a Service of type LoadBalancer.
+/// Explains the external state of a Service of type LoadBalancer.
 pub fn outside(object: &Value, evidence: &Evidence) -> Vec<Finding> {
     let spec = &object["spec"];
     if object["kind"] != "Service" || spec["type"] != "LoadBalancer" {
@@ -59,7 +59,7 @@ fn lacking(service: &Value) -> String {
     }
 }
 
-/// The Service's events with one of these reasons, the last one last.
+/// The Service's events with one of these reasons, oldest first.
 fn events<'a>(service: &Value, evidence: &'a Evidence, reasons: &[&str]) -> Vec<&'a Value> {
     let about = |event: &&Value| {
         let object = &event["involvedObject"];
@@ -72,16 +72,16 @@ fn events<'a>(service: &Value, evidence: &'a Evidence, reasons: &[&str]) -> Vec<
     events
 }
 
-/// Which node has an address of its own, as long as that is remembered.
+/// Which node announces a virtual IP, as long as the event is retained.
 fn at_node(service: &Value, address: &str, evidence: &Evidence) -> Option<String> {
     let mut messages = events(service, evidence, &[MOVED]).into_iter().map(|e| text(&e["message"]));
     messages.rfind(|message| message.split(' ').next() == Some(address)).map(Into::into)
 }
 
-/// The last word of each node about a port that a program of its own has.
+/// The ports that a local process is using, according to each node's latest event.
 fn taken(service: &Value, evidence: &Evidence) -> Vec<String> {
     let events = events(service, evidence, &[TAKEN, FREE]);
-    // They begin alike: `port 80/TCP of node-1 …`.
+    // Both messages begin with `port 80/TCP of node-1 …`.
     let subject = |event: &Value| {
         let words = text(&event["message"]).split(' ').take(4);
         words.collect::<Vec<_>>().join(" ")

@@ -1,4 +1,4 @@
-//! containerd over its unix socket: CRI v1, and its own event service for the ends of processes.
+//! The containerd client, over its unix socket: CRI v1, and containerd's own event service for process exits.
 
 use crate::config::{
     self as wire, AuthConfig, ContainerConfig, LinuxContainerResources, PodSandboxConfig,
@@ -26,13 +26,13 @@ use tonic::transport::Channel;
 const NAMESPACE: &str = "k8s.io";
 /// A list of all containers of a full node stays far below this.
 const MAX_MESSAGE_BYTES: usize = 16 << 20;
-/// Calls that only look something up; a healthy runtime answers in a millisecond.
+/// The timeout of read-only calls; a healthy runtime responds in a millisecond.
 pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Creating, starting and removing; longer means that the runtime hangs.
+/// The timeout of create, start and remove calls; a longer call means that the runtime hangs.
 pub(crate) const CHANGE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Added to a grace period or a command's own time before the call itself is given up.
+/// Added to a grace period or a command's timeout before the call itself times out.
 const MARGIN: Duration = Duration::from_secs(10);
-/// A pull of any size ends within this or is tried again.
+/// The timeout of a pull of any size, after which it is retried.
 const PULL_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// A client of one containerd.
@@ -65,7 +65,7 @@ impl Containerd {
 }
 
 impl Containerd {
-    /// Sends a signal to a container's first process; one that has ended needs none.
+    /// Sends a signal to a container's init process. It is not an error if that has exited.
     async fn signal(&self, id: &str, signal: u32) -> Result<()> {
         let message =
             tasks::KillRequest { container_id: id.to_owned(), signal, ..Default::default() };
@@ -74,16 +74,16 @@ impl Containerd {
         gone_is_done(sent.map_err(|status| CriError::from_status("Kill", id, &status)))
     }
 
-    /// Waits until a container's first process has ended, or until `limit`.
+    /// Waits until a container's init process has exited, or until `limit`.
     async fn await_end(&self, id: &str, limit: Duration) {
         let message = tasks::WaitRequest { container_id: id.to_owned(), ..Default::default() };
         let mut tasks = self.tasks.clone();
-        // However this ends, the stop that follows finds out what is left to do.
+        // Whatever the result, the stop call that follows handles what is left.
         let _ = tokio::time::timeout(limit, tasks.wait(in_namespace(message, limit))).await;
     }
 }
 
-/// A request to one of containerd's own services, which keep the containers of their users apart.
+/// A request to one of containerd's native services, which separate their clients' containers by namespace.
 pub(crate) fn in_namespace<T>(message: T, timeout: Duration) -> tonic::Request<T> {
     let mut request = request(message, timeout);
     let namespace = tonic::metadata::MetadataValue::from_static(NAMESPACE);
@@ -101,8 +101,8 @@ fn seconds(count: i64) -> Duration {
     Duration::from_secs(u64::try_from(count).unwrap_or(0))
 }
 
-/// Makes one call, turning a failure into an error that names the call and its subject. The client
-/// side deadline is kept here too: a runtime that hangs does not read the header.
+/// Makes one call, turning a failure into an error that names the call and its subject. The deadline is also enforced
+/// on the client side, because a runtime that hangs does not read the header.
 macro_rules! call {
     ($client:expr, $method:ident, $name:expr, $subject:expr, $timeout:expr, $message:expr) => {{
         let mut client = $client.clone();
@@ -127,7 +127,7 @@ macro_rules! call {
     }};
 }
 
-/// Stops and removes of what is gone already have reached their aim.
+/// Treats NotFound as success, for stop and remove calls.
 pub(crate) fn gone_is_done<T>(result: Result<T>) -> Result<()> {
     match result {
         Err(error) if !error.is_not_found() => Err(error),
@@ -159,7 +159,7 @@ fn readiness(conditions: &[wire::RuntimeCondition], kind: &str) -> Readiness {
     }
 }
 
-/// What the runtime tells of its configuration; null if nothing.
+/// The runtime's configuration from its verbose status; null if absent.
 pub(crate) fn configuration(info: &Map) -> serde_json::Value {
     info.get("config").and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
 }
@@ -170,7 +170,7 @@ fn systemd_cgroups(info: &Map) -> bool {
     config["runtimes"][usual]["options"]["SystemdCgroup"] == true
 }
 
-/// The image of all sandboxes, in what the runtime tells of its configuration.
+/// The sandbox image in the runtime's configuration.
 fn sandbox_image(info: &BTreeMap<String, String>) -> Option<String> {
     configuration(info)["sandboxImage"].as_str().map(str::to_owned)
 }
@@ -187,7 +187,7 @@ fn features(status: wire::StatusResponse, handler: &str) -> Features {
     }
 }
 
-/// Reads one of containerd's events; those of commands run in a container are left out.
+/// Decodes one of containerd's events. Exits of exec processes are ignored.
 fn event(envelope: Envelope) -> Option<Event> {
     let body = envelope.event?;
     match envelope.topic.as_str() {
@@ -204,23 +204,22 @@ fn event(envelope: Envelope) -> Option<Event> {
 }
 
 impl Containerd {
-    /// Whether its usual handler has systemd make the cgroups. CRI's call for this came only with
-    /// containerd 2.
+    /// Whether the default runtime handler uses the systemd cgroup driver. CRI's call for this needs containerd 2.
     ///
     /// # Errors
-    /// When it does not answer.
+    /// containerd does not respond.
     pub async fn has_systemd_cgroups(&self) -> Result<bool> {
         Ok(systemd_cgroups(&self.runtime_info().await?))
     }
 
-    /// What the runtime tells of itself beside its state.
+    /// The `info` map of the runtime's verbose status.
     pub(crate) async fn runtime_info(&self) -> Result<Map> {
         let message = wire::StatusRequest { verbose: true };
         let answer = call!(self.runtime, status, "Status", "", QUERY_TIMEOUT, message)?;
         Ok(answer.info)
     }
 
-    /// What the runtime tells of an image beside its names.
+    /// The `info` map of an image's verbose status.
     pub(crate) async fn image_info(&self, image: &str) -> Result<Map> {
         let message = wire::ImageStatusRequest { image: Some(spec(image)), verbose: true };
         let answer = call!(self.image, image_status, "ImageStatus", image, QUERY_TIMEOUT, message)?;
@@ -347,7 +346,7 @@ impl Runtime for Containerd {
         if let Some(signal) = signal.filter(|_| timeout > 0) {
             self.signal(id, signal).await?;
             self.await_end(id, seconds(timeout)).await;
-            // What has not ended by now gets KILL.
+            // A container that has not exited by now gets SIGKILL.
             timeout = 0;
         }
         let message = wire::StopContainerRequest { container_id: id.to_owned(), timeout };
@@ -460,7 +459,7 @@ impl Runtime for Containerd {
         let message = wire::ListImagesRequest::default();
         let answer = call!(self.image, list_images, "ListImages", "", QUERY_TIMEOUT, message)?;
         let mut images: Vec<Image> = answer.images.into_iter().map(Image::from).collect();
-        // Before its version 1.7 containerd pins nothing, and without this image no pod starts.
+        // containerd before 1.7 pins no image, and no pod starts without the sandbox image.
         let own = sandbox_image(&self.runtime_info().await?);
         for image in &mut images {
             image.pinned |= own.as_ref().is_some_and(|own| image.tags.contains(own));
@@ -583,7 +582,7 @@ mod tests {
             Features { selinux: true, recursive_read_only: true, strict_groups: true, cdi: true };
         assert_eq!(features(status.clone(), ""), all);
         assert_eq!(features(status, "vm"), Features { recursive_read_only: false, ..all });
-        // containerd 1.6 tells nothing.
+        // containerd 1.6 reports no features.
         assert_eq!(features(wire::StatusResponse::default(), ""), Features::default());
     }
 

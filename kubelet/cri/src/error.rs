@@ -1,32 +1,32 @@
-//! What a call to the runtime can fail with.
+//! Errors of calls to the runtime.
 
 use std::error::Error as _;
 use thiserror::Error;
 
-/// The kinds of failure that callers tell apart.
+/// The kinds of failure that callers distinguish.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Code {
     /// The named sandbox, container or image does not exist.
     NotFound,
-    /// Nobody answers on the runtime's socket.
+    /// The runtime's socket is unreachable.
     Unavailable,
-    /// The call took longer than it may.
+    /// The call timed out.
     DeadlineExceeded,
-    /// The runtime does not know the call.
+    /// The runtime does not implement the call.
     Unimplemented,
-    /// The runtime refused the request as malformed.
+    /// The runtime rejected the request as malformed.
     InvalidArgument,
     /// Everything else.
     Other,
 }
 
-/// A failed call: what was tried on what, and the runtime's own words.
+/// A failed call: the operation, its subject and the runtime's message.
 #[derive(Debug, Clone, Error, PartialEq, Eq)]
 #[error("{operation}{}{subject}: {message}", if subject.is_empty() { "" } else { " " })]
 pub struct CriError {
     /// The call's name in CRI.
     pub operation: &'static str,
-    /// Id or name of what it was for.
+    /// The ID or name of the call's subject.
     pub subject: String,
     /// The kind of failure.
     pub code: Code,
@@ -50,8 +50,8 @@ impl CriError {
         self.code == Code::NotFound
     }
 
-    /// Whether the runtime has not answered: then nothing is known, neither of the subject nor of
-    /// whether the call was carried out.
+    /// Whether the runtime did not respond. Then the subject's state is unknown, and so is whether the call was
+    /// executed.
     pub fn is_unanswered(&self) -> bool {
         matches!(self.code, Code::Unavailable | Code::DeadlineExceeded)
     }
@@ -67,9 +67,9 @@ impl CriError {
             tonic::Code::DeadlineExceeded | tonic::Code::Cancelled => Code::DeadlineExceeded,
             tonic::Code::Unimplemented => Code::Unimplemented,
             tonic::Code::InvalidArgument => Code::InvalidArgument,
-            // containerd listens before it has read what it left.
+            // containerd listens before it has recovered its state.
             _ if status.message().contains("server is not initialized yet") => Code::Unavailable,
-            // A status with a source was made on our side, from a connection that broke.
+            // A status with a source was created on the client side, from a broken connection.
             _ if status.source().is_some() => Code::Unavailable,
             _ => Code::Other,
         };

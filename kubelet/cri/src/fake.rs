@@ -1,8 +1,8 @@
-//! A runtime in memory: it records every call that changes something and behaves as scripted.
+//! An in-memory runtime for tests: it records every mutating call and behaves as scripted.
 //!
-//! Sandboxes and containers live until they are removed. A container runs until a stop, until the
-//! test ends it with [`FakeRuntime::exit`], or as [`Script::exits`] says; it runs on while the runtime
-//! is away ([`FakeRuntime::leave`]). Ids are `s1`, `c2`, …; times are the machine's.
+//! Sandboxes and containers exist until they are removed. A container runs until it is stopped, until the test calls
+//! [`FakeRuntime::exit`], or as [`Script::exits`] specifies. It keeps running while the runtime is unavailable
+//! ([`FakeRuntime::go_down`]). IDs are `s1`, `c2`, …; times come from the system clock.
 
 use crate::config::{AuthConfig, ContainerConfig, LinuxContainerResources, PodSandboxConfig};
 use crate::{
@@ -18,10 +18,10 @@ use std::time::Duration;
 use tokio::sync::broadcast;
 use tokio_stream::wrappers::BroadcastStream;
 
-/// More events than any test lets pile up unread.
+/// More events than any test leaves unread.
 const EVENTS: usize = 1024;
 
-/// A call that changed something, or tried to.
+/// A mutating call, whether it succeeded or not.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Call {
     /// `RunPodSandbox` of this pod name and attempt.
@@ -50,34 +50,34 @@ pub enum Call {
     RemoveImage(String),
     /// A view of this image under this key.
     View(String, String),
-    /// The end of the view with this key.
+    /// The removal of the view with this key.
     RemoveView(String),
 }
 
-/// How the fake behaves where a healthy runtime leaves a choice.
+/// The scripted behaviour of the fake.
 #[derive(Debug, Clone, Default)]
 pub struct Script {
     /// Failures still to come, by the operation's CRI name; the first is used up by the next call.
     pub failures: BTreeMap<&'static str, Vec<CriError>>,
     /// How long an operation takes, by its CRI name.
     pub delays: BTreeMap<&'static str, Duration>,
-    /// Images that no registry has: a pull answers `NotFound`.
+    /// Images that no registry has: a pull returns `NotFound`.
     pub missing_images: BTreeSet<String>,
-    /// Containers, by name, that end with this code as soon as they have started.
+    /// Containers, by name, that exit with this code as soon as they have started.
     pub exits: BTreeMap<String, i32>,
-    /// Containers, by name, whose stop lasts until the test ends them.
+    /// Containers, by name, whose stop blocks until the test makes them exit.
     pub slow_to_stop: BTreeSet<String>,
     /// Exit codes of commands, by their first word; others succeed.
     pub exec_codes: BTreeMap<String, i32>,
     /// Whether the network is reported as not ready.
     pub network_down: bool,
-    /// Handlers beside the usual one.
+    /// Runtime handlers besides the default one.
     pub handlers: BTreeSet<String>,
-    /// What not every runtime can do.
+    /// The optional features that the runtime reports.
     pub features: Features,
-    /// What the files of any image are.
+    /// The view returned for any image.
     pub view: View,
-    /// Whether nobody answers on the socket.
+    /// Whether the runtime is unavailable.
     pub is_away: bool,
 }
 
@@ -118,12 +118,12 @@ impl FakeRuntime {
         change(&mut self.lock().script);
     }
 
-    /// Every changing call so far, in order of arrival.
+    /// Every mutating call so far, in order of arrival.
     pub fn calls(&self) -> Vec<Call> {
         self.lock().calls.clone()
     }
 
-    /// How often an operation was asked for, by its CRI name, whether anybody answered or not.
+    /// How often an operation was called, by its CRI name, including calls while the runtime was down.
     pub fn asked(&self, operation: &str) -> usize {
         self.lock().asked.get(operation).copied().unwrap_or_default()
     }
@@ -133,7 +133,7 @@ impl FakeRuntime {
         self.lock().configs.get(id).cloned()
     }
 
-    /// Who was given for each pull; an empty name for nobody.
+    /// The username of each pull; empty for an anonymous pull.
     pub fn pulled_by(&self) -> Vec<String> {
         self.lock().pulled_by.clone()
     }
@@ -143,36 +143,36 @@ impl FakeRuntime {
         self.lock().add_image(name);
     }
 
-    /// Ends a running container.
+    /// Makes a running container exit.
     pub fn exit(&self, id: &str, code: i32, reason: &str) {
         if self.exit_unheard(id, code, reason) {
             self.tell_exit(id);
         }
     }
 
-    /// Ends a running container without an event; false if none runs.
+    /// Makes a running container exit without an event. Returns false if it is not running.
     pub fn exit_unheard(&self, id: &str, code: i32, reason: &str) -> bool {
         self.lock().end(id, code, reason)
     }
 
-    /// Tells of the end of a container or sandbox, whatever its status says yet.
+    /// Sends an exit event for a container or sandbox, regardless of its current status.
     pub fn tell_exit(&self, id: &str) {
-        // Without a subscriber nobody wants to know.
+        // It is not an error if there is no subscriber.
         let _ = self.listeners().send(Event::Exited { id: id.to_owned() });
     }
 
-    /// Goes away as a process that dies: calls and streams break off, containers run on.
+    /// Simulates a crash of the runtime: calls and streams fail, and containers keep running.
     pub fn leave(&self) {
         self.lock().script.is_away = true;
         *self.listeners() = broadcast::channel(EVENTS).0;
     }
 
-    /// Answers again.
+    /// Makes the runtime available again.
     pub fn come_back(&self) {
         self.lock().script.is_away = false;
     }
 
-    /// Ends a sandbox, as when its shim is killed; all its containers end too.
+    /// Kills a sandbox and all its containers, as when its shim is killed.
     pub fn kill_sandbox(&self, id: &str) {
         for ended in self.lock().end_sandbox(id) {
             self.tell_exit(&ended);
@@ -187,7 +187,7 @@ impl FakeRuntime {
         self.events.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns once the runtime goes away.
+    /// Returns once the runtime goes down.
     async fn departure(&self) {
         let mut events = self.listeners().subscribe();
         while !matches!(events.recv().await, Err(broadcast::error::RecvError::Closed)) {}

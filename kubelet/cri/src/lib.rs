@@ -1,8 +1,8 @@
 //! The container runtime interface: containerd over gRPC, and a recording fake for tests.
 //!
-//! [`Runtime`] is all that the kubelet knows of a runtime. What goes in (sandbox and container
-//! configurations) is CRI's own vocabulary, [`config`]; what comes out is read into the small
-//! types of [`types`], so that no generated enum or status code travels further than this crate.
+//! [`Runtime`] is the kubelet's only interface to a runtime. Inputs (sandbox and container configurations) use CRI's
+//! own types, [`config`]. Outputs are converted to the small types of [`types`], so that no generated enum or status
+//! code leaves this crate.
 
 mod containerd;
 mod error;
@@ -34,21 +34,21 @@ pub static OBSERVER: std::sync::OnceLock<fn(&'static str, Duration, bool)> =
 
 /// What the kubelet needs of a container runtime.
 ///
-/// Every call is safe to repeat; stops and removes of what is gone succeed.
+/// Every call is safe to repeat; stopping or removing something that does not exist succeeds.
 #[async_trait]
 pub trait Runtime: Send + Sync + 'static {
-    /// Name and version of the runtime; also tells whether it answers at all.
+    /// The runtime's name and version; also serves as a reachability check.
     async fn version(&self) -> Result<Version>;
     /// Whether the runtime and its network are ready.
     async fn status(&self) -> Result<RuntimeStatus>;
 
-    /// What the runtime can do that not every one can, for pods of this handler.
+    /// The optional features that the runtime supports for this handler.
     async fn features(&self, handler: &str) -> Result<Features>;
 
-    /// Creates and starts a pod's sandbox with its network; gives the sandbox's id. An empty handler
-    /// is the runtime's usual one.
+    /// Creates and starts a pod's sandbox with its network, and returns the sandbox's ID. An empty handler selects the
+    /// default one.
     async fn run_sandbox(&self, config: &PodSandboxConfig, handler: &str) -> Result<String>;
-    /// Kills what runs in the sandbox and gives its network back.
+    /// Kills the sandbox's processes and tears down its network.
     async fn stop_sandbox(&self, id: &str) -> Result<()>;
     /// Removes a sandbox and all its containers.
     async fn remove_sandbox(&self, id: &str) -> Result<()>;
@@ -57,7 +57,7 @@ pub trait Runtime: Send + Sync + 'static {
     /// All sandboxes, without addresses.
     async fn list_sandboxes(&self) -> Result<Vec<Sandbox>>;
 
-    /// Creates a container in a sandbox; gives the container's id.
+    /// Creates a container in a sandbox and returns the container's ID.
     async fn create_container(
         &self,
         sandbox: &str,
@@ -66,22 +66,22 @@ pub trait Runtime: Send + Sync + 'static {
     ) -> Result<String>;
     /// Starts a created container.
     async fn start_container(&self, id: &str) -> Result<()>;
-    /// Gives a running container other amounts of CPU and memory.
+    /// Updates the CPU and memory of a running container.
     async fn update_container(&self, id: &str, amounts: &LinuxContainerResources) -> Result<()>;
-    /// Sends a signal, then KILL after `grace_seconds`; returns when the container has ended.
-    /// Without a signal it gets the one that its image names, or TERM.
+    /// Sends a signal, then SIGKILL after `grace_seconds`, and returns when the container has exited. The default
+    /// signal is the image's stop signal, or SIGTERM.
     async fn stop_container(&self, id: &str, signal: Option<u32>, grace_seconds: i64)
     -> Result<()>;
     /// Removes a container and its writable layer; its log files stay.
     async fn remove_container(&self, id: &str) -> Result<()>;
-    /// One container, with all that is known of its end.
+    /// One container's status, including its exit details.
     async fn container_status(&self, id: &str) -> Result<Container>;
     /// All containers, without exit codes and times of start and end.
     async fn list_containers(&self) -> Result<Vec<Container>>;
-    /// Has the runtime open a container's log file anew, after a rotation.
+    /// Reopens a container's log file after a rotation.
     async fn reopen_log(&self, id: &str) -> Result<()>;
 
-    /// Runs a command in a container to its end.
+    /// Runs a command in a container to completion.
     ///
     /// # Errors
     /// [`Code::DeadlineExceeded`] after `timeout`.
@@ -91,32 +91,32 @@ pub trait Runtime: Send + Sync + 'static {
         command: &[String],
         timeout: Duration,
     ) -> Result<ExecOutput>;
-    /// A streaming URL, for one use, of a command run in a container.
+    /// A single-use streaming URL for running a command in a container.
     async fn exec_url(&self, options: &ExecOptions) -> Result<String>;
-    /// A streaming URL, for one use, of a container's own process.
+    /// A single-use streaming URL for attaching to a container's main process.
     async fn attach_url(&self, options: &AttachOptions) -> Result<String>;
-    /// A streaming URL, for one use, of a sandbox's ports.
+    /// A single-use streaming URL for forwarding a sandbox's ports.
     async fn port_forward_url(&self, sandbox: &str, ports: &[i32]) -> Result<String>;
 
     /// The image behind a name, if it is on the node.
     async fn image_status(&self, image: &str) -> Result<Option<Image>>;
-    /// Pulls an image; gives the reference that containers are created from.
+    /// Pulls an image and returns the reference that containers are created from.
     async fn pull_image(&self, image: &str, auth: Option<AuthConfig>) -> Result<String>;
     /// All images on the node.
     async fn list_images(&self) -> Result<Vec<Image>>;
     /// Removes an image.
     async fn remove_image(&self, image: &str) -> Result<()>;
-    /// Makes the files of an image that is on the node available under a key of the caller's, as long as
-    /// [`Runtime::remove_view`] isn't asked for; gives what to mount.
+    /// Makes the files of a present image available under the caller's key, until [`Runtime::remove_view`] is called.
+    /// Returns the mount.
     async fn view_image(&self, image: &str, key: &str) -> Result<View>;
-    /// Lets go of an image's files that are not mounted any more.
+    /// Releases an image view that is no longer mounted.
     async fn remove_view(&self, key: &str) -> Result<()>;
-    /// Bytes that images take, and where.
+    /// The usage and mount point of the image filesystem.
     async fn image_fs(&self) -> Result<Option<FsUsage>>;
 
     /// CPU and memory of all running containers.
     async fn stats(&self) -> Result<Vec<Stats>>;
 
-    /// Ends of processes as they happen; the stream ends when the runtime goes away.
+    /// A stream of process exits and OOM kills. It ends when the runtime becomes unavailable.
     async fn events(&self) -> Result<BoxStream<'static, Event>>;
 }

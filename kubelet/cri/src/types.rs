@@ -1,4 +1,4 @@
-//! What a runtime tells, read into types of our own.
+//! The runtime's responses, converted to this crate's own types.
 
 use crate::config as wire;
 use std::collections::BTreeMap;
@@ -18,31 +18,31 @@ pub struct Version {
 /// Whether pods can be run.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RuntimeStatus {
-    /// `Err` has the runtime's reason.
+    /// Whether the runtime is ready, with its reason if not.
     pub runtime: Readiness,
-    /// `Err` has the reason, such as a missing CNI configuration.
+    /// Whether the network is ready, with the reason if not, such as a missing CNI configuration.
     pub network: Readiness,
 }
 
-/// What not every runtime can do.
+/// Optional features of a runtime.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Features {
-    /// Give processes and files the labels of SELinux.
+    /// SELinux labels for processes and files.
     pub selinux: bool,
-    /// Make a mount read-only with all that is mounted below it.
+    /// Recursive read-only mounts.
     pub recursive_read_only: bool,
-    /// Leave out the groups that the image gives a user.
+    /// `supplementalGroupsPolicy: Strict`, which omits the groups that the image defines.
     pub strict_groups: bool,
-    /// Give containers devices by their names in the Container Device Interface.
+    /// Device injection by Container Device Interface names.
     pub cdi: bool,
 }
 
-/// An image's files: a mount as the runtime would make it.
+/// The mount of an image's files, as the runtime describes it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct View {
     /// Such as `overlay`.
     pub kind: String,
-    /// What is mounted, where that is something.
+    /// The mount source.
     pub source: String,
     /// As `mount -o` takes them.
     pub options: Vec<String>,
@@ -51,9 +51,8 @@ pub struct View {
 /// Ready, or why not.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Readiness {
-    /// It may be used.
     Ready,
-    /// It may not, for this reason.
+    /// Not ready, for this reason.
     NotReady(String),
 }
 
@@ -74,7 +73,7 @@ pub struct Sandbox {
     pub namespace: String,
     /// Name of the pod.
     pub name: String,
-    /// Counts the sandboxes of one pod.
+    /// The sandbox's attempt number within its pod.
     pub attempt: u32,
     /// Whether its processes run.
     pub ready: bool,
@@ -82,7 +81,7 @@ pub struct Sandbox {
     pub created_at: i64,
     /// Addresses; empty for pods on the node's own network and in lists.
     pub ips: Vec<String>,
-    /// Which of the runtime's handlers runs it; empty for the usual one.
+    /// Its runtime handler; empty for the default one.
     pub handler: String,
     /// As given at creation.
     pub labels: Map,
@@ -90,7 +89,7 @@ pub struct Sandbox {
     pub annotations: Map,
 }
 
-/// Where a container is in its life.
+/// The lifecycle state of a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ContainerState {
     /// Created, not started.
@@ -98,7 +97,7 @@ pub enum ContainerState {
     Created,
     /// Its process runs.
     Running,
-    /// Its process has ended.
+    /// Its process has exited.
     Exited,
     /// The runtime has lost track of it.
     Unknown,
@@ -111,23 +110,22 @@ pub struct Container {
     pub id: String,
     /// Name in the pod's spec.
     pub name: String,
-    /// Counts the containers of one name in one pod.
+    /// The container's attempt number within its pod.
     pub attempt: u32,
-    /// Id of its sandbox; empty in answers about one container.
+    /// The ID of its sandbox; empty in a single container's status.
     pub sandbox: String,
-    /// Where it is in its life.
     pub state: ContainerState,
     /// Nanoseconds since 1970.
     pub created_at: i64,
     /// Nanoseconds since 1970; 0 before the start.
     pub started_at: i64,
-    /// Nanoseconds since 1970; 0 before the end.
+    /// Nanoseconds since 1970; 0 before the exit.
     pub finished_at: i64,
-    /// Of an ended container.
+    /// Valid once the container has exited.
     pub exit_code: i32,
     /// The runtime's reason, such as `OOMKilled`.
     pub reason: String,
-    /// The runtime's words.
+    /// The runtime's message.
     pub message: String,
     /// The image as the spec named it.
     pub image: String,
@@ -152,9 +150,9 @@ pub struct Image {
     pub digests: Vec<String>,
     /// Bytes on disk.
     pub size: u64,
-    /// The numeric user that the image asks for.
+    /// The numeric user that the image specifies.
     pub uid: Option<i64>,
-    /// The named user that the image asks for.
+    /// The user name that the image specifies.
     pub username: String,
     /// Never to be collected.
     pub pinned: bool,
@@ -182,24 +180,24 @@ pub struct Stats {
     pub timestamp: i64,
     /// CPU time since the start, in core-nanoseconds.
     pub cpu_nanoseconds: u64,
-    /// Memory in use less what can be dropped, in bytes.
+    /// Memory usage minus the inactive page cache, in bytes.
     pub working_set_bytes: u64,
     /// All memory in use, in bytes.
     pub usage_bytes: u64,
-    /// Memory that belongs to no file, in bytes.
+    /// Anonymous memory, in bytes.
     pub rss_bytes: u64,
     /// Bytes of the writable layer.
     pub writable_bytes: u64,
 }
 
-/// What a finished command left.
+/// The result of a finished command.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ExecOutput {
     /// Its exit code.
     pub exit_code: i32,
-    /// What it wrote.
+    /// Its standard output.
     pub stdout: Vec<u8>,
-    /// What it wrote on its error stream.
+    /// Its standard error.
     pub stderr: Vec<u8>,
 }
 
@@ -235,15 +233,15 @@ pub struct AttachOptions {
     pub stderr: bool,
 }
 
-/// What happened to a process of ours.
+/// An event about a container or sandbox process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// The first process of a container or sandbox ended.
+    /// The init process of a container or sandbox exited.
     Exited {
         /// Id of the container or sandbox.
         id: String,
     },
-    /// The kernel killed a process of the container for memory.
+    /// A process of the container was OOM-killed.
     OutOfMemory {
         /// Id of the container.
         id: String,

@@ -1,4 +1,5 @@
-//! Images' files for pods, from containerd's snapshots: its CRI can mount images only from version 2.1 on.
+//! Provides image files for image volumes from containerd's snapshots, because its CRI can mount images only from
+//! version 2.1 on.
 
 use crate::containerd::{
     CHANGE_TIMEOUT, Containerd, QUERY_TIMEOUT, configuration, gone_is_done, in_namespace,
@@ -10,13 +11,13 @@ use rkube_proto::containerd::snapshots::{
 };
 use serde_json::Value;
 
-/// The snapshotter that containerd takes unless its configuration names one.
+/// containerd's default snapshotter.
 const USUAL: &str = "overlayfs";
-/// What has this label stays, whatever containerd collects.
+/// This label protects a snapshot from containerd's garbage collection.
 const KEPT: &str = "containerd.io/gc.root";
 
 impl Containerd {
-    /// Makes a view of an image's files, or finds the one that there is.
+    /// Creates a view of an image's files, or returns the existing one.
     pub(crate) async fn make_view(&self, image: &str, key: &str) -> Result<View> {
         let chain = chain_id(&self.image_info(image).await?).ok_or_else(|| {
             let text = "the container runtime does not report the image's layers";
@@ -66,7 +67,7 @@ fn failed(operation: &'static str, subject: &str, status: &tonic::Status) -> Cri
     CriError::from_status(operation, subject, status)
 }
 
-/// The name of an image's layers together, in what the runtime tells of the image.
+/// The chain ID of an image's layers, from the image's verbose status.
 fn chain_id(info: &Map) -> Option<String> {
     let info: Value = serde_json::from_str(info.get("info")?).ok()?;
     info["chainID"].as_str().filter(|chain| !chain.is_empty()).map(str::to_owned)

@@ -1,5 +1,5 @@
-//! The certificate by which a simulated node shows the API server that it is itself. Whoever simulates
-//! nodes may approve it: nobody else does for serving certificates.
+//! Obtains the serving certificate with which a simulated node authenticates to the API server. The simulator approves
+//! the request itself, because no controller approves serving certificates.
 
 use k8s_openapi::ByteString;
 use k8s_openapi::api::certificates::v1::{
@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
-/// How a node of this name answers over TLS, with a certificate fresh from the cluster.
+/// The TLS configuration of a node, with a certificate newly issued by the cluster.
 pub async fn obtain(client: &Client, node: &str) -> Result<Arc<ServerConfig>> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let mut params = CertificateParams::new([node.to_owned()])?;

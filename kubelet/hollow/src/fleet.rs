@@ -1,4 +1,4 @@
-//! The nodes by number and by name.
+//! The set of simulated nodes, addressed by index and by name.
 
 use crate::HollowConfig;
 use crate::volumes::{DISK, Volumes};
@@ -18,9 +18,9 @@ const POD_RANGE_SIZE: u32 = 1 << 22;
 pub struct Fleet {
     pub config: HollowConfig,
     pub client: Client,
-    /// Where all nodes are asked for volumes.
+    /// The port on which all nodes serve volume requests.
     pub port: u16,
-    /// Of the nodes that have any.
+    /// The volumes of the nodes that have any, by node index.
     volumes: Mutex<HashMap<usize, Volumes>>,
     /// Addresses given to pods so far.
     addresses: AtomicU32,
@@ -31,12 +31,12 @@ impl Fleet {
         Fleet { config, client, port, volumes: Mutex::default(), addresses: AtomicU32::new(0) }
     }
 
-    /// Looks at a node's volumes or changes them.
+    /// Reads or changes a node's volumes.
     pub fn with_volumes<T>(&self, index: usize, work: impl FnOnce(&mut Volumes) -> T) -> T {
         work(self.volumes.lock().entry(index).or_default())
     }
 
-    /// What a node's annotations say.
+    /// A node's annotations.
     pub fn annotations(&self, index: usize) -> Value {
         let free = self.volumes.lock().get(&index).map_or(DISK, Volumes::free);
         json!({(LOCAL_FREE): free.to_string()})
@@ -47,11 +47,11 @@ impl Fleet {
         format!("{}{index}", self.config.prefix)
     }
 
-    /// The number of a node, if it is one of ours.
+    /// The index of a node, if it is one of the simulated ones.
     pub fn index(&self, name: &str) -> Option<usize> {
         let digits = name.strip_prefix(&self.config.prefix)?;
         let index: usize = digits.parse().ok()?;
-        // "+7" and "007" are numbers, but no names of ours.
+        // "+7" and "007" parse as numbers, but are not names of simulated nodes.
         (index < self.config.nodes && self.name(index) == name).then_some(index)
     }
 
@@ -62,7 +62,7 @@ impl Fleet {
     }
 }
 
-/// The address of a node: a loopback address of its own.
+/// A node's IP: a distinct loopback address.
 pub fn node_address(index: usize) -> Ipv4Addr {
     let [_, b, c, d] = (index as u32 + 1).to_be_bytes();
     Ipv4Addr::new(127, b.saturating_add(1), c, d)

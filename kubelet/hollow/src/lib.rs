@@ -1,9 +1,8 @@
-//! Simulated nodes that run pods instantly: thousands in one process, for scale tests.
+//! Hollow nodes: simulated nodes that run pods instantly, thousands in one process, for scale tests.
 //!
-//! Each node is an object with a lease that is renewed; nothing else of it is kept. One watch
-//! serves all nodes. Whatever has to be done about a pod is told by the pod itself as it was last
-//! seen ([`pod::decide`]), so no pod is kept either, and a restart has nothing to recover. Volumes are
-//! counted while this runs.
+//! Each node is only an API object with a renewed Lease. One watch serves all nodes. The action for a pod follows from
+//! the pod's last seen state alone ([`pod::decide`]), so no pod is stored and a restart has nothing to recover. Volumes
+//! are tracked only in memory.
 
 mod certificate;
 mod fleet;
@@ -22,29 +21,29 @@ use kube::Client;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-/// How many nodes and what they are called.
+/// The number and names of the simulated nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HollowConfig {
     /// How many nodes.
     pub nodes: usize,
     /// Node `n` (from 0) is called `<prefix><n>`.
     pub prefix: String,
-    /// How many requests are in flight at most, for registrations and for pods.
+    /// The maximum number of requests in flight, for registrations and for pods.
     pub parallel_requests: usize,
 }
 
 impl HollowConfig {
-    /// So many nodes of that prefix, with little enough in flight to leave the server its CPU.
+    /// A configuration with few enough concurrent requests not to starve the server of CPU.
     pub fn new(nodes: usize, prefix: impl Into<String>) -> Self {
         HollowConfig { nodes, prefix: prefix.into(), parallel_requests: 16 }
     }
 }
 
-/// Registers the nodes, then keeps their leases and runs their pods until `shutdown`. Nodes and
-/// pods stay behind in the API as those of machines that were switched off.
+/// Registers the nodes, then renews their Leases and runs their pods until `shutdown`. The Nodes and Pods stay in the
+/// API, like those of machines that were switched off.
 ///
 /// # Errors
-/// A node that can't be registered. Later failures are logged and tried again.
+/// A node cannot be registered. Later failures are logged and retried.
 pub async fn run(
     config: HollowConfig,
     client: Client,
@@ -77,7 +76,7 @@ mod tests {
     use std::sync::Arc;
     use tokio::sync::Notify;
 
-    /// An API server that knows one bound pod and one that ends, and that `hollow-1` exists.
+    /// A fake API server with one bound pod and one terminating pod, in which `hollow-1` already exists.
     #[derive(Clone, Default)]
     struct Fake {
         seen: Arc<Mutex<Vec<(String, Value)>>>,
@@ -116,7 +115,7 @@ mod tests {
             response
         }
 
-        /// The body of the request that begins so, as soon as it was made.
+        /// Waits for the request with this method and URI, and returns its body.
         async fn body(&self, line: &str) -> Value {
             loop {
                 let found =

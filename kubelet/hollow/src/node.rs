@@ -1,13 +1,13 @@
-//! A simulated node as an object, and its lease.
+//! Builds the Node and Lease objects of a simulated node.
 
 use crate::fleet::node_address;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-/// How long a lease is good for, as nodes say it.
+/// The Lease's `leaseDurationSeconds`.
 const LEASE_SECONDS: u32 = 40;
 
-/// The node `index`, Ready, which is asked for volumes at `port`.
+/// The Ready node `index`, which serves volume requests on `port`.
 pub fn node(name: &str, index: usize, port: u16, now: Timestamp) -> Value {
     json!({
         "apiVersion": "v1",
@@ -25,7 +25,7 @@ pub fn node(name: &str, index: usize, port: u16, now: Timestamp) -> Value {
     })
 }
 
-/// What the node says of itself.
+/// The node's status.
 pub fn status(name: &str, index: usize, port: u16, now: Timestamp) -> Value {
     let resources =
         json!({"cpu": "8", "memory": "32Gi", "ephemeral-storage": "100Gi", "pods": "110"});
@@ -69,7 +69,7 @@ fn conditions(now: Timestamp) -> Value {
     ])
 }
 
-/// The node's lease; it goes when the node goes.
+/// The node's Lease, which is garbage-collected with the Node.
 pub fn lease(name: &str, uid: &str, now: Timestamp) -> Value {
     json!({
         "apiVersion": "coordination.k8s.io/v1",
@@ -87,17 +87,17 @@ pub fn lease(name: &str, uid: &str, now: Timestamp) -> Value {
     })
 }
 
-/// The change that renews a lease.
+/// The patch that renews a Lease.
 pub fn renewal(now: Timestamp) -> Value {
     json!({"spec": {"renewTime": microseconds(now)}})
 }
 
-/// A time as most objects tell it.
+/// Formats a time as `metav1.Time`.
 pub fn seconds(time: Timestamp) -> String {
     time.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
-/// A time as leases tell it.
+/// Formats a time as `metav1.MicroTime`, which Leases use.
 fn microseconds(time: Timestamp) -> String {
     time.strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string()
 }

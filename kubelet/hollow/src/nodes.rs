@@ -1,4 +1,4 @@
-//! Nodes are registered, and their leases renewed evenly over time.
+//! Registers the simulated nodes and renews their Leases, spread evenly over time.
 
 use crate::fleet::Fleet;
 use crate::node;
@@ -17,7 +17,7 @@ const NODES: &str = "/api/v1/nodes";
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
 /// How often each lease is renewed.
 const RENEW_EVERY: Duration = Duration::from_secs(10);
-/// Real nodes don't wait for each other, and a server lets renewals gather.
+/// Real nodes do not wait for each other, and a server batches renewals.
 const RENEWALS_AT_ONCE: usize = 128;
 
 #[derive(Deserialize)]
@@ -31,14 +31,14 @@ struct Identity {
     uid: String,
 }
 
-/// Makes all nodes known and Ready.
+/// Registers all nodes as Ready.
 pub async fn register_all(fleet: &Fleet) -> Result<(), HollowError> {
     stream::iter((0..fleet.config.nodes).map(Ok))
         .try_for_each_concurrent(fleet.config.parallel_requests, |index| register(fleet, index))
         .await
 }
 
-/// Makes a node known and Ready, whatever an earlier run left of it.
+/// Registers a node as Ready, reusing any objects of an earlier run.
 async fn register(fleet: &Fleet, index: usize) -> Result<(), HollowError> {
     let (client, name) = (&fleet.client, fleet.name(index));
     let now = Timestamp::now();
@@ -68,13 +68,13 @@ async fn renew(fleet: &Fleet, index: usize) -> Result<(), HollowError> {
     send(&fleet.client, Method::PATCH, &path, change).await.map(drop)
 }
 
-/// Renews one lease after the other, for ever, each once in ten seconds.
+/// Renews the Leases in turn, forever, each once every ten seconds.
 pub async fn renew_leases(fleet: &Fleet) {
     let nodes = fleet.config.nodes;
     if nodes == 0 {
         return;
     }
-    // Missed ticks are made up for: with many nodes they come faster than a busy process wakes.
+    // Missed ticks are caught up: with many nodes they come faster than a busy process wakes.
     let ticks = interval(RENEW_EVERY / nodes as u32);
     let failing = AtomicBool::new(false);
     IntervalStream::new(ticks)
@@ -85,8 +85,8 @@ pub async fn renew_leases(fleet: &Fleet) {
         .await;
 }
 
-/// Renews a lease; a node that is gone is registered again. A failure is made good by the next
-/// round, and logged once until it is.
+/// Renews a Lease, and registers the node again if it is gone. A failure is retried in the next round, and is logged
+/// once until a renewal succeeds.
 async fn keep_alive(fleet: &Fleet, index: usize, failing: &AtomicBool) {
     let mut outcome = renew(fleet, index).await;
     if matches!(&outcome, Err(error) if error.code() == Some(StatusCode::NOT_FOUND)) {

@@ -1,4 +1,4 @@
-//! What is to be done about a pod, told by the pod alone.
+//! Decides the action for a pod from the pod alone, and builds its status.
 
 use crate::node::seconds;
 use jiff::Timestamp;
@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use std::net::Ipv4Addr;
 
-/// What is decoded of a pod; the rest is skipped over.
+/// The decoded subset of a pod; other fields are skipped.
 pub type Pod = Object<Spec, Status>;
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -34,22 +34,22 @@ pub struct Status {
     pub phase: String,
 }
 
-/// What is to be done.
+/// The action for a pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// It is new on its node: say that it runs, or that its work is done.
+    /// The pod is new on its node: report it as Running or Succeeded.
     Report,
-    /// It is to end: its containers are gone at once, so let the object go.
+    /// The pod is terminating: its containers stop instantly, so delete the object.
     Remove,
-    /// Nothing.
+    /// No action.
     Leave,
 }
 
-/// Decides what to do about a pod that is bound to one of our nodes.
+/// Decides what to do about a pod that is bound to a simulated node.
 pub fn decide(pod: &Pod) -> Action {
     let metadata = &pod.metadata;
     if metadata.deletion_timestamp.is_some() {
-        // With 0 it was removed already and waits for its finalizers.
+        // With a grace period of 0 it was deleted already and only waits for its finalizers.
         return match metadata.deletion_grace_period_seconds {
             Some(0) => Action::Leave,
             _ => Action::Remove,
@@ -61,8 +61,8 @@ pub fn decide(pod: &Pod) -> Action {
     }
 }
 
-/// The change of status that says: all runs and is ready. Where containers are not to be started again
-/// when they end, they have ended well.
+/// The status patch that reports all containers as running and ready. If the restart policy is not `Always`, it reports
+/// them as completed successfully instead.
 pub fn report(pod: &Pod, host: Ipv4Addr, address: Ipv4Addr, now: Timestamp) -> Value {
     let (now, host) = (seconds(now), host.to_string());
     let address = if pod.spec.host_network { host.clone() } else { address.to_string() };
@@ -94,7 +94,7 @@ pub fn report(pod: &Pod, host: Ipv4Addr, address: Ipv4Addr, now: Timestamp) -> V
         status["initContainerStatuses"] =
             statuses(uid, &pod.spec.init_containers, sidecar, true, &now);
     }
-    // The uid makes the server refuse it for another pod of the same name.
+    // The UID makes the server reject the patch for another pod of the same name.
     json!({"metadata": {"uid": uid}, "status": status})
 }
 
@@ -124,7 +124,7 @@ fn statuses(
     all.iter().map(status).collect()
 }
 
-/// The options of a removal at once, of this very pod.
+/// The options for deleting exactly this pod immediately.
 pub fn removal(uid: &str) -> Value {
     json!({"gracePeriodSeconds": 0, "preconditions": {"uid": uid}})
 }

@@ -1,7 +1,6 @@
-//! One watch of all bound pods, and what is done about those on our nodes.
+//! Watches all bound pods and acts on those of the simulated nodes.
 //!
-//! What was missed while it was broken is harmless: a pod that is still there says itself what it
-//! lacks.
+//! Events missed while the watch was down are harmless: the action follows from a pod's current state.
 
 use crate::fleet::{Fleet, node_address};
 use crate::pod::{self, Action, Pod};
@@ -16,12 +15,12 @@ use rkube_runtime::backoff::{Backoff, RECONNECT};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-/// Pods that wait for their request: a burst of bindings must not hold up the watch, which the
-/// server would close; 64 thousand are about 20 MB.
+/// The number of pods that may wait for their request. A burst of bindings must not stall the watch, which the server
+/// would close; 64 thousand take about 20 MB.
 const QUEUE: usize = 1 << 16;
 type Queue = mpsc::Sender<(Pod, Action)>;
 
-/// Runs pods, for ever.
+/// Runs pods forever.
 pub async fn run(fleet: &Fleet) {
     let (queue, work) = mpsc::channel(QUEUE);
     let carry_out = ReceiverStream::new(work)
@@ -31,7 +30,7 @@ pub async fn run(fleet: &Fleet) {
     tokio::join!(follow(fleet, queue), carry_out);
 }
 
-/// Lists and watches, for ever.
+/// Lists and watches forever.
 async fn follow(fleet: &Fleet, queue: Queue) {
     let kind = ApiResource::erase::<k8s_openapi::api::core::v1::Pod>(&());
     let pods = Api::<Pod>::all_with(fleet.client.clone(), &kind);
@@ -51,17 +50,17 @@ async fn follow(fleet: &Fleet, queue: Queue) {
 async fn consider(fleet: &Fleet, queue: &Queue, pod: Pod) {
     let action = pod::decide(&pod);
     if action != Action::Leave && fleet.index(&pod.spec.node_name).is_some() {
-        // The other end lives as long as we do.
+        // The receiver lives as long as this task.
         let _ = queue.send((pod, action)).await;
     }
 }
 
-/// Does it, and again after a while as long as the server can't take it.
+/// Executes an action, retrying with back-off while the server cannot accept it.
 async fn carry_out(fleet: &Fleet, pod: Pod, action: Action) {
     let mut backoff = Backoff::new(RECONNECT);
     while let Err(error) = attempt(fleet, &pod, action).await {
         match error.code() {
-            // It is gone, or another pod of its name is there: that one comes by itself.
+            // The pod is gone, or was replaced by one of the same name, which the watch delivers separately.
             Some(StatusCode::NOT_FOUND | StatusCode::CONFLICT) => return,
             Some(code) if code.is_client_error() && code != StatusCode::TOO_MANY_REQUESTS => {
                 tracing::warn!(%error, "failed to update pod, will not retry");

@@ -1,4 +1,4 @@
-//! One request and its answer, without an object decoded that nobody looks at.
+//! Sends API requests without decoding response objects that are not needed.
 
 use http::{Method, Request, StatusCode};
 use kube::client::Body;
@@ -9,36 +9,36 @@ use thiserror::Error;
 /// A request that failed.
 #[derive(Debug, Error)]
 pub enum HollowError {
-    /// The API server refused it.
+    /// The API server rejected the request.
     #[error("{method} {path}: {message} ({code})")]
     Refused {
         /// The request's method.
         method: Method,
         /// The request's path.
         path: String,
-        /// The answer's status code.
+        /// The response's status code.
         code: StatusCode,
-        /// What the API server said.
+        /// The API server's message.
         message: String,
     },
-    /// Nobody could ask the nodes.
+    /// The nodes' server cannot listen.
     #[error("failed to listen on loopback for requests to simulated nodes: {0}")]
     Listen(#[source] std::io::Error),
-    /// There was no answer.
+    /// There was no response.
     #[error("{method} {path}: {source}")]
     Unanswered {
         /// The request's method.
         method: Method,
         /// The request's path.
         path: String,
-        /// Why not.
+        /// The client's error.
         #[source]
         source: Box<kube::Error>,
     },
 }
 
 impl HollowError {
-    /// The answer's status code, if there was an answer.
+    /// The response's status code, if there was a response.
     pub fn code(&self) -> Option<StatusCode> {
         match self {
             HollowError::Refused { code, .. } => Some(*code),
@@ -47,13 +47,13 @@ impl HollowError {
     }
 }
 
-/// What a request says in its body.
+/// The body of a request.
 pub enum Content {
     /// An object or options.
     Json(Value),
-    /// A change, merged by the rules of the object's type.
+    /// A strategic merge patch.
     StrategicMerge(Value),
-    /// A change, merged as RFC 7396 says.
+    /// A JSON merge patch (RFC 7396).
     Merge(Value),
 }
 
@@ -75,7 +75,7 @@ impl Content {
     }
 }
 
-/// Sends a request; gives the body of a good answer.
+/// Sends a request and returns the body of a successful response.
 pub async fn send(
     client: &kube::Client,
     method: Method,

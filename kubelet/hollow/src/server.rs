@@ -1,5 +1,5 @@
-//! One server for all nodes, which the API server asks for volumes. It tells by the name that is called
-//! which node is meant, and gets that one's certificate when it is first asked.
+//! One kubelet server for all simulated nodes, which serves the API server's volume requests. It selects the node by
+//! the TLS server name, and obtains that node's certificate on first use.
 
 use crate::certificate;
 use crate::fleet::Fleet;
@@ -26,19 +26,19 @@ use tokio::sync::OnceCell;
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_stream::wrappers::TcpListenerStream;
 
-/// Questions are short and few.
+/// Requests are short and few.
 const CONNECTIONS: usize = 64;
 const PATIENCE: Duration = Duration::from_secs(30);
 
 type Certificates = Mutex<HashMap<usize, Arc<OnceCell<Arc<ServerConfig>>>>>;
 
-/// How large a volume is to be.
+/// The body of a `PUT` request.
 #[derive(Deserialize)]
 struct Wanted {
     bytes: u64,
 }
 
-/// Listens at every loopback address, since each node has its own, and at no other.
+/// Listens on all loopback addresses, because each node has its own, and on no other interface.
 pub fn listen() -> Result<TcpListener, HollowError> {
     let listen = || {
         let socket = TcpSocket::new_v4()?;
@@ -49,7 +49,7 @@ pub fn listen() -> Result<TcpListener, HollowError> {
     listen().map_err(HollowError::Listen)
 }
 
-/// Answers for all nodes, for ever.
+/// Serves all nodes forever.
 pub async fn run(fleet: &Fleet, listener: TcpListener) {
     let certificates = Certificates::default();
     TcpListenerStream::new(listener)
@@ -116,7 +116,7 @@ async fn answer(fleet: &Fleet, index: usize, request: Request<Incoming>) -> Resp
     say(status, text)
 }
 
-/// Says on the node how much it may still promise.
+/// Updates the node's annotation with its free volume capacity.
 async fn tell(fleet: &Fleet, index: usize) -> Result<(), HollowError> {
     let path = format!("/api/v1/nodes/{}", fleet.name(index));
     let change = json!({"metadata": {"annotations": fleet.annotations(index)}});

@@ -1,8 +1,8 @@
-//! Folders for claims that are only counted: pure.
+//! Simulated local volumes, of which only the sizes are tracked. Pure.
 
 use std::collections::BTreeMap;
 
-/// What each node offers, as its `ephemeral-storage` says.
+/// Each node's capacity, matching its `ephemeral-storage`.
 pub const DISK: u64 = 100 << 30;
 
 /// The volumes of one node, by name, with their sizes.
@@ -10,10 +10,10 @@ pub const DISK: u64 = 100 << 30;
 pub struct Volumes(BTreeMap<String, u64>);
 
 impl Volumes {
-    /// Makes a volume or lets it grow; says how large it is.
+    /// Creates or expands a volume and returns its size.
     ///
     /// # Errors
-    /// When there is no room for it.
+    /// There is not enough space.
     pub fn put(&mut self, name: &str, bytes: u64) -> Result<u64, String> {
         let has = self.0.get(name).copied().unwrap_or(0);
         let (more, free) = (bytes.saturating_sub(has), self.free());
@@ -27,12 +27,12 @@ impl Volumes {
         Ok(has.max(bytes))
     }
 
-    /// Forgets a volume, if it is there.
+    /// Removes a volume, if it exists.
     pub fn remove(&mut self, name: &str) {
         self.0.remove(name);
     }
 
-    /// How much may still be promised.
+    /// The bytes that can still be allocated.
     pub fn free(&self) -> u64 {
         DISK.saturating_sub(self.0.values().sum())
     }

@@ -1,4 +1,4 @@
-//! What clients send and applications answer, passed on as it comes.
+//! Request and response bodies, streamed as they arrive.
 
 use crate::pool::Lease;
 use crate::tee::tee;
@@ -16,13 +16,13 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::time::{Instant, Sleep};
 
-/// So long a client may say nothing in the midst of what it sends. Streams of HTTP/2 may rest as they like:
-/// they take no connection for themselves.
+/// How long a client may stall in the middle of a request body. HTTP/2 streams have no such limit, because they do not
+/// occupy a whole connection.
 const SILENCE: Duration = Duration::from_secs(60);
 
 pub type AnyError = Box<dyn Error + Send + Sync>;
 
-/// What a client sends; nothing if there is no body.
+/// A request body; empty if the request has none.
 pub struct Upload {
     /// Boxed only for mirrors and annotations.
     body: Option<Either<Incoming, BoxBody<Bytes, AnyError>>>,
@@ -36,7 +36,7 @@ impl Upload {
         Upload { body, is_timed, silence: None }
     }
 
-    /// A copy, which comes as this one is read.
+    /// A copy that receives the data as this body is read.
     pub fn tee(&mut self) -> Self {
         let (original, copy) = self.body.take().map(tee).unzip();
         self.body = original.map(|body| Either::Right(body.boxed()));
@@ -85,23 +85,23 @@ impl Body for Upload {
     }
 }
 
-/// What a client is answered.
+/// A response body.
 pub enum Answer {
-    /// All of it at once.
+    /// A body that is completely in memory.
     Whole(Option<Bytes>),
-    /// What the application says. Once all of it is read, the connection can take another request.
+    /// The backend's body. Once it is fully read, the connection can take another request.
     Passed {
         body: Incoming,
         lease: Option<Lease>,
         has_ended: bool,
         deadline: Option<Pin<Box<Sleep>>>,
     },
-    /// Another answer within the limits of annotations.
+    /// A body that is wrapped to enforce the limits of annotations.
     Boxed(UnsyncBoxBody<Bytes, AnyError>),
 }
 
 impl Answer {
-    /// Breaks off if it has not ended by then.
+    /// Aborts the body if it has not ended by the deadline.
     pub fn until(mut self, end: Instant) -> Self {
         if let Answer::Passed { deadline, .. } = &mut self {
             *deadline = Some(Box::pin(tokio::time::sleep_until(end)));

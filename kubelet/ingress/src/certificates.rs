@@ -1,4 +1,4 @@
-//! The certificates of hosts, chosen by the name that a client asks for (SNI).
+//! TLS certificates, selected by the server name that the client sends (SNI).
 
 use crate::credentials::Credentials;
 use crate::listeners::Socket;
@@ -18,7 +18,7 @@ use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 
-/// What a client speaks that can choose, the better one first.
+/// The ALPN protocols, in order of preference.
 const PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
 
 /// A certificate with its key.
@@ -26,18 +26,16 @@ const PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
 pub struct Certificate(Arc<CertifiedKey>);
 
 impl Certificate {
-    /// Of a Secret of the type `kubernetes.io/tls`.
-    ///
-    /// # Errors
-    /// What is wrong with the Secret.
+    /// Loads a Secret of the type `kubernetes.io/tls`. The error describes what is wrong with it.
     pub fn new(secret: &Secret) -> Result<Self, String> {
         tls_secret::read(secret).map(Arc::new).map(Certificate)
     }
 
-    /// One that nobody believes, for hosts that have none yet.
+    /// An untrusted fallback certificate, for hosts that have none yet.
     ///
     /// # Errors
-    /// If there is no randomness for a key.
+    ///
+    /// Fails if no random key can be generated.
     pub fn self_signed() -> Result<Self, String> {
         let names = vec!["ingress.invalid".to_owned()];
         let made = rcgen::generate_simple_self_signed(names).map_err(|error| error.to_string())?;
@@ -45,7 +43,7 @@ impl Certificate {
         tls_secret::from_pem(chain.as_bytes(), key.as_bytes()).map(Arc::new).map(Certificate)
     }
 
-    /// Whether it is for the name that a client asks for, with a key that the client can check.
+    /// Whether the certificate is valid for the requested name and has a key type that the client supports.
     fn suits(&self, hello: &ClientHello<'_>) -> bool {
         let name = hello.server_name().and_then(|name| ServerName::try_from(name).ok());
         let parsed = self.0.end_entity_cert().and_then(ParsedCertificate::try_from).ok();
@@ -57,9 +55,9 @@ impl Certificate {
 /// All certificates.
 #[derive(Debug, Default)]
 pub struct Certificates {
-    /// By host, as Ingresses name them; the empty one is for all others.
+    /// By Ingress host; the empty host applies to all others.
     pub hosts: HashMap<String, Certificate>,
-    /// By Secret, as listeners name them.
+    /// By Secret, for Gateway listeners.
     pub secrets: HashMap<Name, Certificate>,
     /// The Secrets for access control.
     pub credentials: HashMap<Name, Arc<Credentials>>,
@@ -76,7 +74,7 @@ impl Certificates {
         exact.or_else(wildcard).or_else(|| get("", Specificity::Any))
     }
 
-    /// The first of a listener's that suits a client, or else its first.
+    /// The first of a listener's certificates that suits the client, or else its first.
     pub(crate) fn best_of(
         &self,
         secrets: &[Name],
@@ -87,7 +85,7 @@ impl Certificates {
     }
 }
 
-/// The newest certificates: a connection that is there keeps its own.
+/// Resolves certificates from the current routing. Established connections keep theirs.
 struct Newest(Shared, Socket);
 
 impl fmt::Debug for Newest {
@@ -125,8 +123,8 @@ impl ServerConfigs {
     }
 }
 
-/// How endpoints are greeted that speak TLS. Their certificates are not looked at: pods have addresses and no
-/// names, and the cluster's network says who they are.
+/// The client configuration for TLS endpoints. Their certificates are not verified: pods have IPs and no names, and the
+/// cluster network establishes their identity.
 pub fn for_endpoints() -> Arc<ClientConfig> {
     Arc::new(tls::client(Arc::new(Insecure)).with_no_client_auth())
 }

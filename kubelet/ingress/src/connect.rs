@@ -1,4 +1,4 @@
-//! New connections to endpoints.
+//! Opens connections to endpoints.
 
 use crate::body::Upload;
 use crate::headers::{for_http1, for_http2};
@@ -31,19 +31,18 @@ const USER_TIMEOUT_MILLIS: u32 = 10_000;
 /// The maximum number of headers in a response over HTTP/1.
 const MAX_RESPONSE_HEADERS: usize = 1000;
 
-/// The way to send requests on a connection.
+/// The sending half of a connection.
 pub enum Sender {
-    /// One after the other.
+    /// One request at a time.
     One(http1::SendRequest<Upload>),
-    /// Many at once.
+    /// Multiplexed requests.
     Many(http2::SendRequest<Upload>),
 }
 
-/// Why a request has no answer, and the request itself if nothing of it was sent.
+/// Why a request failed, with the request itself if none of it was sent.
 pub type Unsent = Box<TrySendError<Request<Upload>>>;
 
 impl Sender {
-    /// Sends a request.
     pub async fn send(
         &mut self,
         request: Request<Upload>,
@@ -138,7 +137,7 @@ where
         .handshake(TokioIo::new(stream))
         .await;
     let (sender, connection) = handshake.map_err(Error::other)?;
-    // Its end is told to whoever waits for an answer.
+    // A connection error is reported to the request that is waiting for a response.
     tokio::spawn(connection.with_upgrades());
     Ok(Sender::One(sender))
 }

@@ -1,4 +1,4 @@
-//! The way of one request to an endpoint, and to another one if the first can't have heard of it.
+//! Forwards one request to an endpoint, and retries on another endpoint when that is safe.
 
 use crate::body::{Answer, Upload};
 use crate::connect::{CONNECT_TIMEOUT, connect, open};
@@ -21,23 +21,23 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::net::TcpStream;
 
-/// How often a request is sent at most.
+/// How many times a request is sent at most.
 const TRIES: usize = 4;
-/// An answer up to this length is read whole before the client gets any of it, so that it can be asked for again
-/// if the endpoint ends in the midst of it.
+/// A response up to this length is buffered before the client gets any of it, so that the request can be retried if the
+/// endpoint fails midway.
 const SHORT: u64 = 64 << 10;
 
 /// The size of a request body that fits into the receive buffer of any endpoint, in bytes.
 const MAX_SMALL_BODY: u64 = 16 << 10;
 
-/// Why there is no answer.
+/// Why there is no response.
 #[derive(Debug)]
 pub enum Failure {
     /// The Service has no endpoint.
     Nobody,
-    /// None of those that were tried can be reached, or all closed the connection.
+    /// Every endpoint that was tried was unreachable or closed the connection.
     Unreachable(String),
-    /// An endpoint took the request, and the connection broke.
+    /// An endpoint received the request, and the connection broke.
     Broken(String),
 }
 
@@ -55,8 +55,8 @@ impl Delivery {
     }
 }
 
-/// Sends a request to one of the endpoints. It is sent again if nothing of it has reached anybody, or if it does
-/// no harm twice and the client has nothing of the answer yet.
+/// Sends a request to one of the endpoints. It is retried if none of it was sent, or if it is idempotent and the client
+/// has received nothing yet.
 pub async fn forward(
     pool: &Arc<Pool>,
     running: &Running,
@@ -87,7 +87,7 @@ pub async fn forward(
             None => match connect(place, source, &pool.tls, timeout).await {
                 Ok(sender) => sender,
                 Err(error) => {
-                    // As in each rolling update.
+                    // This is common during rolling updates.
                     pool.avoid(endpoint);
                     why = Failure::Unreachable(format!("{endpoint}: {error}"));
                     failed.push(endpoint);
@@ -113,7 +113,7 @@ pub async fn forward(
         let text = format!("{endpoint}: {error}");
         let Some(again) = again else { return Err(Failure::Broken(text)) };
         (request, why) = (again, Failure::Unreachable(text));
-        // One that was kept may have been closed for its age; that says nothing of the endpoint.
+        // A pooled connection may have been closed for being idle, which does not mean that the endpoint has failed.
         if is_new {
             failed.push(endpoint);
         }
@@ -121,7 +121,7 @@ pub async fn forward(
     Err(why)
 }
 
-/// A connection of its own to one of the endpoints, for a client that speaks for itself.
+/// Opens a dedicated TCP connection to one of the endpoints, for TLS passthrough.
 pub async fn dial(pool: &Pool, running: &Running, client: IpAddr) -> io::Result<TcpStream> {
     let (mut failed, mut why) = (Vec::new(), io::Error::other("no endpoint is ready"));
     for _ in 0..TRIES {
@@ -136,7 +136,7 @@ pub async fn dial(pool: &Pool, running: &Running, client: IpAddr) -> io::Result<
     Err(why)
 }
 
-/// What the client gets: all of a short answer if it could be asked for again, else whatever comes.
+/// Builds the client's response: a short one is buffered if the request could be retried, any other is streamed.
 async fn answer(
     response: Response<Incoming>,
     lease: Option<Lease>,
@@ -144,7 +144,7 @@ async fn answer(
 ) -> hyper::Result<Response<Answer>> {
     let (head, body) = response.into_parts();
     let is_short = !body.is_end_stream() && body.size_hint().exact().is_some_and(|n| n <= SHORT);
-    // Only HTTP/2 has a lease for nobody, and words after the answer.
+    // Only HTTP/2 has no lease, and it may have trailers, which buffering would drop.
     let body = match lease {
         Some(lease) if may_repeat && is_short => {
             let text = body.collect().await?.to_bytes();
@@ -156,7 +156,7 @@ async fn answer(
     Ok(Response::from_parts(head, body))
 }
 
-/// The request once more, if it may be sent twice.
+/// A copy of the request, if it may be sent twice.
 fn copy(request: &Request<Upload>) -> Option<Request<Upload>> {
     let may_repeat = request.body().is_end_stream() && is_idempotent(request.method());
     may_repeat.then(|| {
@@ -169,7 +169,8 @@ fn copy(request: &Request<Upload>) -> Option<Request<Upload>> {
     })
 }
 
-/// The next endpoint in turn, or the client's own; one that was away lately only if there is no other.
+/// The next endpoint in round-robin order, or the client's sticky one. An endpoint that was recently unreachable is
+/// chosen only if there is no other.
 fn choose(
     running: &Running,
     client: IpAddr,
@@ -185,7 +186,7 @@ fn choose(
     let in_turn = || all[turn..].iter().chain(&all[..turn]).filter(|e| !failed.contains(e));
     let mut near = in_turn().filter(|endpoint| !is_away(endpoint));
     let chosen = match running.upstream.is_sticky {
-        // Each client prefers them in an order of its own, so that most stay when one comes or goes.
+        // Rendezvous hashing: most clients keep their endpoint when another one is added or removed.
         true => near.max_by_key(|endpoint| rank(client, endpoint)),
         false => near.next(),
     };

@@ -1,7 +1,7 @@
-//! What of a request's and an answer's headers goes on to the other side. Pure.
+//! Decides which request and response headers are forwarded. Pure.
 //!
-//! What concerns one connection alone stays there. Who the client is, is said by the proxy and nobody else:
-//! what a client claims about itself is dropped.
+//! Hop-by-hop headers are removed. Only the proxy reports the client's identity: forwarding headers that the client
+//! sends are dropped.
 
 use crate::client::Client;
 use http::header::{self, HeaderName, HeaderValue};
@@ -9,8 +9,8 @@ use http::uri::PathAndQuery;
 use http::{HeaderMap, Method, Uri, Version, request, response};
 use std::borrow::Cow;
 
-/// Headers about a connection, beside those that `Connection` names. `Expect` is answered by the server's side
-/// once somebody reads the body.
+/// The hop-by-hop headers, besides those that `Connection` lists. `Expect` is handled by the server side once the body
+/// is read.
 const OF_CONNECTIONS: [HeaderName; 8] = [
     header::CONNECTION,
     HeaderName::from_static("keep-alive"),
@@ -28,10 +28,12 @@ pub const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-pro
 pub const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
-/// The host that a request names, as it stands there.
+/// The request's host, unchanged.
 ///
 /// # Errors
-/// What is wrong with it: two hosts could mean one application here and another one behind.
+///
+/// Fails if the host is missing, invalid or repeated: with two hosts, the proxy and the backend could choose different
+/// applications.
 pub fn host(head: &request::Parts) -> Result<HeaderValue, &'static str> {
     if let Some(authority) = head.uri.authority() {
         return HeaderValue::from_str(authority.as_str()).map_err(|_| "the host is invalid");
@@ -45,7 +47,7 @@ pub fn host(head: &request::Parts) -> Result<HeaderValue, &'static str> {
     }
 }
 
-/// A host as rules name it: without port, in lower case.
+/// Normalizes a host for rule matching: without port, in lower case.
 pub fn name(host: &str) -> Cow<'_, str> {
     let end = host.rfind(':').filter(|end| !host[*end..].contains(']')).unwrap_or(host.len());
     let name = host[..end].trim_end_matches('.');
@@ -55,8 +57,8 @@ pub fn name(host: &str) -> Cow<'_, str> {
     }
 }
 
-/// To what a client wants to change over, if that may go on. HTTP/2 begun this way would carry requests past
-/// all rules.
+/// The protocol that the client wants to upgrade to, if that may be forwarded. An upgrade to HTTP/2 would let requests
+/// bypass all rules.
 pub fn upgrade(head: &request::Parts) -> Option<HeaderValue> {
     let wanted = head.headers.get(header::UPGRADE)?;
     let asks = head.version == Version::HTTP_11 && names(&head.headers, "upgrade");
@@ -65,13 +67,13 @@ pub fn upgrade(head: &request::Parts) -> Option<HeaderValue> {
     (asks && is_fine).then(|| wanted.clone())
 }
 
-/// Whether `Connection` names something.
+/// Whether `Connection` lists a token.
 fn names(headers: &HeaderMap, name: &str) -> bool {
     let mut values = headers.get_all(header::CONNECTION).iter().filter_map(|v| v.to_str().ok());
     values.any(|value| value.split(',').any(|word| word.trim().eq_ignore_ascii_case(name)))
 }
 
-/// Makes a client's request one to an application.
+/// Prepares a client's request for the backend.
 pub fn send_on(head: &mut request::Parts, client: &Client, upgrade: Option<HeaderValue>) {
     let has_length = head.headers.contains_key(header::CONTENT_LENGTH);
     let is_chunked = head.headers.contains_key(header::TRANSFER_ENCODING) && !has_length;
@@ -83,7 +85,7 @@ pub fn send_on(head: &mut request::Parts, client: &Client, upgrade: Option<Heade
         head.headers.insert(header::UPGRADE, wanted);
     }
     if is_chunked {
-        // Or hyper would take a GET for one without a body.
+        // Otherwise hyper would assume that a GET has no body.
         head.headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
     }
     if let Some(trailers) = trailers {
@@ -116,7 +118,7 @@ pub fn replace(headers: &mut HeaderMap, new: Vec<(HeaderName, Option<HeaderValue
     }
 }
 
-/// The form that applications expect who speak HTTP/1.1, once [`send_on`] was there.
+/// Converts a request to the HTTP/1.1 form, after [`prepare_request`].
 pub fn for_http1(head: &mut request::Parts) {
     if let Some(authority) = head.uri.authority() {
         if let Ok(host) = HeaderValue::from_str(authority.as_str()) {
@@ -128,7 +130,7 @@ pub fn for_http1(head: &mut request::Parts) {
     head.version = Version::HTTP_11;
 }
 
-/// The form of HTTP/2.
+/// Converts a request to the HTTP/2 form.
 pub fn for_http2(head: &mut request::Parts) {
     head.version = Version::HTTP_2;
     let Some(host) = head.headers.remove(header::HOST) else { return };
@@ -136,12 +138,12 @@ pub fn for_http2(head: &mut request::Parts) {
     let mut uri = std::mem::take(&mut head.uri).into_parts();
     uri.scheme = Some(http::uri::Scheme::HTTP);
     let authority = http::uri::Authority::try_from(host.as_bytes());
-    // Old clients name no host, and HTTP/2 needs one.
+    // HTTP/1.0 clients may send no host, and HTTP/2 requires one.
     uri.authority = authority.ok().or(Some(http::uri::Authority::from_static("localhost")));
     head.uri = Uri::from_parts(uri).unwrap_or_default();
 }
 
-/// Makes an application's answer one to the client.
+/// Prepares a backend's response for the client.
 pub fn send_back(head: &mut response::Parts) {
     drop_own(&mut head.headers);
     head.version = Version::HTTP_11;
@@ -159,7 +161,7 @@ fn drop_own(headers: &mut HeaderMap) {
     }
 }
 
-/// Drops what a client says about who it is and how it came.
+/// Drops the forwarding headers that the client sent.
 fn drop_claims(headers: &mut HeaderMap) {
     let claims: Vec<HeaderName> = headers.keys().filter(|name| is_claim(name)).cloned().collect();
     for name in claims {
@@ -167,7 +169,7 @@ fn drop_claims(headers: &mut HeaderMap) {
     }
 }
 
-/// Some applications take `_` for `-`.
+/// Some applications treat `_` as `-`.
 fn is_claim(name: &HeaderName) -> bool {
     let name = name.as_str().as_bytes();
     let is = |wanted: &[u8]| {
@@ -177,7 +179,7 @@ fn is_claim(name: &HeaderName) -> bool {
     is(b"x-forwarded-") || name.len() == 9 && (is(b"forwarded") || is(b"x-real-ip"))
 }
 
-/// HTTP/2 sends each cookie in a line of its own, which HTTP/1 does not know (RFC 9113, 8.2.3).
+/// HTTP/2 may send each cookie as a separate header, which HTTP/1 does not allow (RFC 9113, 8.2.3).
 fn join_cookies(headers: &mut HeaderMap) {
     let mut lines = headers.get_all(header::COOKIE).iter();
     if lines.next().is_none() || lines.next().is_none() {
@@ -190,7 +192,7 @@ fn join_cookies(headers: &mut HeaderMap) {
     }
 }
 
-/// Whether a request may be sent again when nothing is known of what came of it (RFC 9110, 9.2.2).
+/// Whether a request may be retried when its outcome is unknown (RFC 9110, 9.2.2).
 pub fn is_idempotent(method: &Method) -> bool {
     matches!(
         *method,

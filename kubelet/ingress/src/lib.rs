@@ -1,15 +1,14 @@
-//! The proxy by which a node serves Ingresses and Gateways.
+//! The proxy with which a node serves Ingresses and Gateways.
 //!
-//! What to do with a request follows from a [`Table`], which [`table`] makes of Ingresses and routes, and
-//! from the endpoints of the Services that it names ([`upstream`]). Both are data: the node's agent puts new
-//! ones in the place of the old, and requests that are under way end as they began.
+//! A request is routed by a [`Table`], which [`table`] builds from Ingresses and routes, and by the endpoints of the
+//! Services that it references ([`upstream`]). Both are plain data: the node's agent swaps in new versions, and
+//! requests in flight finish with the old ones.
 //!
-//! A [`Proxy`] has a thread for each core, each with connections of its own to the endpoints, so that a
-//! request wakes no other thread on its way, and the agent's own work waits for none. They are there as long as
-//! a port is open.
+//! A [`Proxy`] has one thread per core, each with separate connections to the endpoints, so that a request wakes no
+//! other thread and the agent's own work waits for none. The threads exist while a port is open.
 //!
-//! HTTP and TLS are hyper's and rustls'. Pingora would do what stands here, but it is a server of its own
-//! with another HTTP/1 beside hyper's, and its rustls is an experiment.
+//! hyper and rustls implement HTTP and TLS. Pingora could replace this crate, but it is a standalone server with a
+//! second HTTP/1 implementation beside hyper's, and its rustls support is experimental.
 
 mod annotated;
 mod body;

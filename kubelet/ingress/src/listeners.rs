@@ -1,4 +1,4 @@
-//! Which listener of a Gateway, and which rule there, a request or a connection is for. Pure.
+//! Matches a request or a connection to a Gateway listener and to one of its rules. Pure.
 
 use http::request;
 use rkube_api::gateway::hostname::{ByHostname, Specificity};
@@ -8,30 +8,29 @@ use rkube_api::ingress::canonical;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A port, and whether clients begin with TLS there.
+/// A port, and whether it expects TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Socket {
-    /// Its number.
     pub port: u16,
-    /// TLS comes first.
+    /// Whether connections begin with a TLS handshake.
     pub is_secure: bool,
 }
 
-/// A rule of a route, with places in the table for what it names.
+/// A route's rule, with the table indexes of its backends.
 #[derive(Debug, PartialEq)]
 pub struct Target {
-    /// Without backends if the rule is refused.
+    /// Has no backends if the rule is rejected.
     pub action: Action,
-    /// As the action's; None for those that are not valid.
+    /// The index of each of the action's backends; `None` for invalid ones.
     pub backends: Vec<Option<usize>>,
-    /// Likewise.
+    /// The index of each of the action's mirrors; `None` for invalid ones.
     pub mirrors: Vec<Option<usize>>,
-    /// Whose rule it is.
+    /// The index of the route that owns the rule.
     pub owner: usize,
     pub is_grpc: bool,
 }
 
-/// Requests, and what is done with them.
+/// A request match and its target.
 pub type Entry = (Match, Arc<Target>);
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -42,20 +41,21 @@ struct Listener {
     entries: ByHostname<Vec<Entry>>,
 }
 
-/// The listeners of one socket. A host belongs to the most specific one, and others' routes don't count for it.
+/// The listeners of one socket. A host belongs to the most specific listener, and the routes of other listeners do not
+/// apply to it.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Listeners {
     all: ByHostname<Listener>,
-    /// Whose they are, the oldest first.
+    /// The listeners' Gateways, oldest first.
     pub gateways: Vec<Arc<Object>>,
-    /// One of them leaves TLS to its backends.
+    /// Whether a listener uses TLS passthrough.
     pub has_passthrough: bool,
 }
 
-/// The connection was made for another listener than the request's host belongs to.
+/// The connection was established for a different listener than the request's host belongs to.
 pub struct Misdirected;
 
-/// Those listeners that are served, as yet without routes.
+/// Groups the served listeners by socket, without routes.
 pub fn by_socket(gateways: &[Gateway]) -> BTreeMap<Socket, Listeners> {
     let mut sockets = BTreeMap::<Socket, Listeners>::new();
     for gateway in gateways {
@@ -83,7 +83,7 @@ impl Listeners {
         self.gateways.dedup_by(|a, b| Arc::ptr_eq(a, b));
     }
 
-    /// Adds a route's entries for some hostnames of a listener. Among equals whoever came first stays first.
+    /// Adds a route's entries for some hostnames of a listener. Entries of equal precedence keep their insertion order.
     pub(crate) fn attach(&mut self, listener: &str, hostnames: &[String], entries: &[Entry]) {
         for hostname in hostnames {
             let known = self.all.entry(listener).entries.entry(hostname);
@@ -98,7 +98,7 @@ impl Listeners {
         self.all.matching(host).next()
     }
 
-    /// The Secrets of the listener that ends TLS for a server name.
+    /// The Secrets of the listener that terminates TLS for a server name.
     pub(crate) fn certificates(&self, server: &str) -> Option<(Specificity, &[Name])> {
         self.of(server).map(|(specificity, listener)| (specificity, &listener.certificates[..]))
     }
@@ -110,7 +110,7 @@ impl Listeners {
         Some((specificity, &entries.first()?.1))
     }
 
-    /// The entry for a request to `host`; `server` is the name that the client has greeted by TLS.
+    /// The entry for a request to `host`. `server` is the TLS server name (SNI).
     pub(crate) fn find(
         &self,
         server: Option<&str>,

@@ -1,4 +1,4 @@
-//! What monitors learn of the requests.
+//! Prometheus metrics of the proxy's requests.
 
 use http::StatusCode;
 use prometheus_client::encoding::EncodeLabelSet;
@@ -24,7 +24,7 @@ struct Answered {
     code: &'static str,
 }
 
-/// The requests of all Ingresses; clones are the same.
+/// The request metrics of all Ingresses. Clones share the same counters.
 #[derive(Clone, Debug)]
 pub struct Metrics {
     requests: Family<Answered, Counter>,
@@ -38,14 +38,13 @@ impl Default for Metrics {
     }
 }
 
-/// The requests of one Ingress.
+/// The request metrics of one Ingress.
 pub struct Counts {
     requests: [Counter; 5],
     seconds: Histogram,
 }
 
 impl Metrics {
-    /// Shows them.
     pub fn register(&self, registry: &mut Registry) {
         let requests = "Ingress requests by response status class";
         registry.register("rkube_ingress_requests", requests, self.requests.clone());
@@ -53,7 +52,7 @@ impl Metrics {
         registry.register("rkube_ingress_answer_seconds", seconds, self.seconds.clone());
     }
 
-    /// Those of one Ingress; an empty name is for requests that are for none.
+    /// The metrics of one Ingress. An empty name stands for requests that match none.
     pub(crate) fn of(&self, (namespace, ingress): &Name) -> Counts {
         let (namespace, ingress) = (namespace.clone(), ingress.clone());
         let requests = CLASSES.map(|code| {
@@ -66,7 +65,7 @@ impl Metrics {
         }
     }
 
-    /// Forgets an Ingress that is gone.
+    /// Removes the metrics of a deleted Ingress.
     pub fn forget(&self, (namespace, ingress): &Name) {
         let (namespace, ingress) = (namespace.clone(), ingress.clone());
         for code in CLASSES {

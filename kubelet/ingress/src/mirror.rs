@@ -1,5 +1,5 @@
-//! Copies of requests for backends whose answers nobody hears. No client waits for a mirror: a copy that falls
-//! behind is broken off, and beyond a number of them none is made.
+//! Mirrors requests to backends whose responses are discarded. No client waits for a mirror: a copy that falls behind
+//! is aborted, and at the concurrency limit no copy is sent.
 
 use crate::body::Upload;
 use crate::forward::{Delivery, forward};
@@ -13,12 +13,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// Copies under way in one thread.
+/// The limit for mirrored requests in flight in one thread.
 const MOST: usize = 128;
-/// How long one may take.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// The copies of one thread.
+/// The mirrored requests of one thread.
 pub struct Mirrors {
     pool: Arc<Pool>,
     room: Arc<Semaphore>,
@@ -29,7 +28,7 @@ impl Mirrors {
         Mirrors { pool, room: Arc::new(Semaphore::new(MOST)) }
     }
 
-    /// Sends a request to those mirrors of a rule whose turn it is.
+    /// Sends a request to those mirrors of a rule that sample it.
     pub fn send(
         &self,
         routing: &Arc<Routing>,
@@ -39,7 +38,7 @@ impl Mirrors {
         body: &mut Upload,
     ) {
         let mirrors = target.action.mirrors.iter().zip(&target.mirrors);
-        // What follows an upgrade is a dialogue, and no request.
+        // An upgraded connection is a two-way stream, which cannot be mirrored.
         let mirrors = mirrors.filter(|_| !head.headers.contains_key(UPGRADE));
         for backend in
             mirrors.filter_map(|(mirror, at)| at.filter(|_| mirror.takes(rand::random())))

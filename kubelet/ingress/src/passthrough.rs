@@ -1,4 +1,4 @@
-//! Connections whose TLS ends at the backend: only the name in the client's first message is read (SNI).
+//! TLS passthrough: the backend terminates TLS, and the proxy reads only the server name (SNI) from the ClientHello.
 
 use crate::forward::dial;
 use crate::listeners::Socket;
@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, copy_bidirectional};
 use tokio::net::TcpStream;
 
-/// Reads the ClientHello, and gives the server's name in it with all that was read. Rustls bounds its length.
+/// Reads the ClientHello, and returns its server name and all bytes read. rustls limits its length.
 pub async fn read_hello(stream: &mut TcpStream) -> Result<(String, Vec<u8>)> {
     let (mut acceptor, mut read, mut parsed) = (Acceptor::default(), Vec::with_capacity(2048), 0);
     loop {
@@ -24,7 +24,7 @@ pub async fn read_hello(stream: &mut TcpStream) -> Result<(String, Vec<u8>)> {
     }
 }
 
-/// A connection to a backend of the TLSRoute for a server's name; None if there is no such route.
+/// Connects to a backend of the TLSRoute for a server name; `None` if there is no such route.
 pub async fn backend(
     core: &Core,
     socket: Socket,
@@ -37,7 +37,7 @@ pub async fn backend(
     dial(&core.pool, running, client).await.map(Some)
 }
 
-/// Passes on what either side says until both are done.
+/// Copies data in both directions until both are closed.
 pub async fn join(mut client: impl AsyncRead + AsyncWrite + Unpin, mut backend: TcpStream) {
     if let Err(error) = copy_bidirectional(&mut client, &mut backend).await {
         tracing::debug!(%error, "TLSRoute connection failed");

@@ -1,4 +1,4 @@
-//! The connections of one thread to endpoints, kept for the next request.
+//! One thread's pool of connections to endpoints.
 
 use crate::body::Upload;
 use crate::connect::Sender;
@@ -11,11 +11,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long a connection is kept that nobody uses.
+/// How long an unused connection is kept.
 const IDLE: Duration = Duration::from_secs(60);
-/// Connections kept for one endpoint.
+/// The limit for idle connections to one endpoint.
 const MOST: usize = 256;
-/// How long others are preferred to an endpoint that took no connection.
+/// How long an endpoint is avoided after a failed connection attempt.
 const AWAY: Duration = Duration::from_secs(10);
 
 /// The properties of a connection. Requests share a connection only if all are equal.
@@ -27,17 +27,17 @@ pub struct Place {
     pub is_bulk: bool,
 }
 
-/// A connection that carries one request at a time, and since when nobody uses it.
+/// An HTTP/1 connection, and since when it has been idle.
 type Idle = (Instant, http1::SendRequest<Upload>);
 
-/// The connections of one thread, so the locks are free.
+/// The connections of one thread, so the locks are uncontended.
 pub struct Pool {
-    /// The last used one is last.
+    /// The idle HTTP/1 connections, most recently used last.
     idle: Mutex<HashMap<Place, Vec<Idle>>>,
-    /// Those that carry many.
+    /// The HTTP/2 connections.
     shared: Mutex<HashMap<Place, http2::SendRequest<Upload>>>,
     away: Mutex<HashMap<SocketAddr, Instant>>,
-    /// For endpoints that speak TLS.
+    /// The configuration for TLS endpoints.
     pub tls: Arc<ClientConfig>,
 }
 
@@ -49,7 +49,7 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// The answer is read, so it can take another request.
+    /// Returns the connection to the pool, once the response has been read.
     pub fn end(self) {
         let mut idle = self.pool.idle.lock();
         let kept = idle.entry(self.place).or_default();
@@ -64,14 +64,14 @@ impl Pool {
         Pool { idle: Mutex::default(), shared: Mutex::default(), away: Mutex::default(), tls }
     }
 
-    /// A connection that is free, if there is one.
+    /// Takes a free connection, if there is one.
     pub fn take(&self, place: Place) -> Option<Sender> {
         if let Some(sender) = self.shared.lock().get(&place).filter(|sender| !sender.is_closed()) {
             return Some(Sender::Many(sender.clone()));
         }
         let mut idle = self.idle.lock();
         let kept = idle.get_mut(&place)?;
-        // One whose last answer is read may still have to notice it.
+        // A connection whose last response was just read may not be ready yet.
         for at in (0..kept.len()).rev() {
             if kept[at].1.is_closed() {
                 kept.remove(at);
@@ -82,14 +82,14 @@ impl Pool {
         None
     }
 
-    /// Lets others use a new connection too, if it can carry more than one request.
+    /// Shares a new connection with other requests, if it is multiplexed.
     pub fn share(&self, place: Place, sender: &Sender) {
         if let Sender::Many(sender) = sender {
             self.shared.lock().insert(place, sender.clone());
         }
     }
 
-    /// Notes who got a connection; it comes back with the end of [`Lease`].
+    /// Wraps an HTTP/1 connection, so that [`Lease::release`] can return it to the pool.
     pub fn lease(self: &Arc<Self>, place: Place, sender: Sender) -> Option<Lease> {
         match sender {
             Sender::One(sender) => Some(Lease { pool: self.clone(), place, sender }),
@@ -97,18 +97,18 @@ impl Pool {
         }
     }
 
-    /// An endpoint took no connection.
+    /// Records a failed connection attempt.
     pub fn avoid(&self, endpoint: SocketAddr) {
         self.away.lock().insert(endpoint, Instant::now());
     }
 
-    /// Whether others are to be asked before this endpoint.
+    /// Whether other endpoints should be tried before this one.
     pub fn avoids(&self, endpoint: &SocketAddr) -> bool {
         let away = self.away.lock();
         !away.is_empty() && away.get(endpoint).is_some_and(|since| since.elapsed() < AWAY)
     }
 
-    /// Drops what nobody has used for long.
+    /// Drops closed and expired connections.
     pub fn sweep(&self) {
         self.away.lock().retain(|_, since| since.elapsed() < AWAY);
         self.shared.lock().retain(|_, sender| !sender.is_closed());

@@ -1,4 +1,4 @@
-//! A port of the node, and the connections that come in there.
+//! Listens on a port of the node and serves its connections.
 
 use crate::certificates::ServerConfigs;
 use crate::client::{is_in, read_proxy_header};
@@ -28,23 +28,24 @@ use tokio::time::timeout;
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// How long a client may take to greet.
+/// How long a client may take for the PROXY protocol header or the TLS handshake.
 const HANDSHAKE: Duration = Duration::from_secs(10);
-/// How long it may take for a request's head, and so to ask again: longer than load balancers keep connections.
+/// How long a client may take to send a request's headers, and so also the keep-alive timeout. It is longer than the
+/// idle timeout of load balancers.
 const HEAD: Duration = Duration::from_secs(75);
-/// The longest head, in bytes.
 const LONGEST_HEAD: u32 = 64 * 1024;
-/// Requests at a time on one connection of HTTP/2.
+/// The limit for concurrent requests on one HTTP/2 connection.
 const STREAMS: u32 = 250;
-/// When the kernel asks a client that says nothing whether it is there, in seconds.
+/// The idle time before TCP keepalive probes start.
 const ASK_AFTER: u32 = 60;
-/// Before another try when nothing can be accepted.
+/// The delay after a failed accept.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Takes a port at all of the node's addresses.
+/// Binds a port on all of the node's addresses.
 ///
 /// # Errors
-/// Mostly that somebody has it.
+///
+/// Usually that the port is in use.
 pub fn listen(port: u16) -> Result<PlainListener> {
     match PlainListener::bind((Ipv6Addr::UNSPECIFIED, port)) {
         Err(error) if lacks_ipv6(&error) => PlainListener::bind((Ipv4Addr::UNSPECIFIED, port)),
@@ -57,7 +58,7 @@ fn lacks_ipv6(error: &Error) -> bool {
     error.raw_os_error().is_some_and(|code| lacks.contains(&Errno::from_raw(code)))
 }
 
-/// An open port. Dropped, it is closed, and connections end after the requests that are under way.
+/// An open port. Dropping it closes the port, and connections end after their requests in flight.
 pub struct Port {
     _end: DropGuard,
 }
@@ -73,10 +74,7 @@ struct Door {
 }
 
 impl Port {
-    /// Serves what comes in, by TLS if there is a configuration for it.
-    ///
-    /// # Errors
-    /// If the listener can't be used.
+    /// Serves the listener's connections, with TLS if `tls` is set.
     pub fn open(
         listener: PlainListener,
         socket: Socket,
@@ -114,7 +112,7 @@ async fn accept(door: Arc<Door>) {
         let (stream, from) = match door.listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
-                // The client has gone already, or others have to end first.
+                // The client has already disconnected, or file descriptors have run out.
                 tracing::debug!(%error, "failed to accept an Ingress connection");
                 tokio::time::sleep(PAUSE).await;
                 continue;
@@ -134,7 +132,7 @@ async fn accept(door: Arc<Door>) {
     }
 }
 
-/// A connection, counted as one of its thread's.
+/// Counts a connection against its thread until it is dropped.
 struct Counted(Arc<[Worker]>, usize);
 
 impl Counted {
@@ -186,7 +184,7 @@ async fn greet_by_tls(
     } else {
         (Vec::new(), None)
     };
-    // Whoever ends TLS has to hear it from its beginning.
+    // Replay the ClientHello for the side that terminates TLS.
     let (rest, write) = stream.into_split();
     let stream = tokio::io::join(Cursor::new(hello).chain(rest), write);
     if let Some(backend) = backend {

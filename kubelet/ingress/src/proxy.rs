@@ -1,4 +1,4 @@
-//! The proxy as the agent sees it: what it is to know, and which ports are open.
+//! The agent's interface to the proxy: its configuration and its open ports.
 
 use crate::certificates::{Certificate, Certificates, ServerConfigs};
 use crate::listeners::Socket;
@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Error, Result};
 use std::sync::Arc;
 
-/// A proxy that serves. Dropped, it closes its ports and finishes what is under way.
+/// A running proxy. Dropping it closes its ports and finishes the requests in flight.
 pub struct Proxy {
     metrics: Metrics,
     tasks: Tasks,
@@ -25,10 +25,11 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// Starts its threads; no port is open yet, and nothing is served.
+    /// Starts the threads, without opening any port.
     ///
     /// # Errors
-    /// If there is no room for threads.
+    ///
+    /// Fails if the threads cannot be started.
     pub fn new(settings: &Settings, metrics: Metrics, tasks: Tasks) -> Result<Self> {
         let own = Certificate::self_signed().map_err(Error::other)?;
         let first = Routing::none(settings.sockets(), own, &metrics);
@@ -37,8 +38,8 @@ impl Proxy {
         Ok(Proxy { metrics, tasks, routing, workers, ports: BTreeMap::new() })
     }
 
-    /// Opens the ports that are this proxy's, and closes those that are not: `may` says for each what forbids it.
-    /// Gives those that are closed with the reason.
+    /// Opens the ports that the routing needs and closes the others. `may` returns an error for a port that must not be
+    /// opened. Returns the ports that stay closed, with the reason.
     pub fn open(&mut self, may: impl Fn(Socket) -> Result<()>) -> Vec<(Socket, Error)> {
         let wanted = self.routing.read().sockets();
         self.ports.retain(|socket, _| wanted.contains(socket));
@@ -54,13 +55,13 @@ impl Proxy {
         faults
     }
 
-    /// Serves what comes in at a listener until the port is dropped.
+    /// Serves a listener's connections until the port is dropped.
     pub(crate) fn serve(&self, listener: std::net::TcpListener, socket: Socket) -> Result<Port> {
         let tls = socket.is_secure.then(|| ServerConfigs::new(&self.routing, socket)).transpose();
         Port::open(listener, socket, &self.workers, tls.map_err(Error::other)?, &self.tasks)
     }
 
-    /// From now on requests go where this says. `upstreams` are those of the table's backends.
+    /// Replaces the routing. `upstreams` correspond to the table's backends.
     pub fn show(&self, table: Arc<Table>, upstreams: Vec<Upstream>, certificates: Certificates) {
         let last = self.routing.read().clone();
         let next = Arc::new(last.next(table, upstreams, certificates, &self.metrics));

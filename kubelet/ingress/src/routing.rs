@@ -1,7 +1,7 @@
-//! What the threads look at: the table, and who answers now.
+//! The snapshot by which the threads route requests: the table and the current endpoints.
 //!
-//! Where Ingresses and Gateways share a port, a host goes to whichever names it more closely, and to the Gateway if
-//! both do so alike: an Ingress can be replaced route by route.
+//! Where Ingresses and Gateways share a port, a host goes to the more specific match, and to the Gateway in a tie, so
+//! that an Ingress can be replaced route by route.
 
 use crate::certificates::{Certificate, Certificates};
 use crate::listeners::{Entry, Misdirected, Socket, Target};
@@ -16,7 +16,7 @@ use rustls::server::ClientHello;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
-/// The endpoints of a backend, and whose turn it is.
+/// The endpoints of a backend, with its round-robin counter.
 pub struct Running {
     pub upstream: Upstream,
     pub turn: AtomicUsize,
@@ -28,24 +28,24 @@ impl Running {
     }
 }
 
-/// All that decides on a request. It never changes; another one takes its place.
+/// Everything that is needed to route a request. It is immutable; updates replace it.
 pub struct Routing {
     pub table: Arc<Table>,
-    /// As the table's backends.
+    /// One for each of the table's backends.
     pub running: Vec<Running>,
-    /// As the table's owners, and one for requests that are for none.
+    /// One for each of the table's owners, and a last one for unmatched requests.
     counts: Arc<[Counts]>,
     pub certificates: Certificates,
-    /// Where Ingresses are served.
+    /// The sockets on which Ingresses are served.
     of_ingresses: Vec<Socket>,
-    /// For their hosts that have none.
+    /// The certificate for Ingress hosts that have none.
     own: Certificate,
 }
 
-/// Where the threads find the newest one.
+/// The current routing, shared by all threads.
 pub type Shared = Arc<RwLock<Arc<Routing>>>;
 
-/// Whose a request is.
+/// The rule that a request matched.
 pub enum Found<'a> {
     Ingress(Route),
     Gateway(Result<&'a Entry, Misdirected>),
@@ -62,13 +62,13 @@ impl Found<'_> {
 }
 
 impl Routing {
-    /// One that leads nowhere.
+    /// An empty routing.
     pub fn none(of_ingresses: Vec<Socket>, own: Certificate, metrics: &Metrics) -> Self {
         let (table, running, certificates) = (Arc::default(), Vec::new(), Certificates::default());
         Routing { counts: counts(&table, metrics), table, running, certificates, of_ingresses, own }
     }
 
-    /// The next one. `upstreams` are those of the table's backends, in their order.
+    /// Builds the next routing. `upstreams` correspond to the table's backends, in order.
     pub fn next(
         &self,
         table: Arc<Table>,
@@ -85,7 +85,7 @@ impl Routing {
         Routing { table, running, counts, certificates, of_ingresses, own }
     }
 
-    /// Those of an Ingress or a route.
+    /// The metrics of an Ingress or a route.
     pub fn counts(&self, owner: Option<usize>) -> &Counts {
         &self.counts[owner.unwrap_or(self.counts.len() - 1)]
     }
@@ -111,7 +111,7 @@ impl Routing {
         !self.table.ingresses.is_empty() && self.of_ingresses.contains(&socket)
     }
 
-    /// `server` is the name that the client has greeted by TLS.
+    /// Finds the rule for a request. `server` is the TLS server name (SNI).
     pub fn find(
         &self,
         socket: Socket,
@@ -127,19 +127,19 @@ impl Routing {
         )
     }
 
-    /// Whether a connection may be one of a TLSRoute.
+    /// Whether a connection may belong to a TLSRoute.
     pub fn has_passthrough(&self, socket: Socket) -> bool {
         self.table.listeners.get(&socket).is_some_and(|listeners| listeners.has_passthrough)
     }
 
-    /// The rule of the TLSRoute that has a server's name.
+    /// The rule of the TLSRoute for a server name.
     pub fn passthrough(&self, socket: Socket, server: &str) -> Option<&Target> {
         let (specificity, target) = self.table.listeners.get(&socket)?.passthrough(server)?;
         let is_taken = self.has_ingresses(socket) && self.table.specificity(server) > specificity;
         (!is_taken).then_some(target)
     }
 
-    /// What a client is shown; None ends the handshake.
+    /// The certificate for a client; `None` aborts the handshake.
     pub fn certificate(&self, socket: Socket, hello: &ClientHello<'_>) -> Option<&Certificate> {
         let server = hello.server_name().unwrap_or_default().to_ascii_lowercase();
         let named = self.table.listeners.get(&socket).and_then(|l| l.certificates(&server));
@@ -151,7 +151,7 @@ impl Routing {
         closer(of_gateway, self.has_ingresses(socket).then(of_host))
     }
 
-    /// One of a rule's backends, by their weights; None if that one is not valid.
+    /// Selects one of a rule's backends by weight; `None` if that backend is invalid.
     pub fn choose<'a>(&'a self, target: &'a Target) -> Option<(&'a BackendRef, &'a Running)> {
         let at = target.action.choose(rand::random())?;
         let running = &self.running[target.backends[at]?];
@@ -160,7 +160,7 @@ impl Routing {
 }
 
 fn closer<T>(gateway: Option<(Specificity, T)>, ingress: Option<(Specificity, T)>) -> Option<T> {
-    // Of equals it gives the last.
+    // `max_by_key` returns the last of equal elements, so the Gateway wins a tie.
     let closest = ingress.into_iter().chain(gateway).max_by_key(|(specificity, _)| *specificity);
     closest.map(|(_, found)| found)
 }

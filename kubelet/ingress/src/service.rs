@@ -1,4 +1,4 @@
-//! What a client's connection answers.
+//! Handles the requests on a client's connection.
 
 use crate::annotated::{self, Limiter};
 use crate::body::{Answer, Upload};
@@ -32,12 +32,12 @@ pub struct Core {
     pub settings: Settings,
 }
 
-/// The other end of a connection.
+/// A client's connection.
 pub struct Visitor {
     pub core: Arc<Core>,
     peer: Client,
     pub socket: Socket,
-    /// The name that it has greeted, if it came by TLS.
+    /// The TLS server name (SNI), if the connection uses TLS.
     pub server: Option<String>,
     /// The client's unverified certificates; None if the TLS handshake did not request any.
     pub client_chain: Option<Vec<CertificateDer<'static>>>,
@@ -51,7 +51,7 @@ impl Visitor {
         Visitor { core, peer, socket, server: None, client_chain: None }
     }
 
-    /// Answers a request, whatever comes.
+    /// Handles a request. Errors become responses.
     pub async fn answer(&self, request: Request<Incoming>) -> Reply {
         let began = Instant::now();
         let routing = self.core.routing.read().clone();
@@ -115,7 +115,7 @@ impl Visitor {
                 (Some(route.ingress), reply)
             }
             Some(Found::Gateway(Ok(entry))) => {
-                // Boxed, so that requests to Ingresses don't carry its size.
+                // Boxed, so that the future for Ingress requests stays small.
                 (
                     Some(entry.1.owner),
                     Box::pin(self.follow(routing, entry, client, head, body)).await,
@@ -127,7 +127,7 @@ impl Visitor {
         }
     }
 
-    /// Does what the rule of a route says.
+    /// Applies the rule of a route.
     async fn follow(
         &self,
         routing: &Arc<Routing>,
@@ -171,7 +171,7 @@ impl Visitor {
         request: Request<Incoming>,
     ) -> Reply {
         let Some((backend, running)) = routing.choose(target) else {
-            // Clients of gRPC are to see UNAVAILABLE, which they make of this.
+            // gRPC clients must see UNAVAILABLE, which they derive from 503.
             let status = match target.is_grpc {
                 true => StatusCode::SERVICE_UNAVAILABLE,
                 false => StatusCode::INTERNAL_SERVER_ERROR,
@@ -189,7 +189,8 @@ impl Visitor {
         reply
     }
 
-    /// `edit` has the last word, so that a client can't undo it by what it names in `Connection`.
+    /// Forwards a request. `edit` runs last, so that a client cannot undo its changes by listing headers in
+    /// `Connection`.
     pub async fn pass(
         &self,
         running: &Running,
@@ -198,7 +199,7 @@ impl Visitor {
         mut request: Request<Incoming>,
         edit: impl FnOnce(&mut Parts, &mut Upload) -> http::Result<()>,
     ) -> Reply {
-        // Taken out here, or the connection would wait for it.
+        // Take the upgrade here, or the connection would wait for it.
         let changes = request.headers().contains_key(UPGRADE);
         let theirs = changes.then(|| hyper::upgrade::on(&mut request));
         let (mut head, body) = request.into_parts();
@@ -249,7 +250,7 @@ pub fn set_target(uri: &mut Uri, target: String) -> http::Result<()> {
     Ok(())
 }
 
-/// An answer that has not begun in time is a 504; one that has not ended is broken off.
+/// Returns 504 if the response does not begin in time, and aborts a body that does not end in time.
 async fn within(time: Option<Duration>, answer: impl Future<Output = Reply>) -> Reply {
     let Some(end) = time.map(|time| tokio::time::Instant::now() + time) else {
         return answer.await;
@@ -290,7 +291,7 @@ fn failed(failure: &Failure) -> Reply {
     own(status, text)
 }
 
-/// A word of the proxy's own.
+/// A plain-text response that the proxy itself generates.
 pub fn own(status: StatusCode, text: &str) -> Reply {
     let mut reply = Response::new(Answer::Whole(Some(Bytes::from(format!("{text}\n")))));
     *reply.status_mut() = status;

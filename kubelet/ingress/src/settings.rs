@@ -3,14 +3,14 @@
 use crate::listeners::Socket;
 use ipnet::IpNet;
 
-/// What an administrator chooses.
+/// The administrator's settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
-    /// The port of Ingresses for HTTP; 0 for none.
+    /// The HTTP port for Ingresses; 0 for none.
     pub http_port: u16,
-    /// Theirs for HTTPS; 0 for none.
+    /// The HTTPS port for Ingresses; 0 for none.
     pub https_port: u16,
-    /// Each request is logged.
+    /// Whether each request is logged.
     pub access_log: bool,
     /// The peers whose `X-Forwarded-*` headers are trusted.
     pub trusted_proxies: Vec<IpNet>,
@@ -19,7 +19,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Where Ingresses are served.
+    /// The sockets on which Ingresses are served.
     pub fn sockets(&self) -> Vec<Socket> {
         let both = [(self.http_port, false), (self.https_port, true)].into_iter();
         both.filter(|(port, _)| *port != 0)

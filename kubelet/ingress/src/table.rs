@@ -1,4 +1,4 @@
-//! Which Ingress or route, and which Service, a request is for. Pure.
+//! The routing table: matches a request to an Ingress or route, and to a Service. Pure.
 
 use crate::listeners::{self, Entry, Listeners, Socket, Target};
 use crate::rules::AnnotatedRule;
@@ -15,13 +15,13 @@ use std::sync::Arc;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Table {
     hosts: HashMap<String, Paths>,
-    /// By what follows `*.`, which stands for one label.
+    /// Keyed by the domain after `*.`. The wildcard matches one label.
     wildcards: HashMap<String, Paths>,
     any: Paths,
-    /// What the routes lead to.
+    /// The backends that routes reference by index.
     pub backends: Vec<Backend>,
     places: HashMap<Backend, usize>,
-    /// Whose routes they are.
+    /// The Ingresses that routes reference by index.
     pub ingresses: Vec<Name>,
     /// The options from each Ingress's annotations.
     pub(crate) options: Vec<Arc<Options>>,
@@ -30,46 +30,44 @@ pub struct Table {
     pub(crate) auth_backends: HashMap<usize, usize>,
     /// The Secrets with users or with authorities for client certificates.
     pub auth_secrets: BTreeSet<Name>,
-    /// The Secrets with the hosts' certificates; the empty host is for those that are not named.
+    /// The Secret with each host's certificate. The empty host applies to all unlisted hosts.
     pub certificates: BTreeMap<String, Name>,
-    /// Those of Gateways.
+    /// The listeners of Gateways.
     pub listeners: BTreeMap<Socket, Listeners>,
-    /// The Secrets with their certificates.
+    /// The Secrets with the listeners' certificates.
     pub listener_certificates: Vec<Name>,
-    /// The routes that are attached to them, each with its kind: `httproute/web`.
+    /// The routes that are attached to the listeners, each with its kind: `httproute/web`.
     routes: Vec<Name>,
 }
 
-/// What an Ingress or a route leads to.
+/// A backend of an Ingress or a route.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Backend {
     /// A port of a Service.
     Service(Name, Port),
-    /// The same, where HTTP/2 is spoken though the port may not say so.
+    /// A port of a Service with HTTP/2, even if its `appProtocol` does not specify that.
     Grpc(Name, Port),
     /// A port of a Service with HTTP/1.1 over TLS.
     Https(Name, Port),
     /// A port of a Service with HTTP/2 over TLS.
     Grpcs(Name, Port),
-    /// An object of another kind, which nobody here knows.
+    /// A resource backend, which is not supported.
     Other,
 }
 
-/// A port as an Ingress names it.
+/// A Service port, as an Ingress references it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Port {
-    /// By its number at the Service.
     Number(u16),
-    /// By its name there.
     Name(String),
 }
 
-/// Places in [`Table::backends`] and [`Table::ingresses`].
+/// Indexes into [`Table::backends`] and [`Table::ingresses`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Route {
-    /// Where to; None if an annotation blocks the Ingress.
+    /// `None` if an annotation blocks the Ingress.
     pub backend: Option<usize>,
-    /// Whose route it is.
+    /// The Ingress that owns the route.
     pub ingress: usize,
     /// The length of the rule's path in canonical form.
     pub path_len: usize,
@@ -90,7 +88,7 @@ pub(crate) struct Paths {
 }
 
 impl Table {
-    /// With the Gateways of our classes and their routes too.
+    /// Adds the Gateways of our classes, and their routes.
     pub fn with_gateways(mut self, objects: &Objects) -> Self {
         let gateways = gateway::gateways(objects);
         self.listeners = listeners::by_socket(&gateways);
@@ -137,7 +135,7 @@ impl Table {
         }
     }
 
-    /// Those whose requests are counted apart: Ingresses, then routes.
+    /// The objects that have separate metrics: Ingresses, then routes.
     pub(crate) fn owners(&self) -> impl Iterator<Item = &Name> {
         self.ingresses.iter().chain(&self.routes)
     }
@@ -170,8 +168,8 @@ impl Table {
         }
     }
 
-    /// The route of a request: that of the host that is named most closely and has one for the path; of
-    /// several the longest, an exact one first. `host` is in lower case.
+    /// The route for a request: that of the most specific host that has one for the path. Among several, the longest
+    /// wins, and an exact match comes first. `host` is in lower case.
     pub fn find(&self, host: &str, path: &str) -> Option<(Specificity, Route)> {
         let (path, mut near) = (canonical(path), self.near(host));
         near.clone()
@@ -179,7 +177,7 @@ impl Table {
             .or_else(|| near.find_map(|(specificity, paths)| Some((specificity, paths.rest?))))
     }
 
-    /// How closely Ingresses name a host.
+    /// How specifically the Ingresses match a host.
     pub(crate) fn specificity(&self, host: &str) -> Specificity {
         self.near(host).next().map_or(Specificity::Any, |(specificity, _)| specificity)
     }
@@ -212,7 +210,7 @@ impl Table {
 }
 
 impl Paths {
-    /// Adds a rule, unless its path has one.
+    /// Adds a rule, unless its path already has one.
     pub fn add(&mut self, path: Path, route: Route) {
         match path {
             Path::Exact(path) => self.exact.entry(path).or_insert(route),

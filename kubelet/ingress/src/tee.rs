@@ -1,4 +1,4 @@
-//! One body for two readers, of whom the first sets the pace.
+//! Duplicates a body for two readers. The first reader sets the pace.
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
@@ -10,16 +10,16 @@ use tokio::sync::mpsc;
 /// How many frames the second reader may be behind.
 const LAG: usize = 32;
 
-/// None at the end, so that a copy that is cut short never passes for a whole one.
+/// `None` marks the end, so that a truncated copy is never mistaken for a complete one.
 type Piece = Option<Frame<Bytes>>;
 
-/// What the first reader gets.
+/// The body for the first reader.
 pub struct Original<B> {
     body: B,
     copy: Option<mpsc::Sender<Piece>>,
 }
 
-/// What the second one gets.
+/// The body for the second reader.
 pub struct Duplicate(mpsc::Receiver<Piece>);
 
 pub fn tee<B>(body: B) -> (Original<B>, Duplicate) {
@@ -46,7 +46,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Original<B> {
             let trailers = || frame.trailers_ref().cloned().map(Frame::trailers);
             self.share(frame.data_ref().cloned().map(Frame::data).or_else(trailers));
         }
-        // A reader that knows of the end does not ask again.
+        // A reader that knows that the body has ended does not poll again.
         if frame.as_ref().is_none_or(Frame::is_trailers) || self.body.is_end_stream() {
             self.share(None);
         }

@@ -1,10 +1,10 @@
-//! Two connections that have changed over to something else than HTTP, joined.
+//! Joins the client's and the backend's connections after a protocol upgrade.
 
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use tokio::io::copy_bidirectional;
 
-/// Passes on what either side says until both are done. A side that is gone is told by the kernel.
+/// Copies data in both directions until both are closed. TCP keepalive detects a dead peer.
 pub async fn join(client: OnUpgrade, application: OnUpgrade) {
     let (client, application) = match tokio::try_join!(client, application) {
         Ok(both) => both,

@@ -1,4 +1,4 @@
-//! Which endpoints answer for a port of a Service. Pure.
+//! Selects the endpoints of a Service port for the proxy. Pure.
 
 use crate::table::{Backend, Port};
 use ipnet::IpNet;
@@ -7,25 +7,23 @@ use rkube_net::services::{Services, Speech, Target};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-/// Those who answer.
+/// The endpoints of a backend.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Upstream {
-    /// Where they are.
     pub endpoints: Vec<SocketAddr>,
-    /// What they speak.
+    /// The endpoints' protocol.
     pub speech: Speech,
-    /// A client comes to the same one every time.
+    /// Whether a client always gets the same endpoint.
     pub is_sticky: bool,
-    /// There is such a port of such a Service, with endpoints or without.
+    /// Whether the Service and its port exist, with or without endpoints.
     pub exists: bool,
     /// The source address for connections to the endpoints in each range, by which NetworkPolicies identify the proxy.
     pub sources: Vec<(IpNet, IpAddr)>,
 }
 
 impl Upstream {
-    /// As Services and their endpoints are. Endpoints that are ending get no requests as long as another one
-    /// is ready. There are none for a Service that is a name outside of the cluster: it could name
-    /// the node's own programs.
+    /// Resolves a backend. Terminating endpoints get no requests while another one is ready. An ExternalName Service
+    /// has no endpoints, because its name could point to the node's local processes.
     pub fn new(services: &Services, backend: &Backend) -> Self {
         let none = Upstream::default();
         let (Backend::Service(name, port)

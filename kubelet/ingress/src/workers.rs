@@ -1,4 +1,4 @@
-//! The proxy's threads. Each has a runtime and connections to endpoints of its own.
+//! The proxy's threads. Each has a separate runtime and connection pool.
 
 use crate::annotated::Limiter;
 use crate::certificates::for_endpoints;
@@ -17,27 +17,27 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
-/// More threads than this serve nobody faster.
+/// More threads than this bring no speedup.
 const MOST: usize = 16;
-/// How often connections are looked through that nobody uses.
+/// How often idle connections are checked for expiry.
 const SWEEP: Duration = Duration::from_secs(20);
-/// How long requests may take to end once the proxy does.
+/// How long requests in flight may take to finish once the proxy stops.
 pub const DRAIN: Duration = Duration::from_secs(30);
 
 /// One thread.
 pub struct Worker {
     pub core: Arc<Core>,
-    /// To let it do something.
+    /// Spawns tasks on the thread.
     pub handle: Handle,
-    /// Its clients' connections; it ends after them.
+    /// The thread's client connections. The thread exits after them.
     pub connections: TaskTracker,
     pub count: AtomicUsize,
 }
 
-/// All threads. Dropped, they finish what is under way.
+/// All threads. When dropped, they finish the requests in flight.
 pub struct Workers {
     pub all: Arc<[Worker]>,
-    /// For connections of clients, at all ports together.
+    /// The limit for client connections, across all ports.
     pub room: Arc<Semaphore>,
     _end: DropGuard,
 }
@@ -70,7 +70,7 @@ impl Workers {
             thread.spawn(move || runtime.block_on(work))?;
             all.push(Worker { core, handle, connections, count: AtomicUsize::new(0) });
         }
-        // Each connection has another one to an endpoint. The rest is for the agent.
+        // Each client connection needs a second descriptor for its endpoint. The last third is for the agent.
         let room = Arc::new(Semaphore::new((descriptors::limit() / 3).max(1)));
         Ok(Workers { all: all.into(), room, _end: end.drop_guard() })
     }

@@ -1,4 +1,4 @@
-//! The CNI configuration that containerd reads: a link for each pod, addresses from the node's range.
+//! The CNI configuration that containerd reads: a veth pair for each pod, and IPs from the node's pod CIDR.
 
 use crate::command::NetError;
 use ipnet::IpNet;
@@ -9,9 +9,9 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::process::Command;
 
-/// Where a container runtime that nobody has told otherwise looks for its network.
+/// The default CNI configuration directory of container runtimes.
 pub const STOCK_CONF_DIR: &str = "/etc/cni/net.d";
-/// Where the plugins are: with Debian, with Fedora, SUSE and Alpine, and as their makers ship them.
+/// The plugin directories of Debian, of Fedora, SUSE and Alpine, and of the upstream release.
 pub const PLUGIN_DIRS: [&str; 3] = ["/usr/lib/cni", "/usr/libexec/cni", "/opt/cni/bin"];
 const FILE: &str = "10-rkube.conflist";
 /// The version of the specification. Plugins support it from release 0.8 on; 1.0.0 requires release 1.0
@@ -19,15 +19,13 @@ const FILE: &str = "10-rkube.conflist";
 const SPEC_VERSION: &str = "0.4.0";
 const PLUGIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The folder in which this machine has the plugins.
+/// The directory in which this machine has the plugins.
 pub fn plugin_dir() -> Option<&'static str> {
     PLUGIN_DIRS.into_iter().find(|dir| Path::new(dir).join("ptp").exists())
 }
 
-/// Checks that `dir` has every plugin that pods need, in a release that accepts [`conflist`].
-///
-/// # Errors
-/// The cause and the remedy.
+/// Checks that `dir` has every plugin that pods need, in a release that accepts [`conflist`]. The error gives the cause
+/// and the remedy.
 pub async fn check_plugins(dir: &Path, has_ipv6: bool) -> Result<(), String> {
     for name in ["ptp", "host-local", "loopback"].into_iter().chain(has_ipv6.then_some("tuning")) {
         let plugin = dir.join(name);
@@ -58,19 +56,18 @@ async fn check_plugin(plugin: &Path) -> Result<(), String> {
     }
 }
 
-/// The network list of a node.
+/// The network configuration list of a node.
 ///
-/// Each pod has a link and a route of its own, so that what goes from one to the other passes the
-/// node's rules.
+/// Each pod has a separate veth pair and route, so that traffic between pods passes through the node's rules.
 ///
-/// No `ipMasq` and no `portmap`: they cost 40 to 210 ms a pod and hide the pods' addresses; the
-/// rules of [`crate::nft`] do their work once a node.
+/// No `ipMasq` and no `portmap`: they cost 40 to 210 ms per pod and hide the pod IPs. The rules of [`crate::nft`] do
+/// their work once per node.
 pub fn conflist(node: &str, pod_cidrs: Dual<IpNet>, mtu: u32, ipam_dir: &Path) -> String {
     let range = |range: IpNet| json!([{"subnet": range}]);
     let route = |range: IpNet| json!({"dst": IpNet::new_assert(range.addr(), 0).trunc()});
     let mut plugins = Vec::new();
     if pod_cidrs.has(Family::V6) {
-        // Looking for a second owner of its address would cost a pod two seconds. `tuning` can't be the first.
+        // Duplicate address detection would delay each pod by two seconds. `tuning` cannot be the first plugin.
         plugins.push(json!({"type": "loopback"}));
         plugins
             .push(json!({"type": "tuning", "sysctl": {"net.ipv6.conf.default.accept_dad": "0"}}));
@@ -90,8 +87,8 @@ pub fn conflist(node: &str, pod_cidrs: Dual<IpNet>, mtu: u32, ipam_dir: &Path) -
     format!("{list:#}\n")
 }
 
-/// Writes the network list into `conf_dir` unless it already says the same. containerd watches
-/// the folder and notices only a rename inside it.
+/// Writes the configuration list into `conf_dir` unless it is unchanged. containerd watches the directory and notices
+/// only a rename inside it.
 pub fn write(conf_dir: &Path, content: &str) -> Result<(), NetError> {
     let target = conf_dir.join(FILE);
     if std::fs::read_to_string(&target).is_ok_and(|now| now == content) {
@@ -102,7 +99,8 @@ pub fn write(conf_dir: &Path, content: &str) -> Result<(), NetError> {
     file::write(&target, content.as_bytes(), file::PUBLIC).map_err(failed)
 }
 
-/// Removes the network list from `conf_dir` if it is that of the node with this folder; says whether it was.
+/// Removes the configuration list from `conf_dir` if it belongs to the node with this IPAM directory. Returns whether
+/// it did.
 pub fn remove(conf_dir: &Path, ipam_dir: &Path) -> Result<bool, NetError> {
     let file = conf_dir.join(FILE);
     let is_ours = std::fs::read_to_string(&file)

@@ -1,4 +1,4 @@
-//! Running `ip` and `nft` with a script on standard input.
+//! Runs `ip` and `nft` with a script on standard input.
 
 use crate::family::Spelling;
 use rkube_api::family::Family;
@@ -7,7 +7,7 @@ use std::process::Stdio;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
-/// A change of the node's network that failed.
+/// A failed change to the node's network.
 #[derive(Debug, thiserror::Error)]
 pub enum NetError {
     /// The tool is missing or could not be started.
@@ -17,46 +17,39 @@ pub enum NetError {
     Start {
         /// `ip` or `nft`
         tool: &'static str,
-        /// What the system said.
         source: std::io::Error,
     },
-    /// The tool refused.
+    /// The tool exited with an error.
     #[error("{tool} failed: {message} (script: {script})")]
     Refused {
         /// `ip` or `nft`
         tool: &'static str,
-        /// What it wrote to standard error.
+        /// The tool's standard error.
         message: String,
-        /// What it was told.
+        /// The tool's input.
         script: String,
     },
-    /// Neither the kernel nor a program makes a device of WireGuard.
+    /// Neither the kernel nor `wireguard-go` can create a WireGuard interface.
     #[error(
         "WireGuard is not available on this machine: load the kernel module, or install wireguard-go ({0})"
     )]
     NoWireguard(String),
-    /// No socket could be had.
+    /// A socket could not be opened.
     #[error("failed to open a socket: {0}")]
     Socket(std::io::Error),
     /// A file could not be read or written.
     #[error("{path}: {source}")]
-    File {
-        /// Which one.
-        path: String,
-        /// What the system said.
-        source: std::io::Error,
-    },
-    /// The tool's answer is not what it should be.
+    File { path: String, source: std::io::Error },
+    /// The tool's output could not be parsed.
     #[error("cannot parse the output of {tool}: {message}")]
     Answer {
         /// `ip` or `nft`
         tool: &'static str,
-        /// What is wrong with it.
         message: String,
     },
 }
 
-/// Runs `tool args` with `script` on standard input and gives back its standard output.
+/// Runs `tool args` with `script` on standard input and returns its standard output.
 pub async fn run(tool: &'static str, args: &[&str], script: &str) -> Result<String, NetError> {
     let start = |source| NetError::Start { tool, source };
     let mut child = Command::new(tool)
@@ -68,7 +61,7 @@ pub async fn run(tool: &'static str, args: &[&str], script: &str) -> Result<Stri
         .spawn()
         .map_err(start)?;
     if let Some(mut stdin) = child.stdin.take() {
-        // A tool that ends early closes the pipe; its exit status tells why.
+        // A tool that exits early closes the pipe; its exit status reports why.
         let _ = stdin.write_all(script.as_bytes()).await;
     }
     let output = child.wait_with_output().await.map_err(start)?;
@@ -96,12 +89,12 @@ fn table_names(answer: &str) -> Vec<String> {
     answer.lines().filter_map(|line| line.trim().strip_prefix("table ").map(Into::into)).collect()
 }
 
-/// Runs commands of `ip`, one a line; stops at the first that fails.
+/// Runs `ip` commands, one per line, and stops at the first that fails.
 pub async fn ip_batch(script: &str) -> Result<(), NetError> {
     run("ip", &["-batch", "-"], script).await.map(drop)
 }
 
-/// The answer of `ip -json args`.
+/// The parsed output of `ip -json args`.
 pub async fn ip_json(args: &[&str]) -> Result<serde_json::Value, NetError> {
     let mut all = vec!["-json"];
     all.extend(args);
@@ -110,20 +103,20 @@ pub async fn ip_json(args: &[&str]) -> Result<serde_json::Value, NetError> {
     serde_json::from_str(text).map_err(|e| NetError::Answer { tool: "ip", message: e.to_string() })
 }
 
-/// The routes of both families that `ip route show` finds by these words.
+/// The routes of both IP families that match these `ip route show` arguments.
 pub async fn ip_routes(words: &[&str]) -> Result<Vec<serde_json::Value>, NetError> {
-    // Only of all tables does `ip` show all families, and it names each table but the main one.
+    // `ip` shows all families only for `table all`, and names every table except the main one.
     let mut all = ip_json(&[&["route", "show", "table", "all"], words].concat()).await?;
     let all = all.as_array_mut().map(std::mem::take).unwrap_or_default();
     Ok(all.into_iter().filter(|route| route["table"].is_null()).collect())
 }
 
-/// The command of `ip` that gives a device a single address.
+/// The `ip` command that adds a single address to an interface.
 pub fn add_address(ip: IpAddr, device: &str) -> String {
     format!("addr replace {} dev {device}{}\n", ipnet::IpNet::from(ip), Family::of(ip).at_once())
 }
 
-/// Writes a kernel setting, `net/ipv4/ip_forward` for example.
+/// Writes a sysctl, for example `net/ipv4/ip_forward`.
 pub fn sysctl(name: &str, value: &str) -> Result<(), NetError> {
     let path = format!("/proc/sys/{name}");
     std::fs::write(&path, value).map_err(|source| NetError::File { path, source })

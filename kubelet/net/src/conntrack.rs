@@ -1,4 +1,4 @@
-//! What the kernel remembers of clients that send datagrams, by netlink.
+//! Deletes UDP conntrack entries through netlink.
 
 use netlink_packet_core::{
     NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkHeader, NetlinkMessage, NetlinkPayload,
@@ -14,20 +14,17 @@ use rkube_api::family::Family;
 use std::io::{Error, ErrorKind, Result};
 use std::net::{IpAddr, SocketAddr};
 
-/// Where a client sends, and from where it is answered.
+/// The addresses of a conntrack entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Flow {
-    /// What it asks.
+    /// The original destination.
     pub asked: SocketAddr,
-    /// Where that leads.
+    /// The source of replies, that is, the destination after NAT.
     pub answers: SocketAddr,
 }
 
-/// Forgets the clients of UDP for which this holds, so that their next datagram is led anew. Says how many there
-/// were. It blocks.
-///
-/// # Errors
-/// When the kernel refuses.
+/// Deletes the UDP entries for which `is_stale` holds, so that the next datagram goes through NAT again. Returns how
+/// many there were. Blocks.
 pub fn forget_udp(family: Family, is_stale: impl Fn(&Flow) -> bool) -> Result<usize> {
     let mut socket = Socket::new(NETLINK_NETFILTER)?;
     socket.bind_auto()?;
@@ -46,7 +43,7 @@ pub fn forget_udp(family: Family, is_stale: impl Fn(&Flow) -> bool) -> Result<us
     for tuple in stale {
         let delete = ConntrackMessage::Delete(vec![ConntrackAttribute::CtaTupleOrig(tuple)]);
         match ask(&socket, family, delete, NLM_F_ACK, |_| {}) {
-            // It has gone by itself.
+            // The entry has already expired.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             outcome => outcome?,
         }
@@ -54,7 +51,7 @@ pub fn forget_udp(family: Family, is_stale: impl Fn(&Flow) -> bool) -> Result<us
     Ok(count)
 }
 
-/// Sends a request and reads to the end of its answer.
+/// Sends a request and reads the whole response.
 fn ask(
     socket: &Socket,
     family: Family,
@@ -93,20 +90,20 @@ fn ask(
                 }) => each(attributes),
                 _ => {}
             }
-            // Messages begin at multiples of four.
+            // Messages are aligned to four bytes.
             let length = (message.header.length as usize).next_multiple_of(4).max(4);
             rest = rest.get(length..).unwrap_or_default();
         }
     }
 }
 
-/// One direction of what is remembered.
+/// One direction of a conntrack entry.
 struct Side {
     from: SocketAddr,
     to: SocketAddr,
 }
 
-/// The original direction or that of answers, if the attribute is it and tells of UDP.
+/// Parses the original or the reply tuple, if the attribute is that tuple and its protocol is UDP.
 fn side(attribute: &ConntrackAttribute, original: bool) -> Option<(Side, &[Tuple])> {
     let tuple = match attribute {
         ConntrackAttribute::CtaTupleOrig(tuple) if original => tuple,

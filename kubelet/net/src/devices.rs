@@ -1,4 +1,4 @@
-//! The machine's own devices, and the networks that it is on by them.
+//! The machine's network interfaces and the networks that they are on.
 
 use crate::command::{NetError, ip_json};
 use ipnet::IpNet;
@@ -6,42 +6,39 @@ use rkube_api::family::{Dual, Family, OfFamily};
 use serde_json::Value;
 use std::net::IpAddr;
 
-/// What the names of the pods' links begin with, on the node's side.
+/// The name prefix of the host side of the pods' veth pairs.
 pub const PODS: &str = "veth";
 /// The bridge of earlier versions.
 pub const BRIDGE: &str = "cni0";
-/// The tunnels to other nodes.
+/// The VXLAN interface.
 pub const VXLAN: &str = "rkube.vxlan";
-/// Those that encrypt.
+/// The WireGuard interface.
 pub const WIREGUARD: &str = "rkube.wg";
-/// The largest packet of an Ethernet that nobody has changed.
+/// The default Ethernet MTU.
 const ETHERNET: u32 = 1500;
 
-/// Whether a device leads to the machine itself or to pods.
+/// Whether an interface leads to the machine itself or to pods.
 pub fn is_inner(name: &str) -> bool {
     ["lo", BRIDGE, VXLAN, WIREGUARD].contains(&name) || name.starts_with(PODS)
 }
 
-/// The networks that a machine is directly on, loopback and our own devices left out.
+/// The networks that a machine is directly attached to, without loopback and rkube's interfaces.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Links {
-    /// Their addresses.
     pub nets: Vec<IpNet>,
-    /// The largest packet that the device with the node's address takes.
+    /// The MTU of the interface that has the node IP.
     pub mtu: u32,
 }
 
 impl Links {
-    /// Those of this machine.
-    ///
-    /// # Errors
-    /// When `ip` is missing or refuses.
+    /// Reads this machine's networks.
     pub async fn read(node_ip: IpAddr) -> Result<Self, NetError> {
         Ok(Self::of(&read().await?, node_ip))
     }
 
     fn of(all: &Value, node_ip: IpAddr) -> Self {
-        // Pods' links have single addresses, and a machine's own device may be named like them.
+        // Pod interfaces are not filtered by name, which a host interface may share. Their single-address prefixes
+        // exclude them.
         let is_outer = |device: &&Value| device["ifname"] != "lo" && device["ifname"] != BRIDGE;
         let nets = entries(all).filter(is_outer).flat_map(addresses);
         let is_link_local =
@@ -54,26 +51,20 @@ impl Links {
     }
 }
 
-/// The name of the device that has an address.
-///
-/// # Errors
-/// When `ip` is missing or refuses.
+/// The name of the interface that has an address.
 pub async fn name_with(ip: IpAddr) -> Result<Option<String>, NetError> {
     Ok(with_address(&read().await?, ip)
         .and_then(|device| device["ifname"].as_str())
         .map(Into::into))
 }
 
-/// An address of this machine, and one of the other family that its device has to stay.
-///
-/// # Errors
-/// When `ip` is missing or refuses.
+/// Pairs an address of this machine with a stable address of the other IP family on the same interface.
 pub async fn with_other_family(ip: IpAddr) -> Result<Dual<IpAddr>, NetError> {
     let other = lasting(&read().await?, ip, ip.family().other());
     Ok(Dual::first_of([ip].into_iter().chain(other)).unwrap_or(ip.into()))
 }
 
-/// An address of a family on the device that has `ip`, and none that changes by the day (RFC 8981).
+/// An address of `family` on the interface that has `ip`, excluding temporary addresses (RFC 8981).
 fn lasting(all: &Value, ip: IpAddr, family: Family) -> Option<IpAddr> {
     let device = with_address(all, ip).filter(|device| device["ifname"] != "lo")?;
     let stays =
@@ -90,12 +81,12 @@ fn with_address(all: &Value, ip: IpAddr) -> Option<&Value> {
     entries(all).find(|device| addresses(device).any(|own| own.addr() == ip))
 }
 
-/// What a list of `ip -json` has.
+/// The elements of an array from `ip -json`.
 pub(crate) fn entries(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
-/// The addresses of one device of `ip -json addr`, with the lengths of their networks.
+/// The addresses of one interface from `ip -json addr`, with their prefix lengths.
 pub(crate) fn addresses(device: &Value) -> impl Iterator<Item = IpNet> {
     entries(&device["addr_info"]).filter_map(address)
 }

@@ -1,19 +1,19 @@
-//! How `nft` and `ip` spell the families of addresses.
+//! The `nft` and `ip` syntax for each IP family.
 
 use rkube_api::family::Family;
 
-/// The words for a family.
+/// The keywords for an IP family.
 pub trait Spelling: Sized {
-    /// As nftables calls it, in an expression and as that of a table.
+    /// The nftables keyword, in expressions and as a table's family.
     fn word(self) -> &'static str;
-    /// As nftables calls the type of its addresses.
+    /// The nftables address type.
     fn addresses(self) -> &'static str;
-    /// The range of its loopback addresses.
+    /// The loopback range.
     fn loopback(self) -> &'static str;
-    /// What follows `ip addr add` for an address that is to be usable at once.
+    /// The suffix for `ip addr add` that makes an address usable immediately.
     fn at_once(self) -> &'static str;
 
-    /// Its table of this name.
+    /// The qualified name of this family's table.
     fn table(self, name: &str) -> String {
         format!("{} {name}", self.word())
     }

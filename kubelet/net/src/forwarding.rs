@@ -1,18 +1,19 @@
-//! The kernel's settings by which a machine passes packets on.
+//! The sysctls that enable IP forwarding.
 
 use crate::command::{NetError, sysctl};
 use rkube_api::family::{Dual, Family};
 
 const DEVICES: &str = "net/ipv6/conf";
 
-/// Settings that were changed, with the values that they had.
+/// The sysctls that were changed, with their previous values.
 #[derive(Debug, Default)]
 pub struct Changed(Vec<(String, &'static str)>);
 
-/// Has the machine pass on packets of these families.
+/// Enables forwarding for these IP families.
 ///
 /// # Errors
-/// The kernel's: it has no IPv6, say.
+///
+/// Fails if a sysctl is not accessible, for example on a kernel without IPv6.
 pub fn enable(families: Dual<Family>) -> Result<Changed, NetError> {
     let mut changed = Changed::default();
     if families.has(Family::V4) {
@@ -20,9 +21,9 @@ pub fn enable(families: Dual<Family>) -> Result<Changed, NetError> {
     }
     let forwarding = format!("{DEVICES}/all/forwarding");
     if families.has(Family::V6) && read(&forwarding)? == "0" {
-        // Who forwards stops listening to routers unless told to go on, and would lose the default route.
+        // A forwarding host ignores router advertisements unless `accept_ra` is 2, and would lose its default route.
         for device in devices() {
-            // It may be gone by now.
+            // The interface may be gone by now.
             let _ = changed.change(&format!("{DEVICES}/{device}/accept_ra"), "1", "2");
         }
         changed.change(&forwarding, "0", "1")?;
@@ -39,7 +40,7 @@ impl Changed {
         Ok(())
     }
 
-    /// Puts them back, as far as their devices are still there.
+    /// Restores the previous values, where the interfaces still exist.
     pub fn undo(self) {
         for (name, value) in self.0.iter().rev() {
             if let Err(error) = sysctl(name, value) {
@@ -55,7 +56,7 @@ fn read(name: &str) -> Result<String, NetError> {
     Ok(value.trim().to_owned())
 }
 
-/// Those behind which a router may be: no pod is to pass for one.
+/// The interfaces that may lead to a router. Pods must not be able to pose as one.
 fn devices() -> impl Iterator<Item = String> {
     let all = std::fs::read_dir(format!("/proc/sys/{DEVICES}")).into_iter().flatten().flatten();
     let names = all.filter_map(|entry| entry.file_name().into_string().ok());

@@ -1,14 +1,13 @@
 //! The pod network of one node.
 //!
-//! Pods get their addresses from containerd's CNI plugins (`ptp`, `host-local`); this crate
-//! writes that configuration and does what lies around it: the pods' links ([`links`]), routes to the pods of other nodes
-//! ([`routes`], through VXLAN or WireGuard where need be), masquerading of what leaves the
-//! cluster and host ports ([`nft`]), Services ([`services`]) and their names ([`dns`]), both of them for the
-//! node's own programs ([`loopback`]), and addresses that move from node to node ([`addresses`]).
+//! Pods get their IPs from containerd's CNI plugins (`ptp`, `host-local`). This crate writes that configuration and
+//! provides the rest: pod interfaces ([`links`]), routes to other nodes' pods ([`routes`], over VXLAN or WireGuard
+//! where needed), masquerading and host ports ([`nft`]), Services ([`services`]) and their DNS names ([`dns`]), host
+//! ports and Services for the node's local processes ([`loopback`]), and virtual IPs that move between nodes
+//! ([`addresses`]).
 //!
-//! What to do is decided by pure functions over what is wanted and what is there; `ip` and `nft`
-//! carry it out, each call one transaction. The kernel holds the state: a restart reads it back and
-//! changes only what differs.
+//! Pure functions compare the desired and the current state; `ip` and `nft` apply the result, one transaction per call.
+//! The kernel holds the state: a restart reads it back and changes only what differs.
 
 pub mod addresses;
 pub mod cni;

@@ -1,7 +1,7 @@
-//! The pods' links: each pod has one of its own, with a route to its address alone.
+//! Pod interfaces: each pod has a separate veth pair, with a host route to its IP.
 //!
-//! Agents of earlier versions hung all pods of a node on one bridge. Those pods stay on it until they
-//! end, and both kinds reach each other meanwhile.
+//! Agents of earlier versions attached all pods of a node to one bridge. Those pods stay on it until they terminate,
+//! and both kinds can reach each other meanwhile.
 
 use crate::command::{NetError, add_address, ip_batch, ip_json, ip_routes, run, sysctl};
 use crate::devices::{BRIDGE, PODS, addresses};
@@ -11,10 +11,10 @@ use rkube_api::family::{Dual, Family, nth};
 use serde_json::Value;
 use std::net::IpAddr;
 
-/// Puts our route for addresses that no pod has below all others.
+/// Gives the route for unassigned pod IPs the lowest priority.
 const LAST: &str = "metric 4096";
 
-/// The address of a node among its pods: the first one of their range, which no pod gets.
+/// The node's address within its pod CIDR: the network address, which no pod gets.
 pub fn own_address(pod_cidr: IpNet) -> IpAddr {
     pod_cidr.network()
 }
@@ -26,13 +26,10 @@ pub fn gateway(pod_cidr: IpNet) -> IpAddr {
     nth(pod_cidr, 1)
 }
 
-/// Readies the node for pods with addresses of these ranges. What is there already stays as it is.
+/// Prepares the node for pods in these CIDRs. Idempotent.
 ///
-/// An address that no pod has is refused: by the default route the packet would leave the node, and come
-/// back to it.
-///
-/// # Errors
-/// When `ip` is missing or refuses.
+/// Unassigned pod IPs are made unreachable: otherwise the default route would send the packet out of the node, and it
+/// would come back.
 pub async fn set_up(pod_cidrs: Dual<IpNet>) -> Result<(), NetError> {
     for old in ranges().await?.into_iter().filter(|old| pod_cidrs.iter().all(|new| new != *old)) {
         remove_range(old).await?;
@@ -46,7 +43,7 @@ pub async fn set_up(pod_cidrs: Dual<IpNet>) -> Result<(), NetError> {
     };
     ip_batch(&pod_cidrs.iter().map(ready).collect::<String>()).await?;
     if pod_cidrs.has(Family::V6) {
-        // A new pod's gateway would not answer for two seconds, in which it looks for a second owner of its address.
+        // Duplicate address detection would make a new pod's gateway unreachable for two seconds.
         sysctl("net/ipv6/conf/default/accept_dad", "0")?;
     }
     let links = ip_json(&["link", "show"]).await?;
@@ -56,16 +53,14 @@ pub async fn set_up(pod_cidrs: Dual<IpNet>) -> Result<(), NetError> {
     if is_unplugged(&links, BRIDGE) {
         return run("ip", &["link", "delete", BRIDGE], "").await.map(drop);
     }
-    // Its pods look for all others of the node on the bridge: it answers for those with own links, at once.
+    // Pods on the bridge send ARP requests for all other pods of the node. Proxy ARP replies for the pods with veth
+    // pairs, without delay.
     sysctl(&format!("net/ipv4/conf/{BRIDGE}/proxy_arp"), "1")?;
     sysctl(&format!("net/ipv4/neigh/{BRIDGE}/proxy_delay"), "0")
 }
 
-/// Removes the links of pods that have ended, which the kernel would do a moment later, and the route for
-/// addresses that no pod has.
-///
-/// # Errors
-/// When `ip` is missing or refuses.
+/// Removes the interfaces of terminated pods, which the kernel would do a moment later, and the route for unassigned
+/// pod IPs.
 pub async fn remove() -> Result<(), NetError> {
     let ranges = ranges().await?;
     let all = ip_json(&["addr", "show"]).await?;
@@ -82,7 +77,7 @@ pub async fn remove() -> Result<(), NetError> {
     Ok(())
 }
 
-/// The ranges that the node was readied for.
+/// The pod CIDRs that the node was prepared for.
 async fn ranges() -> Result<Vec<IpNet>, NetError> {
     let ours = PROTO.to_string();
     let rest = ip_routes(&["type", "unreachable", "proto", &ours]).await?;
@@ -98,7 +93,7 @@ async fn remove_range(range: IpNet) -> Result<(), NetError> {
     ip_batch(&format!("route delete unreachable {range} proto {PROTO} {LAST}\n")).await
 }
 
-/// The pods' links among the answer of `ip addr`: the node's side of each has an address of their range.
+/// The pod interfaces in the output of `ip addr`: the host side of each has an address in the pod CIDR.
 fn of_pods<'a>(all: &'a Value, ranges: &[IpNet]) -> Vec<&'a str> {
     let links = all.as_array().into_iter().flatten().filter(|link| {
         addresses(link).any(|address| ranges.iter().any(|range| range.contains(&address.addr())))
@@ -107,18 +102,18 @@ fn of_pods<'a>(all: &'a Value, ranges: &[IpNet]) -> Vec<&'a str> {
     names.filter(|name| name.starts_with(PODS)).collect()
 }
 
-/// Whether the bridge has an address of the pods' range: others call theirs `cni0` too.
+/// Whether the bridge has an address in the pod CIDR. Other network plugins use the name `cni0` too.
 async fn is_of_pods(pod_cidr: IpNet) -> Result<bool, NetError> {
     let answer = ip_json(&["-4", "addr", "show", "dev", BRIDGE]).await?;
     Ok(addresses(&answer[0]).any(|address| pod_cidr.contains(&address.addr())))
 }
 
-/// Whether the answer of `ip link` has this device.
+/// Whether the output of `ip link` has this interface.
 pub fn has(links: &Value, name: &str) -> bool {
     links.as_array().into_iter().flatten().any(|link| link["ifname"] == name)
 }
 
-/// Whether a bridge is there and nothing hangs on it.
+/// Whether a bridge exists and has no attached interface.
 pub fn is_unplugged(links: &Value, bridge: &str) -> bool {
     let mut all = links.as_array().into_iter().flatten();
     has(links, bridge) && !all.any(|link| link["master"] == bridge)

@@ -1,11 +1,10 @@
-//! The ports on which programs of this node listen.
+//! Finds the ports on which local processes listen.
 
 use crate::nft::Protocol;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-/// The kernel's tables of sockets, and the state of one that takes whatever comes: it listens, or, without
-/// connections, it has no peer.
+/// The kernel's socket tables, each with the state of a server socket: listening for TCP, unconnected for UDP.
 const TABLES: [(&str, Protocol, &str); 4] = [
     ("tcp", Protocol::Tcp, "0A"),
     ("tcp6", Protocol::Tcp, "0A"),

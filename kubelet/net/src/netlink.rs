@@ -1,29 +1,23 @@
-//! What the kernel tells without being asked.
+//! Receives netlink multicast notifications from the kernel.
 
 use netlink_sys::{AsyncSocket, AsyncSocketExt, SocketAddr, TokioSocket};
 use std::io;
 
-/// Before what a message says: its length, type, flags, number and port, and at least one word of its own.
+/// The header (length, type, flags, sequence number and port) plus at least four bytes of payload.
 const SHORTEST: usize = 20;
 
-/// Listens to groups of notices.
+/// A subscription to multicast groups.
 pub struct Listener(TokioSocket);
 
 impl Listener {
-    /// From now on. `groups` are those of the protocol, as bits.
-    ///
-    /// # Errors
-    /// The kernel's.
+    /// Subscribes to `groups`, a bit mask of the protocol's groups.
     pub fn open(protocol: isize, groups: u32) -> io::Result<Self> {
         let mut socket = TokioSocket::new(protocol)?;
         socket.socket_mut().bind(&SocketAddr::new(0, groups))?;
         Ok(Listener(socket))
     }
 
-    /// The next messages; None if there were more than could be told.
-    ///
-    /// # Errors
-    /// The kernel's.
+    /// The next batch of messages; `None` if the receive buffer overflowed.
     pub async fn next(&mut self) -> io::Result<Option<Vec<u8>>> {
         match self.0.recv_from_full().await {
             Ok((told, _)) => Ok(Some(told)),
@@ -35,7 +29,7 @@ impl Listener {
     }
 }
 
-/// The single messages of what was told, up to one that is damaged.
+/// Splits a batch into messages, and stops at a malformed one.
 pub fn messages(mut told: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let length = u32::from_ne_bytes(*told.first_chunk()?) as usize;

@@ -1,9 +1,9 @@
-//! One nftables table a node and family: masquerading of what leaves the cluster, host ports, and that no pod
-//! uses another's address.
+//! One nftables table per node and IP family, for masquerading of traffic that leaves the cluster, host ports, and
+//! anti-spoofing of pod IPs.
 //!
-//! The tables are `ip rkube` and `ip6 rkube`. Host ports are elements of two maps, so that a pod's ports change
-//! without a rule being touched. What is wanted is kept here and written whole in one transaction:
-//! a node has at most some hundred ports, and a whole write can't drift.
+//! The tables are `ip rkube` and `ip6 rkube`. Host ports are elements of two maps, so that a pod's ports change without
+//! touching a rule. The desired state is kept here and written in full in one transaction: a node has at most a few
+//! hundred ports, and a full write cannot drift.
 
 use crate::command::{NetError, nft};
 use crate::devices::PODS;
@@ -30,7 +30,7 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    /// By the name that Kubernetes has for it; TCP if there is none.
+    /// Parses the Kubernetes name; TCP if there is none.
     pub fn of(name: Option<&str>) -> Option<Self> {
         match name.unwrap_or("TCP") {
             "TCP" => Some(Protocol::Tcp),
@@ -40,7 +40,7 @@ impl Protocol {
         }
     }
 
-    /// As nftables calls it.
+    /// The nftables name.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Protocol::Tcp => "tcp",
@@ -51,18 +51,18 @@ impl Protocol {
 }
 
 impl std::fmt::Display for Protocol {
-    /// As Kubernetes calls it.
+    /// The Kubernetes name.
     fn fmt(&self, f: &mut std::fmt::Formatter) -> std::fmt::Result {
         f.write_str(&self.name().to_uppercase())
     }
 }
 
-/// A port of the node that leads to a port of a pod.
+/// A host port that is forwarded to a container port.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PortMapping {
     /// The transport protocol.
     pub protocol: Protocol,
-    /// Only this address of the node; all if None.
+    /// Only this address of the node; all if `None`.
     pub host_ip: Option<IpAddr>,
     /// The node's port.
     pub host_port: u16,
@@ -70,13 +70,13 @@ pub struct PortMapping {
     pub container_port: u16,
 }
 
-/// The table's chains and maps. The maps keep their elements if the table exists already.
+/// The table's chains and maps. The maps keep their elements if the table already exists.
 ///
-/// What was led to a pod comes back by this node only if the pod takes the node for the client: so
-/// if the pod is the client itself, and if client and pod are both elsewhere. nftables compares no two
-/// fields of a packet, so `same` remembers pairs of one address.
+/// After DNAT, replies return through this node only if the source is masqueraded in two cases: the pod is its own
+/// client (hairpin), or both client and pod are on other nodes. nftables cannot compare two fields of a packet, so the
+/// set `same` stores pairs of equal addresses.
 ///
-/// Loopback is left out of host ports: [`crate::loopback`] serves them there.
+/// Loopback is excluded from host ports: [`crate::loopback`] serves them there.
 pub fn base_rules(pod_cidr: IpNet, cluster_cidr: IpNet) -> String {
     let family = pod_cidr.family();
     let (table, ip) = (family.table(NAME), family.word());
@@ -124,7 +124,8 @@ table {table} {{
 
 type Wanted = BTreeMap<String, (Dual<IpAddr>, Vec<PortMapping>)>;
 
-/// Each port with each address of its pod that it leads to. Only on loopback may that be of another family.
+/// Pairs each host port with each pod IP that it forwards to. Only a loopback host IP may forward to the other IP
+/// family.
 fn led(wanted: &Wanted) -> impl Iterator<Item = (IpAddr, &PortMapping)> {
     let ports = wanted.values().flat_map(|(ips, ports)| ports.iter().map(move |port| (ips, port)));
     ports.flat_map(|(ips, port)| {
@@ -141,8 +142,8 @@ fn flush_script(family: Family) -> String {
     format!("flush map {table} hostports\nflush map {table} hostports_ip\n")
 }
 
-/// The script that puts what is wanted into the maps. Of two pods that want one port the one with the
-/// lower uid gets it: the scheduler keeps that from happening.
+/// The script that fills the maps. If two pods want the same port, which the scheduler prevents, the one with the lower
+/// UID gets it.
 fn element_script(wanted: &Wanted, family: Family) -> String {
     let table = family.table(NAME);
     let mut any = BTreeMap::new();
@@ -166,7 +167,7 @@ fn element_script(wanted: &Wanted, family: Family) -> String {
     script
 }
 
-/// Ports that lead to pods, with the pods' addresses.
+/// Host ports, each with the pod IP that it forwards to.
 pub type Led = Vec<(IpAddr, PortMapping)>;
 
 /// The host ports of a node's pods.
@@ -179,12 +180,12 @@ pub struct HostPorts {
 #[derive(Default)]
 struct State {
     wanted: Wanted,
-    /// The kernel holds what is wanted.
+    /// Whether the kernel has the desired state.
     is_written: bool,
 }
 
 impl HostPorts {
-    /// All of them, as they change: for [`crate::loopback`].
+    /// Subscribes to the list of all host ports, for [`crate::loopback`].
     pub fn watch(&self) -> watch::Receiver<Led> {
         self.led.subscribe()
     }
@@ -199,7 +200,7 @@ impl HostPorts {
         Ok(())
     }
 
-    /// Leads these ports to the pod, instead of those it had.
+    /// Replaces a pod's host ports.
     pub async fn set(
         &self,
         pod_uid: &str,
@@ -219,7 +220,7 @@ impl HostPorts {
         self.write(&mut state, pod_ips.families()).await
     }
 
-    /// Takes away what the pod had.
+    /// Removes a pod's host ports.
     pub async fn clear(&self, pod_uid: &str) -> Result<(), NetError> {
         let mut state = self.state.lock().await;
         match state.wanted.remove(pod_uid) {
@@ -228,8 +229,8 @@ impl HostPorts {
         }
     }
 
-    /// Writes them into a table that may be new. One that is not keeps what else it has: after a restart
-    /// that is more than is known here.
+    /// Writes the host ports into a table that may be new. An existing table keeps its other elements, because after a
+    /// restart it has more than this process knows.
     pub async fn restore(&self) -> Result<(), NetError> {
         let state = self.state.lock().await;
         match Family::ALL.map(|family| element_script(&state.wanted, family)).concat().as_str() {

@@ -1,5 +1,5 @@
-//! What happens to the machine's nftables, told by the kernel: whoever else writes rules there (Docker, ufw,
-//! an administrator who loads a file anew) may flush ours or drop our packets.
+//! nftables change notifications from the kernel. Other processes that write rules (Docker, ufw, an administrator who
+//! reloads a ruleset file) may flush our rules or drop our packets.
 
 use crate::command::tables;
 use crate::family::Spelling;
@@ -8,27 +8,27 @@ use netlink_sys::protocols::NETLINK_NETFILTER;
 use rkube_api::family::{Dual, Family};
 use std::io;
 
-/// The kernel's group for changes of nftables, as a bit.
+/// The bit of the netlink group for nftables changes.
 const NFTABLES: u32 = 1 << 6;
 /// The upper byte of a message's type.
 const SUBSYSTEM: u8 = 10;
-/// The lower bytes for a table, chains and rules that came or went.
+/// The lower byte for a deleted table, and for added or deleted chains and rules.
 const TABLE_GONE: u8 = 2;
 const OTHERS: [u8; 5] = [0, 3, 5, 6, 8];
 
-/// What happened to a table, named as `nft` does: `ip filter`.
+/// A change to a table, which is named as in `nft`: `ip filter`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Notice {
-    /// It is gone.
+    /// The table was deleted.
     Gone(String),
-    /// Chains or rules of it have come or gone.
+    /// Chains or rules of the table were added or deleted.
     Changed(String),
-    /// More than could be told.
+    /// The receive buffer overflowed, so notifications were lost.
     Missed,
 }
 
 impl Notice {
-    /// Whether one of these tables may have gone.
+    /// Whether one of these tables may have been deleted.
     fn may_end(&self, tables: &[String]) -> bool {
         match self {
             Notice::Gone(gone) => tables.contains(gone),
@@ -38,43 +38,37 @@ impl Notice {
     }
 }
 
-/// The kernel's notices.
+/// A subscription to nftables notifications.
 pub struct Notices(Listener);
 
 impl Notices {
-    /// Those from now on.
-    ///
-    /// # Errors
-    /// The kernel's.
+    /// Subscribes.
     pub fn open() -> io::Result<Self> {
         Listener::open(NETLINK_NETFILTER, NFTABLES).map(Notices)
     }
 
-    /// The next ones, which may be none of interest.
-    ///
-    /// # Errors
-    /// The kernel's.
+    /// The next batch of notifications, which may be empty.
     pub async fn next(&mut self) -> io::Result<Vec<Notice>> {
         let told = self.0.next().await?;
         Ok(told.map_or_else(|| vec![Notice::Missed], |told| parse(&told)))
     }
 }
 
-/// Watches over a table of ours: `nft flush ruleset`, which is how many files of rules begin, removes it.
+/// Detects the removal of our tables, for example by `nft flush ruleset`, with which many ruleset files begin.
 pub struct Guard {
     tables: Vec<String>,
-    /// Without them a loss is noticed with the next change of what the table says.
+    /// Without notifications, a loss is only noticed at the next change to the table.
     notices: Option<Notices>,
     may_be_lost: bool,
 }
 
 impl Guard {
-    /// For a table, named as `nft` does.
+    /// Guards one table, named as in `nft`.
     pub fn of(table: &str) -> Self {
         Guard::new(vec![table.to_owned()])
     }
 
-    /// For the tables of this name that the families have.
+    /// Guards the table of this name in each IP family.
     pub fn of_families(families: Dual<Family>, name: &str) -> Self {
         Guard::new(families.iter().map(|family| family.table(name)).collect())
     }
@@ -86,8 +80,8 @@ impl Guard {
         Guard { tables, notices: notices.ok(), may_be_lost: false }
     }
 
-    /// Waits until a table is missing. Whoever writes it whole removes it for a moment, so the kernel's word
-    /// alone means nothing.
+    /// Waits until a table is missing. A full rewrite deletes the table for a moment, so a notification alone proves
+    /// nothing.
     pub async fn lost(&mut self) {
         let Some(notices) = &mut self.notices else { return std::future::pending().await };
         loop {

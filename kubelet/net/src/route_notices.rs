@@ -1,27 +1,27 @@
-//! Word of the kernel that routes of ours may be gone: systemd-networkd removes those that it doesn't know, and
-//! the kernel itself all those of a device that goes down, without a word about them.
+//! Kernel notifications that our routes may be gone. systemd-networkd removes routes that it does not know, and the
+//! kernel removes all routes of an interface that goes down, without a notification for the routes.
 
 use crate::netlink::{Listener, messages};
 use netlink_sys::protocols::NETLINK_ROUTE;
 
 /// The routing protocol number that marks our routes (`ip route … proto 142`).
 pub const PROTO: u8 = 142;
-/// The kernel's groups for devices, for routes of IPv4, and for addresses and routes of IPv6, as bits.
+/// The bits of the netlink groups for links, IPv4 routes, IPv6 addresses and IPv6 routes.
 const GROUPS: u32 = 1 | 1 << 6 | 1 << 8 | 1 << 10;
 const NEW_LINK: u16 = 16;
 const ADDRESS_GONE: u16 = 21;
 const ROUTE_GONE: u16 = 25;
-/// The flag of an address from which the machine does not speak.
+/// The flag of an address that is not used as a source address.
 const DEPRECATED: u8 = 0x20;
-/// An attribute that is a device's name, and where the first attribute of a device stands.
+/// The attribute type of an interface's name, and the offset of a link message's first attribute.
 const NAME: u16 = 3;
 const FIRST: usize = 32;
 
-/// Listens for it.
+/// A subscription to route notifications.
 pub struct RouteNotices(Option<Listener>);
 
 impl RouteNotices {
-    /// From now on.
+    /// Subscribes.
     pub fn open() -> Self {
         let listener = Listener::open(NETLINK_ROUTE, GROUPS).inspect_err(|error| {
             tracing::warn!(%error, "failed to subscribe to route notifications");
@@ -29,7 +29,7 @@ impl RouteNotices {
         RouteNotices(listener.ok())
     }
 
-    /// Waits until a route or an address of ours has been removed, or a device has changed that is no pod's.
+    /// Waits until one of our routes or addresses is removed, or an interface other than a pod's changes.
     pub async fn next(&mut self) {
         let Some(listener) = &mut self.0 else { return std::future::pending().await };
         loop {
@@ -48,7 +48,7 @@ impl RouteNotices {
 fn concerns(message: &[u8]) -> bool {
     match u16::from_ne_bytes([message[4], message[5]]) {
         ROUTE_GONE => message.get(21) == Some(&PROTO),
-        // As those of load balancers are.
+        // Load balancer IPs are deprecated /128 addresses.
         ADDRESS_GONE => message[17] == 128 && message[18] & DEPRECATED != 0,
         NEW_LINK => !is_of_pod(message),
         _ => false,

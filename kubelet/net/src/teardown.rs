@@ -1,4 +1,4 @@
-//! Taking a node's pod network off the machine, for a node that is no more.
+//! Removes the pod network of a deleted node from the machine.
 
 use crate::command::{NetError, ip_json, nft, run, tables};
 use crate::devices::{BRIDGE, VXLAN, WIREGUARD};
@@ -11,18 +11,15 @@ use serde_json::Value;
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// How often, and at what distance, the pods' bridge is looked at before it counts as another's.
+/// How many times, and at what interval, the bridge is checked before it is assumed to belong to other software.
 const LOOKS: u32 = 20;
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Removes rules, devices, routes and the address of cluster DNS; says what there was. `pods` is the range of
-/// all pods' addresses.
+/// Removes rules, interfaces, routes and the cluster DNS address, and returns a description of each. `pods` is the
+/// cluster's pod CIDR.
 ///
-/// Others name their bridge like that of earlier versions too. It is ours where our rules are, and goes
-/// once no pod hangs on it.
-///
-/// # Errors
-/// When `ip` or `nft` are missing or refuse.
+/// Other software uses the same bridge name as earlier versions of rkube. The bridge counts as ours if our rules exist,
+/// and is removed once no pod is attached.
 pub async fn remove(
     cluster_dns: IpAddr,
     pods: Option<Dual<IpNet>>,
@@ -65,7 +62,8 @@ pub async fn remove(
     Ok(done)
 }
 
-/// The machine's devices. The kernel takes the cables of pods away a moment after their last process.
+/// Lists the machine's interfaces, after waiting for the pods' to disappear. The kernel removes them a moment after a
+/// pod's last process exits.
 async fn links_when_pods_are_gone() -> Result<Value, NetError> {
     let mut links = ip_json(&["link", "show"]).await?;
     for _ in 0..LOOKS {

@@ -1,4 +1,4 @@
-//! Two machines on a cable, which are network namespaces of the test's own.
+//! Tests with two simulated machines: network namespaces that are connected by a veth pair.
 
 use nix::sched::{CloneFlags, setns, unshare};
 use rkube_net::addresses::{Addresses, News, Redirect};
@@ -37,7 +37,7 @@ impl Machine {
         both
     }
 
-    /// Sockets and commands are this machine's from now on: a test has one thread.
+    /// Switches to this machine's namespace. This affects the whole test, which has one thread.
     fn enter(&self) {
         setns(&self.network, CloneFlags::CLONE_NEWNET).unwrap();
     }
@@ -46,7 +46,7 @@ impl Machine {
         format!("fd00::{}", self.number).parse().unwrap()
     }
 
-    /// Sets it up as a node among these, and gives what it would tell them.
+    /// Sets the machine up as a node with these peers, and returns what it would publish.
     async fn meet(&self, peers: &[Peer]) -> Peer {
         self.enter();
         let (n, node_ip, mode) = (self.number, self.ip(), Mode::Wireguard);
@@ -69,7 +69,7 @@ async fn a_node_behind_a_router_is_reached_by_the_kernels_wireguard() {
     let [cloud, home] = Machine::pair().await;
     let (of_cloud, mut of_home) = (cloud.meet(&[]).await, home.meet(&[]).await);
     let listener = TcpListener::bind("[::]:80").await.unwrap();
-    // It is not where it says.
+    // The published endpoint is wrong, as behind NAT.
     of_home.wireguard.as_mut().unwrap().endpoint.set_port(9);
     cloud.meet(std::slice::from_ref(&of_home)).await;
     home.meet(std::slice::from_ref(&of_cloud)).await;
@@ -94,7 +94,7 @@ async fn a_process_answers_for_an_address_of_ipv6_and_leaves_anothers_alone() {
     let shared: SocketAddr = "[fd00::99]:443".parse().unwrap();
     let listener = TcpListener::bind((server.ip(), 0)).await.unwrap();
     let _redirect = Redirect::start(shared, listener.local_addr().unwrap()).await.unwrap();
-    // Until the cable carries, nobody could object.
+    // Wait until the link is up, because no conflict can be detected before that.
     timeout(PATIENCE, TcpStream::connect((client.ip(), 9))).await.unwrap().unwrap_err();
     let mut addresses = Addresses::of_process();
     addresses.set([shared.ip(), client.ip()].into()).await.unwrap();

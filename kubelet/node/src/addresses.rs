@@ -1,5 +1,5 @@
-//! The addresses of load balancers and Ingresses that are no machine's: this node takes those that are free, and
-//! says so.
+//! Claims and announces the virtual IPs of LoadBalancer Services and Ingresses that no other machine holds, and emits
+//! events about them.
 
 use crate::words::Words;
 use parking_lot::RwLock;
@@ -14,10 +14,10 @@ use std::net::IpAddr;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How long after a failure it is tried again, if there is no news before.
+/// The delay before a retry, unless an update arrives first.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// Takes them for ever. `news` tells that Services or this node have changed.
+/// Manages the virtual IPs forever. `updates` signals that Services or this node have changed.
 pub async fn keep(
     node: &str,
     services: &RwLock<Services>,
@@ -31,7 +31,7 @@ pub async fn keep(
     let mut patience = Duration::MAX;
     loop {
         let event = tokio::select! {
-            // Who tells is there as long as this is.
+            // The sender outlives this function.
             _ = news.changed() => None,
             _ = of_ingresses.changed() => None,
             event = addresses.wait() => Some(event),

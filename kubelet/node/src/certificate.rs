@@ -1,4 +1,4 @@
-//! What a node's own certificate says.
+//! Parses the node's client certificate.
 
 use anyhow::{Context, Result};
 use std::time::{Duration, SystemTime};
@@ -6,7 +6,7 @@ use x509_parser::pem::parse_x509_pem;
 
 /// A node's certificate.
 pub struct Certificate {
-    /// Whose it is.
+    /// The node's name.
     pub node: String,
     /// Its public key.
     pub key: Vec<u8>,
@@ -15,7 +15,7 @@ pub struct Certificate {
 }
 
 impl Certificate {
-    /// Reads it from PEM.
+    /// Parses a PEM certificate.
     pub fn parse(pem: &str) -> Result<Self> {
         let read = || {
             let (_, pem) = parse_x509_pem(pem.as_bytes()).ok()?;
@@ -32,12 +32,12 @@ impl Certificate {
         read().context("failed to parse this node's certificate")
     }
 
-    /// Whether its end has passed.
     pub fn is_expired(&self, now: SystemTime) -> bool {
         now > self.not_before + self.life
     }
 
-    /// Whether two thirds of its life are over, or a clock that was ahead has made it.
+    /// Whether renewal is due: two thirds of the lifetime have passed, or the certificate is not valid yet because the
+    /// issuer's clock was ahead.
     pub fn is_due(&self, now: SystemTime) -> bool {
         !(self.not_before..self.not_before + self.life * 2 / 3).contains(&now)
     }

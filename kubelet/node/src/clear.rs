@@ -1,4 +1,4 @@
-//! Takes a node off its machine.
+//! Removes a node's containers, mounts and network from its machine.
 
 use crate::containerd::Containerd;
 use crate::files::NodeFiles;
@@ -9,9 +9,9 @@ use rkube_kubelet::{KubeletConfig, as_slice, var_log};
 use rkube_net::cni;
 use std::path::Path;
 
-/// Ends the containers of the node that keeps its data in `dir`, if there was one, and takes what
-/// belongs to them off the machine. With `forget` a runtime that is not its own keeps no record of them.
-/// Says what there was.
+/// Stops the containers of the node whose data is in `dir`, if there was one, and removes their resources from the
+/// machine. With `forget`, also removes their sandboxes from an external runtime. Returns a description of each step
+/// taken.
 pub async fn clear_node(dir: &Path, cgroup_root: &str, forget: bool) -> Result<Vec<String>> {
     let config = KubeletConfig { data_dir: dir.to_owned(), ..KubeletConfig::default() };
     let membership = NodeFiles::new(dir).membership().ok().flatten();

@@ -1,5 +1,5 @@
-//! Says when this node's clock differs from the control plane's: in the log, and by an event on the
-//! node, which `describe` shows.
+//! Reports clock skew between this node and the control plane, in the log and as an event on the Node, which `describe`
+//! shows.
 
 use rkube_client::Endpoints;
 use rkube_runtime::event::node_reference;
@@ -7,10 +7,10 @@ use rkube_runtime::{EventType, Recorder};
 use std::convert::Infallible;
 use std::time::Duration;
 
-/// Events are forgotten after an hour.
+/// Events expire after an hour.
 const AGAIN: Duration = Duration::from_secs(1800);
 
-/// Follows the difference for ever.
+/// Monitors the clock skew forever.
 pub async fn watch(endpoints: &Endpoints, node: &str) -> Infallible {
     let mut ahead = endpoints.clock();
     let recorder = Recorder::alone(endpoints.client(), "rkube-agent", node);
@@ -21,7 +21,7 @@ pub async fn watch(endpoints: &Endpoints, node: &str) -> Infallible {
         let message = told(seconds);
         tracing::warn!("{message}");
         recorder.event_about(node_reference(node), EventType::Warning, "ClockSkew", &message);
-        // Told again after a while, or when the difference changes.
+        // Report again after the interval, or when the skew changes.
         let _ = tokio::time::timeout(AGAIN, ahead.changed()).await;
     }
 }

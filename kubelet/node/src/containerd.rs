@@ -1,8 +1,8 @@
-//! A containerd of the node's own: its configuration, its start, the pause image.
+//! The node's managed containerd: configuration, startup and the pause image.
 //!
-//! It is started detached and outlives the agent: containers must not notice that an agent is
-//! restarted. An agent that finds its socket answered uses what is there, and while it runs it
-//! starts a containerd that died again: containers go on without one.
+//! containerd is started detached and outlives the agent, so that an agent restart does not affect containers. An agent
+//! reuses a containerd that already listens on the socket, and restarts one that dies; containers keep running
+//! meanwhile.
 
 use crate::pause;
 use anyhow::{Context, Result, bail, ensure};
@@ -20,19 +20,19 @@ use tokio::net::UnixStream;
 use tokio::process::Command;
 use tokio::time::Instant;
 
-/// How long a containerd may take to answer; here it takes 0.1 s.
+/// How long containerd may take to start listening. It typically takes 0.1 s.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(5);
-/// Between attempts to start one that ends again at once; doubled each time up to the longest: no pod
-/// starts or ends meanwhile.
+/// The back-off between restarts of a containerd that keeps exiting. It doubles up to a low maximum, because no pod can
+/// start or stop meanwhile.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
-/// One that has run for this long is started again without a pause.
+/// A containerd that ran for this long is restarted without delay.
 const GOOD_RUN: Duration = Duration::from_secs(5);
-/// The plugin of the Node Resource Interface, which is on from containerd 2.
+/// The Node Resource Interface plugin, which is enabled by default since containerd 2.
 const NRI: &str = "io.containerd.nri.v1.nri";
 
-/// A containerd below one folder.
+/// A containerd that keeps all its files in one directory.
 pub struct Containerd {
     dir: PathBuf,
     /// Images of `host` come from `url` instead (`[(host, url)]`); plain http is allowed.
@@ -43,12 +43,11 @@ pub struct Containerd {
 }
 
 impl Containerd {
-    /// A containerd that keeps all it has below `dir`.
     pub fn new(dir: PathBuf, mirrors: Vec<(String, String)>) -> Self {
         Containerd { dir, mirrors, selinux: false, direct: String::new() }
     }
 
-    /// Says whether it labels containers for SELinux.
+    /// Sets whether containerd labels containers for SELinux.
     pub fn with_selinux(self, selinux: bool) -> Self {
         Containerd { selinux, ..self }
     }
@@ -58,28 +57,28 @@ impl Containerd {
         Containerd { direct, ..self }
     }
 
-    /// Where it listens.
+    /// The path of the gRPC socket.
     pub fn socket(&self) -> PathBuf {
         self.dir.join("containerd.sock")
     }
 
-    /// Where it reads the pod network's configuration.
+    /// The directory of the CNI configuration.
     pub fn cni_conf_dir(&self) -> PathBuf {
         self.dir.join("cni")
     }
 
-    /// Where the address allocator of the pod network keeps its leases.
+    /// The directory in which the IPAM plugin keeps its leases.
     pub fn ipam_dir(&self) -> PathBuf {
         self.dir.join("ipam")
     }
 
-    /// Where an administrator adds to its configuration.
+    /// The directory for the administrator's drop-in configuration files.
     fn additions_dir(&self) -> PathBuf {
         self.dir.join("conf.d")
     }
 
-    /// Starts it unless it runs already, and returns once it answers and can make sandboxes. One
-    /// that ends meanwhile is followed by another.
+    /// Starts containerd unless it is running, and returns once it can create sandboxes. Restarts it if it exits
+    /// meanwhile.
     pub async fn ready(&self) -> Result<()> {
         let began = Instant::now();
         loop {
@@ -97,8 +96,8 @@ impl Containerd {
         }
     }
 
-    /// Starts it unless it runs already, and returns once it listens. One that runs with another
-    /// configuration is started anew.
+    /// Starts containerd unless it is running, and returns once it listens. Restarts it if its configuration has
+    /// changed.
     async fn ensure(&self) -> Result<()> {
         let is_news = self.write_config()?;
         if self.wait_for_present().await {
@@ -109,7 +108,7 @@ impl Containerd {
         }
         let log = self.dir.join("containerd.log");
         if log.exists() {
-            // The last words of the one before.
+            // Keep the previous process's log.
             std::fs::rename(&log, self.dir.join("containerd.log.1"))?;
         }
         let out = std::fs::File::create(&log)
@@ -148,7 +147,7 @@ impl Containerd {
         Ok(())
     }
 
-    /// Ends the one that runs; containers go on without it.
+    /// Stops the running containerd. Containers keep running.
     async fn end(&self) -> Result<()> {
         let present = self.present();
         tracing::info!(?present, "containerd's configuration has changed, restarting containerd");
@@ -165,8 +164,8 @@ impl Containerd {
             .context("timed out waiting for containerd to exit")
     }
 
-    /// Whether one listens that somebody has started before. One that runs and does not listen is
-    /// about to, or to end: two would fight over the same files.
+    /// Whether a containerd that was started earlier is listening. A process that runs but does not listen is starting
+    /// or exiting, so this waits for it: two would conflict over the same files.
     async fn wait_for_present(&self) -> bool {
         let deadline = Instant::now() + START_TIMEOUT;
         loop {
@@ -185,7 +184,7 @@ impl Containerd {
         }
     }
 
-    /// The processes that run with its configuration.
+    /// The PIDs of the processes that run with this configuration file.
     fn present(&self) -> Vec<i32> {
         let config = self.config_file();
         processes::all().iter().filter(|p| p.is_containerd(&config)).map(|p| p.pid).collect()
@@ -199,7 +198,7 @@ impl Containerd {
         self.dir.join("config.toml")
     }
 
-    /// Starts it again whenever it has died, for as long as this is polled.
+    /// Restarts containerd whenever it exits, for as long as this is polled.
     pub async fn supervise(&self) {
         let mut last = None;
         loop {
@@ -214,8 +213,8 @@ impl Containerd {
         }
     }
 
-    /// What is done with it fails when it ends: some clients wait for the next one for ever, and
-    /// nobody starts that meanwhile.
+    /// Runs `work`, and fails if containerd exits first. Some clients would wait forever for the next containerd, which
+    /// nothing starts meanwhile.
     async fn while_it_lives<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         tokio::select! {
             done = work => done,
@@ -223,10 +222,10 @@ impl Containerd {
         }
     }
 
-    /// Returns once nothing listens; how long something has.
+    /// Returns once nothing listens on the socket, with the time that this took.
     ///
-    /// An open connection tells of a death at once, whoever started it. containerd also closes one
-    /// on which nothing is asked, after two minutes, so that a new one has to fail as well.
+    /// An open connection detects an exit immediately, regardless of which process started containerd. containerd also
+    /// closes an idle connection after two minutes, so a new connection must fail as well.
     async fn ended(&self) -> Duration {
         let began = Instant::now();
         while let Ok(mut connection) = UnixStream::connect(self.socket()).await {
@@ -248,7 +247,7 @@ impl Containerd {
         Ok(())
     }
 
-    /// Writes its files; says whether the main one was another before.
+    /// Writes the configuration files. Returns whether the main file existed with different content.
     fn write_config(&self) -> Result<bool> {
         let write = |path: PathBuf, text: &str| -> Result<()> {
             if let Some(parent) = path.parent() {
@@ -265,7 +264,7 @@ impl Containerd {
         let before = std::fs::read_to_string(&path).ok();
         write(path, &text)?;
         for (host, url) in &self.mirrors {
-            // containerd 1.6 wants the table, and can't read the brackets of IPv6 in the name of one.
+            // containerd 1.6 requires the table, and cannot parse IPv6 brackets in a table name.
             let text =
                 format!("server = \"{url}\"\ncapabilities = [\"pull\", \"resolve\"]\n[host]\n");
             write(self.dir.join("certs.d").join(host).join("hosts.toml"), &text)?;
@@ -273,7 +272,7 @@ impl Containerd {
         Ok(before.is_some_and(|before| before != text))
     }
 
-    /// Our own configuration, and after it the tables of the administrator's files by their names.
+    /// The generated configuration, followed by the tables of the drop-in files in name order.
     fn config(&self) -> Result<String> {
         let dir = self.additions_dir();
         let reading = || format!("failed to read {}", dir.display());
@@ -289,13 +288,13 @@ impl Containerd {
                 .with_context(|| format!("failed to read {}", file.display()))?;
             added += tables(&text).with_context(|| format!("{}", file.display()))?;
         }
-        // A table may stand only once.
+        // TOML allows each table only once.
         let nri = if added.contains(NRI) { String::new() } else { nri(&self.dir) };
         Ok(format!("{}{nri}{added}", config(&self.dir, self.selinux)))
     }
 }
 
-/// What an added file has beside the version of its form, which is ours.
+/// The tables of a drop-in file, without its `version` key, which the generated configuration sets.
 fn tables(text: &str) -> Result<&str> {
     let mut at = 0;
     for line in text.split_inclusive('\n') {
@@ -314,13 +313,13 @@ fn tables(text: &str) -> Result<&str> {
     Ok(&text[at..])
 }
 
-/// Whether a program is not there: no second attempt finds it.
+/// Whether the error is a missing binary, which a retry cannot fix.
 fn is_missing(error: &anyhow::Error) -> bool {
     let source = error.root_cause().downcast_ref::<std::io::Error>();
     source.is_some_and(|error| error.kind() == std::io::ErrorKind::NotFound)
 }
 
-/// How long to wait with the next start: the last pause, and how long that start has run.
+/// The delay before the next restart, given the previous delay and how long the process ran.
 fn next_pause(last: Option<Duration>, ran: Duration) -> Duration {
     match last {
         Some(last) if ran < GOOD_RUN => (last * 2).clamp(FIRST_PAUSE, LONGEST_PAUSE),
@@ -328,7 +327,7 @@ fn next_pause(last: Option<Duration>, ran: Duration) -> Duration {
     }
 }
 
-/// Left to itself it would take the socket away from the machine's own containerd.
+/// Moves the NRI socket. By default containerd would take over the socket of the machine's own containerd.
 fn nri(dir: &Path) -> String {
     format!("[plugins.\"{NRI}\"]\n  socket_path = \"{}/nri/nri.sock\"\n", dir.display())
 }
@@ -340,8 +339,8 @@ pub fn plugin_dir() -> &'static str {
 
 /// The configuration file. Nothing is shared with another containerd on the machine.
 ///
-/// `restrict_oom_score_adj` keeps containers at or above containerd's own score, which is `oom_score` unless the
-/// node lacks CAP_SYS_RESOURCE. `ip_pref`: a pod's first address is of the cluster's first family.
+/// `restrict_oom_score_adj` keeps containers at or above containerd's own score, which is `oom_score` unless the node
+/// lacks CAP_SYS_RESOURCE. `ip_pref` makes a pod's first IP one of the cluster's primary IP family.
 fn config(dir: &Path, selinux: bool) -> String {
     let d = dir.display();
     let pause = pause::IMAGE;
@@ -423,7 +422,7 @@ mod tests {
         let mut command = std::process::Command::new("sh");
         command.arg0("containerd").args(["-c", "read line", "--config"]).stdin(Stdio::piped());
         let mut other = command.arg(containerd.config_file()).spawn().unwrap();
-        // A program that has only just begun shows no arguments yet.
+        // A process that has only just started shows no arguments yet.
         while containerd.present().is_empty() {
             tokio::task::yield_now().await;
         }

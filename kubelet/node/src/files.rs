@@ -1,4 +1,4 @@
-//! What a node keeps of the cluster that it has joined.
+//! The files in which a node persists its credentials and its cluster's settings.
 
 use anyhow::{Context, Result};
 use ipnet::IpNet;
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-/// What the server tells a node that joins.
+/// The server's response to a joining node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Membership {
@@ -18,10 +18,10 @@ pub struct Membership {
     pub certificate: String,
     /// The cluster's CAs, PEM: two during a rotation.
     pub ca: String,
-    /// Pods' addresses.
+    /// The pod CIDRs.
     #[serde(rename = "clusterCIDR")]
     pub cluster_cidr: Dual<IpNet>,
-    /// Services' addresses.
+    /// The Service CIDRs.
     #[serde(rename = "serviceCIDR")]
     pub service_cidr: Dual<IpNet>,
     /// The cluster's DNS server.
@@ -41,29 +41,28 @@ impl Membership {
     }
 }
 
-/// A node's own files, below `pki/`: `node.key`, `cluster.json` with all that the cluster told it,
-/// from that `node.crt` and `ca.crt` for the kubelet's server, and `token-id.json`.
+/// A node's files in `pki/`: `node.key`; `cluster.json` with the join response; `node.crt` and `ca.crt`, copied from
+/// that response for the kubelet's server; and `token-id.json`.
 pub struct NodeFiles {
     dir: PathBuf,
 }
 
 impl NodeFiles {
-    /// Below the node's data directory.
     pub fn new(data_dir: &Path) -> Self {
         NodeFiles { dir: data_dir.join("pki") }
     }
 
-    /// The file of the private key.
+    /// The path of the private key.
     pub fn key(&self) -> PathBuf {
         self.dir.join("node.key")
     }
 
-    /// The file of the certificate.
+    /// The path of the certificate.
     pub fn certificate(&self) -> PathBuf {
         self.dir.join("node.crt")
     }
 
-    /// The file of the cluster's CA.
+    /// The path of the cluster's CA bundle.
     pub fn ca(&self) -> PathBuf {
         self.dir.join("ca.crt")
     }
@@ -74,32 +73,32 @@ impl NodeFiles {
             .with_context(|| format!("failed to read {}", self.key().display()))
     }
 
-    /// What the cluster told this node when it joined; None if it never did.
+    /// The saved join response; `None` if the node has never joined.
     pub fn membership(&self) -> Result<Option<Membership>> {
         read_json(&self.dir.join("cluster.json"))
     }
 
-    /// The API servers that this node has learned of; none if it never did.
+    /// The API servers that this node has discovered; empty if none were saved.
     pub fn servers(&self) -> Result<Vec<String>> {
         Ok(read_json(&self.dir.join("servers.json"))?.unwrap_or_default())
     }
 
-    /// Keeps the API servers for the next start.
+    /// Saves the API servers for the next start.
     pub fn save_servers(&self, servers: &[String]) -> Result<()> {
         write_private(&self.dir.join("servers.json"), &serde_json::to_vec_pretty(servers)?)
     }
 
-    /// The id of the last token that was of this node's own cluster.
+    /// The ID of the last token that belonged to this node's cluster.
     pub fn token_id(&self) -> Result<Option<String>> {
         read_json(&self.dir.join("token-id.json"))
     }
 
-    /// Keeps it for the next start.
+    /// Saves the token ID for the next start.
     pub fn save_token_id(&self, id: &str) -> Result<()> {
         write_private(&self.dir.join("token-id.json"), &serde_json::to_vec(id)?)
     }
 
-    /// Keeps what makes this a node of the cluster; the key first, for nobody else to read.
+    /// Saves the node's credentials and membership, the key first. Only the owner can read the files.
     pub fn save(&self, key: &str, membership: &Membership) -> Result<()> {
         std::fs::create_dir_all(&self.dir)?;
         write_private(&self.key(), key.as_bytes())?;
@@ -109,7 +108,7 @@ impl NodeFiles {
     }
 }
 
-/// What a file holds; None if there is none.
+/// Parses a JSON file; `None` if it does not exist.
 fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
     let read = || -> Result<Option<T>> {
         match std::fs::read(path) {
@@ -120,7 +119,7 @@ fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
     read().with_context(|| format!("failed to read {}", path.display()))
 }
 
-/// Writes a file that appears whole and that only its owner may read.
+/// Atomically writes a file that only its owner can read.
 fn write_private(path: &Path, content: &[u8]) -> Result<()> {
     file::write(path, content, file::PRIVATE)
         .with_context(|| format!("failed to write {}", path.display()))

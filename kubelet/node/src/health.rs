@@ -1,5 +1,5 @@
-//! `healthCheckNodePort`: a load balancer asks each node whether it has endpoints of a Service, and is answered as
-//! by kube-proxy.
+//! Serves `healthCheckNodePort` as kube-proxy does: an external load balancer queries each node for its local endpoints
+//! of a Service.
 
 use http::{Request, Response, StatusCode};
 use http_body_util::Full;
@@ -19,14 +19,14 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
 
-/// Askers at a time, for each port.
+/// The connection limit for each port.
 const ASKERS: usize = 256;
-/// How long an asker may take for his question.
+/// How long a client may take to send its request headers.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Before another try for a port that somebody else has.
+/// The delay before binding a port again that another process is using.
 const RETRY: Duration = Duration::from_secs(10);
 
-/// What there is to say of a Service.
+/// The health of a Service on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Health {
     /// Its namespace and name.
@@ -35,14 +35,14 @@ pub struct Health {
     pub endpoints: usize,
 }
 
-/// The ports at which is answered.
+/// The open health check ports.
 #[derive(Default)]
 pub struct HealthPorts {
     open: BTreeMap<u16, (watch::Sender<Health>, AbortOnDropHandle<()>)>,
 }
 
 impl HealthPorts {
-    /// Answers at these ports from now on, and at no others.
+    /// Serves exactly these ports from now on.
     pub fn set(&mut self, wanted: BTreeMap<u16, Health>) {
         self.open.retain(|port, _| wanted.contains_key(port));
         for (port, health) in wanted {
@@ -76,7 +76,7 @@ async fn serve(port: u16, known: watch::Receiver<Health>) {
     }
 }
 
-/// The port on all addresses, once it can be had.
+/// Binds the port on all addresses, retrying until it succeeds.
 async fn listen(port: u16) -> TcpListener {
     let mut told = false;
     loop {
@@ -104,7 +104,7 @@ async fn answer(stream: TcpStream, known: watch::Receiver<Health>) {
     });
     let mut server = hyper::server::conn::http1::Builder::new();
     server.timer(TokioTimer::new()).header_read_timeout(PATIENCE);
-    // Whoever breaks off needs no answer.
+    // An error means that the client has disconnected.
     let _ = server.serve_connection(TokioIo::new(stream), service).await;
 }
 

@@ -1,5 +1,5 @@
-//! How a node becomes one: with a token it gets its certificate. Its key never leaves it, it sends a
-//! signing request.
+//! Joins a node to a cluster: the node presents a token and a certificate signing request, and receives its
+//! certificate. The private key never leaves the node.
 
 use crate::certificate::Certificate;
 use crate::files::{Membership, NodeFiles};
@@ -12,9 +12,9 @@ use rustls::pki_types::pem::PemObject;
 use std::net::IpAddr;
 use std::time::SystemTime;
 
-/// Joins the cluster and keeps what it answers, unless this node has joined already. A token of
-/// another cluster than it joined means that one, if it is there: the old one may have been restored
-/// or made anew.
+/// Joins the cluster and saves the response, unless this node has already joined. If the token belongs to a different
+/// cluster and a server of that cluster responds, the node joins it: the old cluster may have been restored or
+/// recreated.
 pub async fn ensure_member(
     files: &NodeFiles,
     servers: &[String],
@@ -59,7 +59,7 @@ pub async fn ensure_member(
     join(files, servers, &token.parse()?, node_name, addresses).await
 }
 
-/// Notes a token that is of the node's own cluster, for [`is_outdated`].
+/// Records the ID of a token that belongs to the node's cluster, for [`is_outdated`].
 pub fn note_token(files: &NodeFiles, membership: &Membership, token: &str) -> Result<()> {
     match token.parse::<Token>() {
         Ok(token) if membership.is_of(&token.ca_hash) && !is_noted(files, &token)? => {
@@ -69,8 +69,8 @@ pub fn note_token(files: &NodeFiles, membership: &Membership, token: &str) -> Re
     }
 }
 
-/// Whether a token names a CA that the node's cluster has given up. It would lead to whoever has that one's
-/// key, a stolen member among the node's servers for instance.
+/// Whether a token pins a CA that the node's cluster has retired. Such a token would make the node trust anyone who has
+/// that CA's key, for example a stolen member that is still in the node's server list.
 pub fn is_outdated(files: &NodeFiles, token: &str) -> Result<bool> {
     let (Ok(token), Some(membership)) = (token.parse::<Token>(), files.membership()?) else {
         return Ok(false);
@@ -82,7 +82,7 @@ fn is_noted(files: &NodeFiles, token: &Token) -> Result<bool> {
     Ok(files.token_id()?.as_deref() == Some(token.id()))
 }
 
-/// Whether one of the servers is of the token's cluster.
+/// Whether one of the servers belongs to the token's cluster.
 async fn is_served(servers: &[String], token: &Token) -> bool {
     for server in servers {
         match fetch_ca(server, token).await {
@@ -95,7 +95,7 @@ async fn is_served(servers: &[String], token: &Token) -> bool {
     false
 }
 
-/// Joins the token's cluster, by the first server that lets this node in.
+/// Joins the token's cluster through the first server that accepts this node.
 pub async fn join(
     files: &NodeFiles,
     servers: &[String],
@@ -122,7 +122,7 @@ pub async fn join(
     Ok(membership)
 }
 
-/// Proves to have a key; what the certificate says is up to the server.
+/// Creates a CSR that only proves possession of the key. The server decides the certificate's content.
 pub fn signing_request(key: &KeyPair) -> Result<String> {
     Ok(rcgen::CertificateParams::default().serialize_request(key)?.pem()?)
 }
@@ -141,7 +141,7 @@ async fn request(
     answer.map_err(|error| refused(error, doing, "rkube token create --role node"))
 }
 
-/// How this node speaks to an API server; the URL of one is still missing.
+/// The node's client configuration, with a placeholder for the server URL.
 pub fn node_config(files: &NodeFiles, membership: &Membership) -> Result<Config> {
     use base64::Engine as _;
     let encode = |text: &str| base64::engine::general_purpose::STANDARD.encode(text);

@@ -1,5 +1,5 @@
-//! A whole node: it joins a cluster, keeps a containerd, the pod network and the cluster's Services on
-//! its machine, and runs the kubelet.
+//! A complete node: it joins a cluster, manages containerd, the pod network and the cluster's Services on its machine,
+//! and runs the kubelet.
 
 mod addresses;
 mod annotate;

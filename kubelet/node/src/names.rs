@@ -1,4 +1,4 @@
-//! Cluster DNS on this node: it answers, and asks those that the cluster's administrator names.
+//! Runs cluster DNS on this node, and applies the forwarding settings from the administrator's ConfigMaps.
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{Api, Client};
@@ -11,12 +11,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long after a failure the address is tried again.
+/// The delay before the server is restarted after a failure.
 const RETRY: Duration = Duration::from_secs(5);
 /// The ConfigMap with the settings, known from kube-dns.
 const SETTINGS: (&str, &str) = ("kube-system", "kube-dns");
 
-/// Answers at this address for ever.
+/// Serves DNS on this address forever.
 pub async fn answer(address: IpAddr, resolver: &Arc<Resolver>) -> Infallible {
     loop {
         if let Err(error) = server::run(address, resolver.clone()).await {
@@ -26,7 +26,7 @@ pub async fn answer(address: IpAddr, resolver: &Arc<Resolver>) -> Infallible {
     }
 }
 
-/// Follows the settings for ever. Those that can't be read change nothing.
+/// Watches the settings forever. Invalid settings are ignored.
 pub async fn follow_settings(client: Client, resolver: &Resolver) -> Infallible {
     let forwarding = follow(client.clone(), SETTINGS, |data| match Forwarding::read(data) {
         Ok(forwarding) => resolver.forward(forwarding),

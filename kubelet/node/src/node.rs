@@ -1,4 +1,4 @@
-//! A node from its start: it joins, has a containerd, sets up the pod network, runs the kubelet.
+//! Node startup: joins the cluster, starts containerd, sets up the pod network and runs the kubelet.
 
 use crate::certificate::Certificate;
 use crate::clear::clear_node;
@@ -55,29 +55,30 @@ pub struct NodeArgs {
     pub ingress: IngressArgs,
 }
 
-/// A node, and the API servers by which it joins.
+/// A node, and the API servers through which it joins.
 pub struct Node {
     args: NodeArgs,
     servers: Vec<String>,
     name: String,
-    /// Those that it was told, or the one on the way to its server.
+    /// The configured node IPs, or the source address of the route to the server.
     ips: Dual<IpAddr>,
     dir: PathBuf,
     files: NodeFiles,
 }
 
-/// A node in its cluster.
+/// The result of joining a cluster.
 struct Joined {
     membership: Membership,
-    /// Its address in each of the cluster's families.
+    /// The node's address in each of the cluster's IP families.
     ips: Dual<IpAddr>,
 }
 
 impl Node {
-    /// A node that keeps its data below `data_dir`.
+    /// Creates a node that keeps its data under `data_dir`.
     ///
     /// # Errors
-    /// If it has no folder or no address of its own.
+    ///
+    /// Fails if the directory cannot be created or the node's address cannot be determined.
     pub fn new(args: &NodeArgs, data_dir: &Path, servers: Vec<String>) -> Result<Self> {
         let first = servers.first().context("no API server is configured")?;
         let dir = data_dir.join("agent");
@@ -85,7 +86,7 @@ impl Node {
         let dir = dir.canonicalize()?;
         let files = NodeFiles::new(&dir);
         let name = match files.membership()? {
-            // Its pods and volumes go by that name, whatever the machine is called by now.
+            // Keep the joined name even if the hostname has changed, because pods and volumes refer to it.
             Some(joined) if args.kubelet.node_name.is_empty() => {
                 Certificate::parse(&joined.certificate)?.node
             }
@@ -98,10 +99,7 @@ impl Node {
         Ok(Node { args: args.clone(), servers, name, ips, dir, files })
     }
 
-    /// Whether it has joined the cluster of this certificate authority, under its name and not too long ago.
-    ///
-    /// # Errors
-    /// If its file can't be read.
+    /// Whether the node has joined the cluster of this CA under its current name, and its certificate has not expired.
     pub fn has_joined(&self, ca: &str) -> Result<bool> {
         let Some(joined) = self.files.membership()? else { return Ok(false) };
         let certificate = Certificate::parse(&joined.certificate)?;
@@ -110,7 +108,7 @@ impl Node {
             && !certificate.is_expired(SystemTime::now()))
     }
 
-    /// Joins with the token unless it has, and runs until `stop`. Containers go on without it.
+    /// Joins with the token if necessary, and runs until `stop` is cancelled. Containers keep running afterwards.
     pub fn run<'a>(
         &'a self,
         token: Option<&'a str>,
@@ -125,7 +123,8 @@ impl Node {
                 }
                 token => token,
             };
-            // In this order: a containerd outlives us, and none must be left by a node that may not join.
+            // Join first: containerd outlives the agent, and a node that is not allowed to join must not leave one
+            // behind.
             let joined = self.join(token).await?;
             let endpoint = self.start_containerd(&joined).await?;
             let Some(root) = stop.run_until_cancelled(self.cgroup_root(&endpoint)).await else {
@@ -167,8 +166,8 @@ impl Node {
         Ok(Joined { membership, ips })
     }
 
-    /// Ends what a node left here whose data directory was deleted: nobody else will, and its
-    /// containerd, its addresses and its bridge would be in the way.
+    /// Cleans up after a previous node whose data directory was deleted. Nothing else would, and its containerd,
+    /// addresses and bridge would conflict with the new node's.
     async fn clear_earlier(&self) {
         match clear_node(&self.dir, &self.args.kubelet.cgroup_root, false).await {
             Ok(done) => done
@@ -205,7 +204,7 @@ impl Node {
         Ok(containerd.with_selinux(self.args.selinux).with_no_proxy(in_cluster))
     }
 
-    /// The endpoint of the container runtime: the one that was named, or a containerd of our own.
+    /// The container runtime's endpoint: the configured one, or that of the managed containerd, which this starts.
     async fn start_containerd(&self, joined: &Joined) -> Result<PathBuf> {
         let named = self.args.container_runtime_endpoint.as_deref();
         let named = named.map(|named| Path::new(named.strip_prefix("unix://").unwrap_or(named)));
@@ -266,7 +265,7 @@ impl Node {
         };
         let keep_runtime = async {
             match self.args.container_runtime_endpoint {
-                // Somebody else's business.
+                // An external runtime is not supervised.
                 Some(_) => std::future::pending().await,
                 None => tasks.supervise("containerd", || containerd.supervise()).await,
             }
@@ -339,7 +338,7 @@ impl Node {
     }
 }
 
-/// This machine's address on the way to a server.
+/// This machine's source address on the route to a server.
 fn address_towards(server: &str) -> Result<IpAddr> {
     let uri: http::Uri =
         server.parse().with_context(|| format!("{server:?} is not a valid URL"))?;
@@ -352,6 +351,6 @@ fn address_towards(server: &str) -> Result<IpAddr> {
     targets.sort_by_key(SocketAddr::is_ipv6);
     let own = targets.into_iter().find_map(|target| host::address_towards(target).ok());
     let own = own.with_context(|| format!("this machine has no route to {host}"))?;
-    // Beside its server a node takes the address under which others find the machine.
+    // A node on the same machine as its server uses the machine's externally reachable address.
     Ok(if own.is_loopback() { host::address() } else { own })
 }

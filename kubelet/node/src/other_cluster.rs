@@ -1,37 +1,37 @@
-//! API servers that are of another cluster than a node joined: it was made anew, or restored from a
-//! snapshot, which holds no keys. The node says so once and what helps, and joins that cluster if it
-//! has a token for it.
+//! Detects API servers that belong to a different cluster than the node joined, because the cluster was recreated or
+//! restored from a snapshot, which contains no keys. The node logs this once, with the remedy, and joins the new
+//! cluster if it has a token for it.
 
 use crate::files::Membership;
 use crate::token::{Authority, Token};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-/// What a node knows of clusters.
+/// Compares the servers' CA with the node's own.
 pub struct OtherCluster<'a> {
     own: &'a Membership,
     token: Option<Token>,
-    /// The hash of the authority that was told of last.
+    /// The hash of the CA that was last reported.
     told: String,
 }
 
-/// What an authority that a server shows means.
+/// What to do about the CA that a server presents.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
     Known,
     New,
-    /// The node was started with a token for it.
+    /// The node was started with a token for this CA.
     Joins,
 }
 
 impl<'a> OtherCluster<'a> {
-    /// For a node that was started with this token, if any.
+    /// `token` is the token that the node was started with, if any.
     pub fn new(own: &'a Membership, token: Option<&str>) -> Self {
         let token = token.and_then(|token| token.parse().ok());
         OtherCluster { own, token, told: String::new() }
     }
 
-    /// Finds out who serves, after a request that failed in this way.
+    /// Checks the servers' CAs after a request failed with `error`.
     pub async fn look(&mut self, error: &str, servers: &[String]) {
         if !error.contains("invalid peer certificate") {
             return;
@@ -65,7 +65,7 @@ impl<'a> OtherCluster<'a> {
     }
 }
 
-/// Replaces this process by one that joins at its start. Containers notice nothing.
+/// Re-executes the agent, which then joins during startup. Containers are not affected.
 fn start_again() {
     tracing::warn!("the server's CA matches this node's token; restarting to join that cluster");
     let program = std::env::current_exe();

@@ -1,16 +1,15 @@
-//! The image of a pod's sandbox, made here: a process that waits, in some 300 bytes.
+//! Builds the pause image for pod sandboxes: a process that only waits, in about 300 bytes.
 //!
-//! As process 1 of a sandbox it ignores SIGCHLD, so that the kernel reaps what a pod with a shared
-//! process namespace leaves behind, and ends on SIGTERM and SIGINT. It is assembled by hand for
-//! each architecture (the listings below) and wrapped into an ELF file and an OCI archive, so that
-//! a node needs no registry for it.
+//! As PID 1 of a sandbox it ignores SIGCHLD, so that the kernel reaps the orphans of a pod with a shared process
+//! namespace, and it exits on SIGTERM and SIGINT. It is assembled by hand for each architecture (see the listings
+//! below) and wrapped in an ELF file and an OCI archive, so that a node needs no registry for it.
 
 use sha2::{Digest, Sha256};
 
 /// The name under which nodes know the image.
 pub const IMAGE: &str = "rkube.local/pause:1";
 
-/// Where the program is mapped; the code begins behind the ELF and program headers.
+/// The load address. The code begins after the ELF and program headers.
 const BASE: u64 = 0x40_0000;
 const HEADERS: u64 = 0x78;
 

@@ -1,4 +1,4 @@
-//! What this node's network does for its pods: host ports, and that policies hold from a pod's first packet.
+//! Per-pod networking on this node: host ports, and enforcing NetworkPolicies from a pod's first packet.
 
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::Pod;
@@ -13,7 +13,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
-/// How long a new pod waits for the policies. Its sandbox is made anew then.
+/// How long a new pod waits for the policies. After that its sandbox is recreated.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// The network of the pods that were started here.
@@ -21,7 +21,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 pub struct Pods {
     ports: HostPorts,
     started: Mutex<Started>,
-    /// Wakes who keeps the policies.
+    /// Wakes the task that syncs the policies.
     pub changed: Notify,
     in_force: watch::Sender<InForce>,
     /// Why the network could not be set up since the agent started.
@@ -31,12 +31,12 @@ pub struct Pods {
 /// Pods that were started here, by uid.
 #[derive(Default)]
 struct Started {
-    /// Counts changes.
+    /// The generation, incremented on each change.
     at: u64,
     pods: BTreeMap<String, (Name, objects::Pod)>,
 }
 
-/// How far the rules have followed, and what keeps them.
+/// The generation up to which policies are enforced, and the error that blocks progress.
 #[derive(Clone, Default)]
 struct InForce {
     at: u64,
@@ -54,13 +54,13 @@ impl Pods {
         self.ports.restore().await
     }
 
-    /// The pods that run here, and the mark by which [`Pods::hold`] says that policies hold for them.
+    /// The pods that run here, and the generation to pass to [`Pods::set_enforced`] once policies apply to them.
     pub fn started(&self) -> (u64, BTreeMap<Name, objects::Pod>) {
         let started = self.started.lock();
         (started.at, started.pods.values().cloned().collect())
     }
 
-    /// Policies hold for the pods up to this mark.
+    /// Records that policies are enforced for the pods up to this generation.
     pub fn hold(&self, at: u64) {
         self.in_force.send_if_modified(|now| {
             let is_new = now.at != at;
@@ -69,7 +69,7 @@ impl Pods {
         });
     }
 
-    /// Why they do not hold yet.
+    /// Records why policies are not enforced yet.
     pub fn fail(&self, fault: String) {
         self.in_force.send_modify(|now| now.fault = fault);
     }

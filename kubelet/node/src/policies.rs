@@ -1,8 +1,8 @@
-//! NetworkPolicies on this node. As long as the cluster has none, they alone are watched and no rule exists;
-//! with the first one come namespaces and all pods' addresses.
+//! Enforces NetworkPolicies on this node. While the cluster has none, only they are watched and no rule exists. With
+//! the first policy, namespaces and the IPs of all pods are watched too.
 //!
-//! Rules are written only from complete lists, so a restart keeps those of the kernel until it knows
-//! better.
+//! Rules are written only from complete lists, so after a restart the kernel keeps the old rules until the lists
+//! arrive.
 
 use crate::network::NodeNetwork;
 use crate::pod_network::Pods;
@@ -20,10 +20,10 @@ use std::net::IpAddr;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How long after a failure the rules are tried again, if there is no news before.
+/// The delay before a failed sync is retried, unless an update arrives first.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// Keeps the rules for the pods of this node. `dns` is where the node serves cluster DNS.
+/// Keeps the rules for this node's pods in sync. `dns` is the address on which the node serves cluster DNS.
 pub async fn follow(client: Client, network: &NodeNetwork, dns: IpAddr) -> Infallible {
     let mut range = network.own_range.subscribe();
     loop {
@@ -37,7 +37,7 @@ pub async fn follow(client: Client, network: &NodeNetwork, dns: IpAddr) -> Infal
         let mut node = Node::new(client.clone(), place, network);
         tokio::select! {
             never = node.follow() => match never {},
-            // The node has another range: all begins anew.
+            // The node's pod CIDR has changed: start over.
             _ = range.wait_for(|now| *now != Some(own)) => {}
         }
     }
@@ -79,12 +79,12 @@ struct Node<'a> {
     started: &'a Pods,
     proxies: watch::Receiver<Vec<IpAddr>>,
     watched: ListWatch<NetworkPolicy>,
-    /// Policies were listed.
+    /// Whether the policies have been listed.
     is_told: bool,
     others: Option<Others>,
     known: Policies,
     kernel: Kernel,
-    /// A table of ours may be there.
+    /// Whether our nftables table may exist.
     may_have_table: bool,
 }
 
@@ -108,7 +108,7 @@ impl<'a> Node<'a> {
         let mut patience = Duration::MAX;
         loop {
             let mut next = tokio::time::timeout(patience, self.next()).await.ok();
-            // What has come meanwhile goes into the same transaction.
+            // Batch the updates that have arrived meanwhile into one transaction.
             while let Some(news) = next {
                 self.take(news);
                 next = self.next().now_or_never();
@@ -229,7 +229,7 @@ impl<'a> Node<'a> {
         self.started.fail(format!("failed to watch {what}: {error}"));
     }
 
-    /// Makes the kernel's rules follow, and says for which pods they do.
+    /// Syncs the kernel's rules, and records for which pods they are enforced.
     async fn apply(&mut self) -> Result<(), rkube_net::NetError> {
         if !self.is_told {
             return Ok(());

@@ -1,7 +1,8 @@
-//! A node renews its certificate while it runs, be it expired: it proves to have the key that its Node names.
+//! Renews the node's certificate while the node runs, even an expired one: the node proves possession of the key that
+//! is recorded in its Node.
 //!
-//! It does so too when the cluster's CAs change. The annotation that tells of this is only a cue: whom the node
-//! believes, it takes from the answer of a server that it believes already.
+//! The node also renews when the cluster's CAs change. The annotation that signals this is only a trigger: the node
+//! takes the new CAs from the response of a server that it already trusts.
 
 use crate::certificate::Certificate;
 use crate::files::{Membership, NodeFiles};
@@ -24,12 +25,12 @@ use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 use tokio::sync::watch;
 
-/// Timers don't notice a clock that is set, or a machine that sleeps.
+/// Timers do not notice clock changes or system suspend.
 const CHECK_CLOCK_EVERY: Duration = Duration::from_secs(5);
-/// The pause of a node whose clock is so wrong that even a new certificate is due.
+/// The delay when the clock is so wrong that even a new certificate is due for renewal.
 const WRONG_CLOCK: Duration = Duration::from_secs(3600);
 
-/// What renewing needs of a node.
+/// The parts of a node that renewal needs.
 pub struct Renewal<'a> {
     pub servers: &'a Endpoints,
     pub files: &'a NodeFiles,
@@ -37,7 +38,7 @@ pub struct Renewal<'a> {
 }
 
 impl Renewal<'_> {
-    /// Keeps the certificate good; ends only if the node's files are unreadable.
+    /// Keeps the certificate valid. Returns only if the node's files are unreadable.
     pub async fn keep(&self) -> Result<Infallible> {
         let (tell, told) = watch::channel(None);
         tokio::select! {
@@ -46,7 +47,7 @@ impl Renewal<'_> {
         }
     }
 
-    /// Tells the hashes of the cluster's CAs, if they were ever rotated.
+    /// Publishes the hashes of the cluster's CAs, if they were ever rotated.
     async fn follow_cas(&self, tell: &watch::Sender<Option<String>>) -> Infallible {
         let api = Api::<Service>::namespaced(self.servers.client(), "default");
         let mut services = ListWatch::new(api).fields("metadata.name=kubernetes");
@@ -73,7 +74,7 @@ impl Renewal<'_> {
                 .is_some_and(|cas| *cas != ca_hashes(&membership.ca));
             let asked = SystemTime::now();
             let is_due = is_rotated || certificate.is_due(asked);
-            // Before a renewal too: the Node may have been made anew.
+            // Also before a renewal, because the Node may have been recreated.
             if is_due || !is_named {
                 is_named = self.annotate(&certificate, &membership).await;
             }
@@ -84,7 +85,7 @@ impl Renewal<'_> {
                         certificate = Certificate::parse(&renewed.certificate)?;
                         membership = renewed;
                         is_named = self.annotate(&certificate, &membership).await;
-                        // A clock that was set in between is not wrong.
+                        // Check both times, so that a clock that was corrected in between does not count as wrong.
                         if certificate.is_due(asked) && certificate.is_due(SystemTime::now()) {
                             tokio::time::sleep(WRONG_CLOCK).await;
                         }
@@ -99,7 +100,8 @@ impl Renewal<'_> {
         }
     }
 
-    /// Whether the Node names key and CAs now; there may be none yet.
+    /// Records the public key and the CA hashes in the Node. Returns whether that succeeded; the Node may not exist
+    /// yet.
     async fn annotate(&self, certificate: &Certificate, membership: &Membership) -> bool {
         let patch = json!({"metadata": {"annotations": {
             NODE_KEY: STANDARD.encode(&certificate.key), CA_HASHES: ca_hashes(&membership.ca),
@@ -114,11 +116,11 @@ impl Renewal<'_> {
         let body =
             json!({"certificate": last.certificate, "csr": csr, "addresses": self.addresses});
         let request = http::Request::post("/rkube/v1/renew").body(serde_json::to_vec(&body)?)?;
-        // Who shows an expired certificate is refused everything.
+        // Connect anonymously, because every request with an expired certificate is rejected.
         let mut stranger = join::node_config(self.files, last)?;
         stranger.auth_info = AuthInfo::default();
         let mut urls = self.servers.urls();
-        // Not always the same one: during an upgrade it may not know how.
+        // Vary the server: during an upgrade, some may not support renewal yet.
         urls.shuffle(&mut rand::rng());
         let answer: Value = Endpoints::new(stranger, &urls)?.client().request(request).await?;
         let certificate =

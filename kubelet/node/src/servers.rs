@@ -1,6 +1,5 @@
-//! The API servers that a node knows: those it was told, those it learns from the endpoints of the
-//! Service `kubernetes`, which are all members of the control plane, and those it learned before it
-//! was started again.
+//! The API servers that a node knows: the configured ones, those discovered from the endpoints of the `kubernetes`
+//! Service (all control plane members), and those saved by a previous run.
 
 use crate::files::{Membership, NodeFiles};
 use crate::other_cluster::OtherCluster;
@@ -14,10 +13,10 @@ use rkube_runtime::list_watch::{Event, ListWatch};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 
-/// The slices of the Service `kubernetes`.
+/// Selects the EndpointSlices of the `kubernetes` Service.
 const OF_KUBERNETES: &str = "kubernetes.io/service-name=kubernetes";
 
-/// The way to whichever member of the control plane answers. `given` comes first.
+/// Creates a client that fails over between the control plane members. The servers in `given` are tried first.
 pub fn connect(given: &[String], files: &NodeFiles, member: &Membership) -> Result<Endpoints> {
     for server in given {
         token::https_url(server)?;
@@ -31,8 +30,7 @@ pub fn connect(given: &[String], files: &NodeFiles, member: &Membership) -> Resu
     Ok(endpoints)
 }
 
-/// Follows the members and keeps them for the next start. `other` looks who it is when they are not
-/// believed.
+/// Watches the members and saves them for the next start. `other` checks the servers' CA when they are not trusted.
 pub async fn follow(
     endpoints: &Endpoints,
     files: &NodeFiles,
@@ -51,14 +49,14 @@ pub async fn follow(
         let Some(urls) = known.take(event) else { continue };
         tracing::info!(?urls, "updated the list of API servers");
         endpoints.learn(&urls);
-        // It only helps the next start; the node must go on.
+        // The list only helps the next start, so a failure is not fatal.
         if let Err(error) = files.save_servers(&urls) {
             tracing::warn!("failed to save the list of API servers: {error:#}");
         }
     }
 }
 
-/// The URLs of each slice, and what was said of them last.
+/// The URLs of each slice, and the list that was last returned.
 #[derive(Default)]
 struct Known {
     slices: BTreeMap<String, Vec<String>>,
@@ -66,8 +64,8 @@ struct Known {
 }
 
 impl Known {
-    /// Takes an event in; all URLs if they have changed. Nothing at all is no news: somewhere there
-    /// is a server, or nobody could have said so.
+    /// Applies an event, and returns all URLs if they have changed. An empty list is ignored: some server must have
+    /// sent the event.
     fn take(&mut self, event: Event<EndpointSlice>) -> Option<Vec<String>> {
         let name = |slice: &EndpointSlice| slice.metadata.name.clone().unwrap_or_default();
         match event {
@@ -162,7 +160,7 @@ mod tests {
         let closed = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let dead = format!("https://{}", closed.local_addr().unwrap());
         drop(closed);
-        // It takes connections and never says a word.
+        // Accepts connections but never responds.
         let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mute = format!("https://{}", silent.local_addr().unwrap());
 
@@ -205,7 +203,7 @@ mod tests {
         };
         assert_eq!(joins(&old_url, Some(&tokens[0])).await, old.ca_pem());
 
-        // The certificate of the new one is not believed, whatever it is called.
+        // The new cluster's certificate is not trusted, whatever its name.
         let member = files.membership().unwrap().unwrap();
         let stranger = connect(std::slice::from_ref(&new_url), &files, &member).unwrap();
         let refused = Api::<Node>::all(stranger.client()).list(&ListParams::default()).await;
@@ -219,7 +217,7 @@ mod tests {
             "the new one is not there"
         );
         assert_eq!(joins(&new_url, Some(&tokens[1])).await, new.ca_pem());
-        // What stands in a service's file from the first time does no harm.
+        // The original token, left in a service unit file, does no harm.
         assert_eq!(joins(&new_url, Some(&tokens[0])).await, new.ca_pem());
         old.shutdown().await;
         new.shutdown().await;

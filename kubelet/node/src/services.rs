@@ -1,6 +1,5 @@
-//! The cluster's Services on this node: their addresses as rules of the kernel, their names as
-//! answers of cluster DNS, the addresses of load balancers, and the endpoints of Ingresses. All follow
-//! from what is watched here once.
+//! Implements the cluster's Services on this node: nftables rules for their IPs, cluster DNS records for their names,
+//! load balancer IPs, and the endpoints for Ingresses. All of these share one set of watches.
 
 use crate::addresses;
 use crate::annotate::annotate;
@@ -27,17 +26,17 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How long after a failure the rules are tried again, if there is no news before.
+/// The delay before a failed sync is retried, unless an update arrives first.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// What else decides about a node's ports.
+/// The node state that, besides the Services, determines the node's ports.
 #[derive(Clone)]
 pub struct Around {
     /// The node's name.
     pub name: String,
-    /// The addresses from which it speaks.
+    /// The node's IPs.
     pub ips: Dual<IpAddr>,
-    /// What the cluster knows of the node.
+    /// This node as the cluster sees it.
     pub here: watch::Receiver<Here>,
     /// The host ports of its pods.
     pub host_ports: watch::Receiver<Led>,
@@ -55,7 +54,7 @@ impl Around {
     }
 }
 
-/// Keeps them as long as it is polled.
+/// Keeps Services in sync for as long as it is polled.
 pub async fn follow(
     client: Client,
     around: Around,
@@ -67,9 +66,9 @@ pub async fn follow(
     let address = membership.cluster_dns;
     let resolver = dns::Resolver::new(address, &membership.cluster_domain, services.clone());
     let resolver = Arc::new(resolver);
-    // Told with each change, once all is known.
+    // Signalled on each change, once the initial lists are complete.
     let news = watch::Sender::new(());
-    // The address of all Ingresses that is no machine's.
+    // The virtual IP of all Ingresses.
     let entrance_at = watch::Sender::new(None);
     let rules = || async {
         let serving = Serving::new(client.clone(), &around.name, around.ips, membership);
@@ -129,7 +128,7 @@ enum News {
     Slice(Box<Event<EndpointSlice>>),
 }
 
-/// What is listed and watched.
+/// The watches of Services and EndpointSlices.
 struct Source {
     services: ListWatch<Service>,
     slices: ListWatch<EndpointSlice>,
@@ -167,13 +166,13 @@ async fn keep_rules(
             () = serving.lost() => None,
             () = tokio::time::sleep(patience) => None,
         };
-        // What has come meanwhile goes into the same transaction.
+        // Batch the updates that have arrived meanwhile into one transaction.
         while let Some(event) = next {
             take(event, &around.name, &mut services.write());
             next = source.next().now_or_never();
         }
         let here = around.here.borrow_and_update().clone();
-        // Rules made of Services without endpoints would cut connections that a restart is to keep.
+        // Rules built from Services without their endpoints would break connections that must survive a restart.
         if !services.read().are_complete() {
             continue;
         }
@@ -227,7 +226,7 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
     use tokio_util::sync::CancellationToken;
 
-    /// A way to a server's port that can be cut, with all that goes through it.
+    /// A TCP proxy to a server's port. Cutting it drops all its connections.
     struct Cable {
         url: String,
         is_cut: watch::Sender<bool>,
@@ -264,7 +263,7 @@ mod tests {
         services.create(&PostParams::default(), &service.unwrap()).await.unwrap();
     }
 
-    /// Takes news in until there is a Service of this name.
+    /// Applies updates until a Service of this name is known.
     async fn learn(source: &mut Source, known: &mut Services, name: &str) {
         let heard = async {
             while known.get(&("default".into(), name.into())).is_none() {
@@ -297,7 +296,7 @@ mod tests {
         learn(&mut source, &mut known, "first").await;
 
         cable.is_cut.send_replace(true);
-        // Each write drops what is too old, so at the end only the last one is remembered.
+        // Each write compacts the history, so only the last one remains.
         for name in ["missed", "missed-too", "last"] {
             create(&admin, name).await;
             tokio::time::sleep(Duration::from_millis(2)).await;

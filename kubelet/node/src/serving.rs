@@ -1,5 +1,5 @@
-//! Carries out on this node what the cluster's Services say: rules, ports for the node's own programs, answers to
-//! load balancers that ask for endpoints, and word of ports that the node's programs have themselves.
+//! Applies the cluster's Services to this node: nftables rules, loopback ports for local processes, health check ports
+//! for load balancers, and events about ports that local processes occupy.
 
 use crate::files::Membership;
 use crate::health::{Health, HealthPorts};
@@ -21,13 +21,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// What is there for Services on this node.
+/// The state of Services on this node.
 pub struct Serving {
     ips: Dual<IpAddr>,
     service_cidrs: Dual<IpNet>,
     /// For each family, the addresses from further ServiceCIDRs that have a route. None if routes may be missing.
     routed: Option<Vec<BTreeSet<IpAddr>>>,
-    /// One for each family.
+    /// One for each IP family.
     proxies: Vec<Proxy>,
     fronts: Fronts,
     loopback: Loopback,
@@ -36,7 +36,7 @@ pub struct Serving {
     guards: Guards,
 }
 
-/// Who tells that rules or routes were removed.
+/// Detects the removal of rules or routes.
 struct Guards {
     proxy: Guard,
     loopback: Guard,
@@ -44,7 +44,7 @@ struct Guards {
 }
 
 impl Serving {
-    /// Nothing yet; `ips` are the node's own addresses.
+    /// Creates the empty state. `ips` are the node's IPs.
     pub fn new(client: Client, node: &str, ips: Dual<IpAddr>, membership: &Membership) -> Self {
         let (service_cidrs, dns) = (membership.service_cidr, membership.cluster_dns);
         let proxy = |(services, pods)| Proxy::new(Ranges { services, pods, dns });
@@ -65,7 +65,7 @@ impl Serving {
         }
     }
 
-    /// Brings the node there. Says when to come again if there is no news.
+    /// Syncs the node with the Services. Returns the delay until the next sync if nothing changes.
     pub async fn apply(
         &mut self,
         services: &RwLock<Services>,
@@ -100,7 +100,7 @@ impl Serving {
         Ok(self.conflicts.check(&ports, &here.addresses).await)
     }
 
-    /// Waits until somebody has removed something. What is applied next puts it back.
+    /// Waits until another process removes rules or routes. The next `apply` restores them.
     pub async fn lost(&mut self) {
         tokio::select! {
             () = self.guards.proxy.lost() => self.proxies.iter_mut().for_each(Proxy::forget),
@@ -109,7 +109,8 @@ impl Serving {
         }
     }
 
-    /// Has the kernel forget whom it sends to endpoints that are gone, or to nobody since there were none.
+    /// Deletes the UDP conntrack entries that point to removed endpoints, or that were created while there was no
+    /// endpoint.
     async fn forget_clients(&mut self, fronts: Fronts, here: &Here) {
         if fronts == self.fronts {
             return;
@@ -146,7 +147,7 @@ fn outside(services: &Services, range: IpNet) -> BTreeSet<IpAddr> {
         .collect()
 }
 
-/// Both; the first ones come first.
+/// Merges both maps; the entries of `first` take precedence.
 fn joined(mut first: Ways, second: Ways) -> Ways {
     for (port, ways) in second {
         first.entry(port).or_default().extend(ways);
@@ -154,7 +155,7 @@ fn joined(mut first: Ways, second: Ways) -> Ways {
     first
 }
 
-/// What load balancers are told, by the port at which they ask.
+/// The health check responses, by `healthCheckNodePort`.
 fn health(services: &Services) -> BTreeMap<u16, Health> {
     let asked = services.iter().filter_map(|(name, service)| Some((name, service.health_port?)));
     let answers = asked.map(|(name, port)| {

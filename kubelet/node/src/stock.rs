@@ -1,5 +1,4 @@
-//! A containerd that is not the node's own: somebody else configures and starts it, and others may
-//! use it too.
+//! An external containerd, which the administrator configures and starts, and which may have other clients.
 
 use anyhow::{Context, Result};
 use rkube_cri::{Containerd, Runtime};
@@ -8,11 +7,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
-/// In the node's folder: leads to the socket, for who clears the node without knowing its flags.
+/// A symlink in the node's directory that points to the socket, so that cleanup works without the node's flags.
 const LINK: &str = "runtime.sock";
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Notes which runtime the node with this folder uses; none for its own.
+/// Records which runtime the node with this directory uses; `None` for the managed containerd.
 pub fn note(dir: &Path, socket: Option<&Path>) -> io::Result<()> {
     let link = dir.join(LINK);
     if link.is_symlink() {
@@ -21,12 +20,12 @@ pub fn note(dir: &Path, socket: Option<&Path>) -> io::Result<()> {
     socket.map_or(Ok(()), |socket| std::os::unix::fs::symlink(std::path::absolute(socket)?, link))
 }
 
-/// The socket that was noted.
+/// The recorded socket.
 pub fn noted(dir: &Path) -> Option<PathBuf> {
     fs::read_link(dir.join(LINK)).ok()
 }
 
-/// Waits for the runtime, and gives the pods' cgroup in the form that it takes.
+/// Waits for the runtime, and returns the pods' root cgroup in the form that its cgroup driver expects.
 pub async fn cgroup_root(socket: &Path, root: &str) -> Result<String> {
     let runtime = Containerd::new(&socket.to_string_lossy());
     loop {
@@ -44,8 +43,8 @@ pub async fn cgroup_root(socket: &Path, root: &str) -> Result<String> {
     }
 }
 
-/// Stops the sandboxes of the pods that have a folder in `pods`, and with `forget` removes them. Says
-/// how many ran.
+/// Stops the sandboxes of the pods that have a directory in `pods`, and with `forget` removes them. Returns how many
+/// were running.
 pub async fn stop_pods(
     runtime: &dyn Runtime,
     pods: &Path,

@@ -1,8 +1,7 @@
-//! What who joins a cluster is let in by: a token, which names the cluster's certificate authority.
+//! Join tokens, which authenticate a joining node or member and pin the cluster's CA.
 //!
-//! A token is `<id>.<secret>:sha256:<hash>`, the hash being that of the cluster's CA certificate. Who
-//! joins fetches the CA without trusting anybody, checks the hash, and from then on trusts that CA
-//! alone.
+//! A token is `<id>.<secret>:sha256:<hash>`, where the hash is that of the cluster's CA certificate. The joining side
+//! fetches the CA without verifying the server, checks the hash, and from then on trusts only that CA.
 
 use anyhow::{Context, Result, ensure};
 use kube::config::{AuthInfo, Config};
@@ -14,19 +13,19 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::time::Duration;
 
-/// How long a server may take to be connected to; there may be another.
+/// Short, because there may be another server to try.
 const CONNECT: Duration = Duration::from_secs(5);
 
-/// A join token, taken apart.
+/// A parsed join token.
 pub struct Token {
-    /// `<id>.<secret>`, what is shown to the server.
+    /// `<id>.<secret>`, the bearer token that is sent to the server.
     pub bearer: String,
     /// Lower-case hex of the SHA-256 of the CA certificate's DER.
     pub ca_hash: String,
 }
 
 impl Token {
-    /// The part that is no secret.
+    /// The public part of the token.
     pub fn id(&self) -> &str {
         self.bearer.split_once('.').map_or("", |(id, _)| id)
     }
@@ -43,16 +42,16 @@ impl std::str::FromStr for Token {
     }
 }
 
-/// A cluster's certificate authority, by which a node knows it.
+/// A cluster's CA, which identifies the cluster to a node.
 pub struct Authority {
-    /// The certificate.
+    /// The certificate in DER.
     pub der: Vec<u8>,
     /// Lower-case hex of its SHA-256, as in tokens.
     pub hash: String,
 }
 
 impl Authority {
-    /// Reads it from PEM.
+    /// Parses a PEM certificate.
     pub fn parse(pem: &str) -> Result<Self> {
         let der = CertificateDer::from_pem_slice(pem.as_bytes())
             .map_err(|e| anyhow::anyhow!("failed to parse the CA certificate: {e:?}"))?;
@@ -60,7 +59,7 @@ impl Authority {
         Ok(Authority { der: der.to_vec(), hash })
     }
 
-    /// What a server says that its own is; nobody vouches for that.
+    /// Fetches the CA that a server claims to have, without verification.
     pub async fn claimed_by(server: &str) -> Result<Self> {
         let mut config = config(server)?;
         config.accept_invalid_certs = true;
@@ -80,7 +79,7 @@ fn config(server: &str) -> Result<Config> {
     Ok(config)
 }
 
-/// The URL of an API server; a token or a key goes over TLS alone.
+/// Parses the URL of an API server. It must be HTTPS, because tokens and keys are sent to it.
 pub fn https_url(server: &str) -> Result<http::Uri> {
     let url: http::Uri = server
         .parse()
@@ -92,7 +91,7 @@ pub fn https_url(server: &str) -> Result<http::Uri> {
     Ok(url)
 }
 
-/// Fetches the CA from a server that nobody vouches for, and checks it against the token.
+/// Fetches the CA from an unverified server, and checks it against the token's hash.
 pub async fn fetch_ca(server: &str, token: &Token) -> Result<Vec<u8>> {
     let Authority { der, hash } = Authority::claimed_by(server).await?;
     ensure!(
@@ -104,7 +103,8 @@ pub async fn fetch_ca(server: &str, token: &Token) -> Result<Vec<u8>> {
     Ok(der)
 }
 
-/// Why nothing came of what was being done, in words for who typed the token; which command makes one.
+/// Explains a failed join to the user. `context` describes the failure, and `create_command` is the command that
+/// creates a new token.
 pub fn refused(error: anyhow::Error, doing: String, makes_one: &str) -> anyhow::Error {
     match error.downcast_ref::<kube::Error>() {
         Some(kube::Error::Api(status)) if status.code == 401 => {
@@ -117,7 +117,7 @@ pub fn refused(error: anyhow::Error, doing: String, makes_one: &str) -> anyhow::
     }
 }
 
-/// Sends to a server that shows a certificate of the CA, with the token.
+/// Sends a POST request with the token to a server whose certificate is verified against `ca`.
 pub async fn post<T: DeserializeOwned>(
     server: &str,
     token: &Token,

@@ -1,15 +1,15 @@
-//! What a node has to say of the cluster's Services and of itself, as their events.
+//! Events that a node emits about Services and about itself.
 
 use k8s_openapi::api::core::v1::{Node, Service};
 use kube::{Api, Client};
 use rkube_net::services::Name;
 use rkube_runtime::{EventType, Recorder, decode};
 
-/// Tells it.
+/// Logs messages and records them as events.
 pub struct Words {
     client: Client,
     node: String,
-    /// Made with the first event: most nodes never have one.
+    /// Created on the first event, because most nodes never emit one.
     events: Option<Recorder>,
 }
 
@@ -21,7 +21,7 @@ impl Words {
     pub async fn tell(&mut self, name: &Name, kind: EventType, reason: &str, message: &str) {
         tracing::info!(service = %format!("{}/{}", name.0, name.1), "{message}");
         let services = Api::<Service>::namespaced(self.client.clone(), &name.0);
-        // Its event needs its uid. One that is gone needs none.
+        // The event needs the Service's UID. A deleted Service gets no event.
         if let Ok(service) = decode::get(services, &name.1).await {
             self.events().event(&service, kind, reason, message);
         }
@@ -30,7 +30,7 @@ impl Words {
     pub fn tell_of_node(&mut self, kind: EventType, reason: &str, message: &str) {
         tracing::info!("{message}");
         let mut node = Node::default();
-        // As kubelets do: nobody looks it up by another uid.
+        // Use the name as the UID, as kubelets do: clients look up a node's events that way.
         (node.metadata.name, node.metadata.uid) =
             (Some(self.node.clone()), Some(self.node.clone()));
         self.events().event(&node, kind, reason, message);

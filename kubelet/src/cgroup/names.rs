@@ -1,8 +1,8 @@
-//! What the cgroups of pods and containers are called. As for containerd, a name that ends in `.slice`
-//! is one of systemd's, and so is all below it.
+//! Names of pod and container cgroups. As in containerd, a name that ends in `.slice` is managed by systemd, and so is
+//! everything below it.
 
 const SLICE: &str = ".slice";
-/// Before and after a container's id.
+/// Prefix and suffix around a container's ID.
 const SCOPE: (&str, &str) = ("cri-containerd-", ".scope");
 
 /// The unit that has this cgroup, if that is a slice.
@@ -10,7 +10,7 @@ pub fn slice(cgroup: &str) -> Option<&str> {
     cgroup.trim_end_matches('/').rsplit('/').next().filter(|name| name.ends_with(SLICE))
 }
 
-/// A cgroup as systemd would have it; none for the top of the hierarchy.
+/// Converts a cgroup path to systemd slices; `None` for the root of the hierarchy.
 pub fn as_slice(cgroup: &str) -> Option<String> {
     if slice(cgroup).is_some() {
         return Some(cgroup.to_owned());
@@ -20,7 +20,7 @@ pub fn as_slice(cgroup: &str) -> Option<String> {
     Some(parts.fold(top, |parent, name| child(&parent, name)))
 }
 
-/// A slice's name holds those above it, parted by dashes.
+/// A slice's name contains the names of its ancestors, separated by dashes.
 fn child(parent: &str, name: &str) -> String {
     let parent = parent.trim_end_matches('/');
     match stem(parent) {
@@ -46,7 +46,7 @@ pub fn pod_uid(name: &str) -> Option<String> {
     }
 }
 
-/// The cgroup that the runtime makes for a container, below its pod's.
+/// The cgroup that the runtime creates for a container, below its pod's.
 pub fn of_container(pod: &str, id: &str) -> String {
     let (before, after) = slice(pod).map_or(("", ""), |_| SCOPE);
     format!("{pod}/{before}{id}{after}")

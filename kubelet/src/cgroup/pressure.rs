@@ -4,16 +4,16 @@ use super::{Cgroups, below};
 use serde::Serialize;
 use std::fs;
 
-/// The waiting for one resource.
+/// PSI for one resource.
 #[derive(Debug, PartialEq, Serialize)]
 pub struct Psi {
     /// While at least one process waited.
     some: Stalls,
-    /// While all did.
+    /// While all processes waited.
     full: Stalls,
 }
 
-/// Percent of the last 10, 60 and 300 seconds, and microseconds in all.
+/// Percentages of the last 10, 60 and 300 seconds, and the total in microseconds.
 #[derive(Debug, Default, PartialEq, Serialize)]
 struct Stalls {
     avg10: f64,

@@ -1,20 +1,20 @@
-//! Cgroups that are slices of systemd's. It has to be told their limits: what others write into their
-//! files it takes back at its next reload.
+//! Cgroups that are systemd slices. Limits must be set through systemd, which reverts direct writes to cgroupfs at its
+//! next reload.
 
 use crate::local::tools;
 use crate::pod::resources::{PERIOD, PodLimits};
 use std::io;
 
-/// A unit's property with its value; none is no limit.
+/// A unit property and its value; `None` means unlimited.
 type Property = (&'static str, Option<i64>);
 
-/// Starts a slice and those above it, unless they are there.
+/// Starts a slice and its ancestors, unless they exist.
 pub fn start(cgroup: &str) -> io::Result<()> {
     for slice in cgroup.split('/').filter(|name| !name.is_empty()) {
-        // By default a shutdown stops a slice at once, and its containers would not get their grace.
+        // By default a shutdown stops a slice at once, and its containers would not get their grace period.
         let arguments = [slice, "replace", "1", "DefaultDependencies", "b", "false", "0"];
         match call("StartTransientUnit", "ssa(sv)a(sa(sv))", arguments) {
-            // busctl tells no name of an error.
+            // `busctl` does not print the D-Bus error name.
             Err(error) if error.to_string().contains("already") => {}
             started => started?,
         }
@@ -34,9 +34,10 @@ pub fn set(slice: &str, properties: &[Property]) -> io::Result<()> {
     call("SetUnitProperties", "sba(sv)", arguments)
 }
 
-/// A pod's limits of CPU and memory.
+/// A pod's CPU and memory limits as unit properties.
 pub fn limits(limits: &PodLimits) -> [Property; 2] {
-    // Through a reload systemd keeps whole percents of a CPU, and the pod must not end below its containers.
+    // systemd keeps only whole CPU percents across a reload. Round up, so that the pod's quota does not drop below its
+    // containers'.
     let percent =
         limits.quota.map(|quota| quota.saturating_mul(100).saturating_add(PERIOD - 1) / PERIOD);
     [("CPUQuotaPerSecUSec", percent.map(|percent| percent * 10_000)), ("MemoryMax", limits.memory)]
@@ -49,7 +50,7 @@ fn array(properties: &[Property]) -> Vec<String> {
     [properties.len().to_string()].into_iter().chain(words).collect()
 }
 
-/// By `busctl`, since `systemctl` makes no transient slices.
+/// Uses `busctl`, because `systemctl` cannot create transient slices.
 fn call<'a>(
     method: &'a str,
     signature: &'a str,

@@ -1,4 +1,4 @@
-//! What the processes of a cgroup use, and what they may.
+//! Reads the resource usage and limits of a cgroup.
 
 use super::{Cgroups, below};
 use std::fs;
@@ -11,9 +11,9 @@ pub struct Usage {
     pub cpu_nanoseconds: u64,
     /// All memory, in bytes.
     pub memory: u64,
-    /// Memory less what the kernel can drop at once, in bytes.
+    /// Memory minus the inactive page cache, in bytes.
     pub working_set: u64,
-    /// Memory that belongs to no file, in bytes.
+    /// Anonymous memory, in bytes.
     pub rss: u64,
 }
 
@@ -28,24 +28,24 @@ impl std::iter::Sum for Usage {
     }
 }
 
-/// What a cgroup may use.
+/// The limits of a cgroup.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Limits {
-    /// Its weight, as cgroups v1 count it.
+    /// CPU shares, in cgroup v1 units.
     pub shares: u64,
-    /// Microseconds of CPU in a period; none if it may have all.
+    /// CPU quota in microseconds per period; `None` if unlimited.
     pub quota: Option<u64>,
-    /// Microseconds.
+    /// CPU period in microseconds.
     pub period: u64,
-    /// Bytes; none if it may have all.
+    /// Memory limit in bytes; `None` if unlimited.
     pub memory: Option<u64>,
 }
 
-/// Where v1 says "no limit": the largest number of whole pages.
+/// v1 reports "no limit" as the largest whole number of pages, which is above this value.
 const UNLIMITED: u64 = 1 << 62;
 
 impl Cgroups {
-    /// What is in use in a cgroup and below it; none if there is no such cgroup.
+    /// The usage of a cgroup and its descendants; `None` if it does not exist.
     pub fn usage(&self, cgroup: &str) -> Option<Usage> {
         if !self.v1.is_empty() {
             let cpu = self.v1_dir("cpuacct", cgroup)?;
@@ -58,7 +58,7 @@ impl Cgroups {
         usage(cpu, &dir, ["memory.current", "inactive_file", "anon"])
     }
 
-    /// What a cgroup may use; none if there is no such cgroup.
+    /// The limits of a cgroup; `None` if it does not exist.
     pub fn limits(&self, cgroup: &str) -> Option<Limits> {
         if !self.v1.is_empty() {
             let cpu = self.v1_dir("cpu", cgroup)?;
@@ -82,7 +82,7 @@ impl Cgroups {
     }
 }
 
-/// Reads the memory beside the CPU time: the file of all of it, and two fields of `memory.stat`.
+/// Combines the CPU time with memory usage, read from the total usage file and two fields of `memory.stat`.
 fn usage(cpu_nanoseconds: u64, dir: &Path, [all, inactive, rss]: [&str; 3]) -> Option<Usage> {
     let memory = number(dir, all)?;
     let stat = |name: &str| field(dir, "memory.stat", name).unwrap_or(0);
@@ -90,17 +90,17 @@ fn usage(cpu_nanoseconds: u64, dir: &Path, [all, inactive, rss]: [&str; 3]) -> O
     Some(Usage { cpu_nanoseconds, memory, working_set, rss: stat(rss) })
 }
 
-/// A v2 weight as v1 shares: the way back from what runtimes make of shares.
+/// Converts a v2 weight to v1 shares: the inverse of the runtimes' conversion.
 fn shares(weight: u64) -> u64 {
     2 + (weight.saturating_sub(1) * 262_142) / 9999
 }
 
-/// A file with one number; none if it says `max` or -1.
+/// Reads a file that holds one number; `None` for `max` or -1.
 pub(super) fn number(dir: &Path, file: &str) -> Option<u64> {
     fs::read_to_string(dir.join(file)).ok()?.trim().parse().ok()
 }
 
-/// One of a file's lines of a name and a number.
+/// Reads one value from a file of `name number` lines.
 pub(super) fn field(dir: &Path, file: &str, name: &str) -> Option<u64> {
     let text = fs::read_to_string(dir.join(file)).ok()?;
     let mut fields = text.lines().filter_map(|line| line.split_once(' '));

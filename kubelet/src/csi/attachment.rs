@@ -1,4 +1,4 @@
-//! Waiting until a volume is attached to this node, which is a controller's work.
+//! Waits until the attach/detach controller has attached a volume to this node.
 
 use super::{Csi, PATIENCE};
 use k8s_openapi::api::core::v1::Node;
@@ -9,13 +9,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// Between looks at an attachment while the node's object says nothing new.
+/// How often the VolumeAttachment is polled while the Node object does not change.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// What the driver's other half says of an attached volume; None until it is attached.
+/// The publish context from the driver's controller plugin; `None` until the volume is attached.
 ///
 /// # Errors
-/// It could not be attached, or is being taken away.
+/// Attaching failed, or the attachment is being deleted.
 fn publish_context(
     attachment: &VolumeAttachment,
 ) -> Result<Option<BTreeMap<String, String>>, String> {
@@ -33,8 +33,8 @@ fn publish_context(
 }
 
 impl Csi {
-    /// Whether the node's object lists a volume as attached. Who takes one away strikes it off first and then
-    /// looks whether it is in use; so this is asked last, once the API has heard that it is.
+    /// Whether the Node lists a volume as attached. Before detaching, the controller removes the volume from that list
+    /// and then checks whether it is in use. So this check comes last, after the volume is reported as in use.
     async fn may_mount(&self, unique: &str) -> bool {
         let nodes: Api<Node> = Api::all(self.client.clone());
         let node = nodes.get(&self.node).await;
@@ -43,11 +43,10 @@ impl Csi {
         attached.into_iter().flatten().any(|volume| volume.name == unique)
     }
 
-    /// Waits until the API knows that a volume is going to be used here and the volume is attached; gives
-    /// what its driver needs to know of that.
+    /// Waits until the volume is reported as in use on this node and is attached. Returns the publish context.
     ///
     /// # Errors
-    /// It is not, and why.
+    /// Attaching failed or timed out.
     pub(super) async fn attached(
         &self,
         driver: &str,
@@ -76,7 +75,7 @@ impl Csi {
                 return Ok(context);
             }
             if Instant::now() > deadline {
-                // Of one that is not there the API says that a node may not read it.
+                // If the attachment does not exist, the API server responds with Forbidden to a node.
                 let why = found.err().map(|error| format!(": {error}")).unwrap_or_default();
                 return Err(format!(
                     "volume attachment {name} of driver {driver} is not attached yet{why}"

@@ -1,4 +1,4 @@
-//! A driver on this node, behind its socket.
+//! gRPC client for the node service of a CSI driver.
 
 use crate::calls::{CallError, answer};
 use rkube_cri::channel;
@@ -13,16 +13,16 @@ use rkube_proto::csi::{
 use std::path::{Path, PathBuf};
 use tonic::transport::Channel;
 
-/// What a driver can do that not every one can.
+/// The optional node capabilities of a driver.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Abilities {
-    /// Volumes are made ready once for all pods of the node.
+    /// Volumes are staged once for all pods of the node.
     pub stage: bool,
     pub stats: bool,
     pub expand: bool,
-    /// It tells several pods of a node from one.
+    /// `SINGLE_NODE_MULTI_WRITER`: the driver distinguishes one pod from several pods on a node.
     pub many_writers: bool,
-    /// It gives files to a pod's group by itself.
+    /// `VOLUME_MOUNT_GROUP`: the driver applies the pod's `fsGroup` itself.
     pub mount_group: bool,
 }
 
@@ -44,11 +44,10 @@ impl Abilities {
     }
 }
 
-/// A driver that has made itself known.
+/// A registered driver.
 #[derive(Debug, Clone)]
 pub struct Driver {
     node: NodeClient<Channel>,
-    /// What it can do.
     pub abilities: Abilities,
 }
 
@@ -60,10 +59,7 @@ macro_rules! call {
 }
 
 impl Driver {
-    /// The driver that listens at `socket`, and what it says of this node.
-    ///
-    /// # Errors
-    /// It does not say so.
+    /// Connects to the driver at `socket` and queries its node info and capabilities.
     pub async fn meet(socket: &Path) -> Result<(Self, NodeGetInfoResponse), CallError> {
         let node = NodeClient::new(channel(PathBuf::from(socket)));
         let mut driver = Self { node, abilities: Abilities::default() };
@@ -74,12 +70,11 @@ impl Driver {
         Ok((driver, info))
     }
 
-    /// Makes a volume ready for pods of this node.
+    /// Stages a volume for the pods of this node.
     pub async fn stage(&self, request: NodeStageVolumeRequest) -> Result<(), CallError> {
         call!(self, "NodeStageVolume", node_stage_volume, request).map(drop)
     }
 
-    /// The reverse.
     pub async fn unstage(&self, volume_id: &str, staged: &Path) -> Result<(), CallError> {
         let request = NodeUnstageVolumeRequest {
             volume_id: volume_id.to_owned(),
@@ -88,12 +83,11 @@ impl Driver {
         call!(self, "NodeUnstageVolume", node_unstage_volume, request).map(drop)
     }
 
-    /// Shows a volume to one pod.
+    /// Publishes a volume to one pod.
     pub async fn publish(&self, request: NodePublishVolumeRequest) -> Result<(), CallError> {
         call!(self, "NodePublishVolume", node_publish_volume, request).map(drop)
     }
 
-    /// The reverse.
     pub async fn unpublish(&self, volume_id: &str, target: &Path) -> Result<(), CallError> {
         let request = NodeUnpublishVolumeRequest {
             volume_id: volume_id.to_owned(),
@@ -102,12 +96,12 @@ impl Driver {
         call!(self, "NodeUnpublishVolume", node_unpublish_volume, request).map(drop)
     }
 
-    /// Lets a volume's file system fill the volume.
+    /// Expands a volume's filesystem to fill the volume.
     pub async fn expand(&self, request: NodeExpandVolumeRequest) -> Result<(), CallError> {
         call!(self, "NodeExpandVolume", node_expand_volume, request).map(drop)
     }
 
-    /// What of a volume is in use, and how it is.
+    /// The usage and health of a volume.
     pub async fn stats(
         &self,
         request: NodeGetVolumeStatsRequest,
@@ -116,7 +110,7 @@ impl Driver {
     }
 }
 
-/// A path as the protocol has it.
+/// Converts a path to a protobuf string.
 pub fn text(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }

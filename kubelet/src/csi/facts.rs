@@ -1,4 +1,4 @@
-//! What the API knows that drivers have to be told.
+//! Fetches the API objects that CSI calls need: the CSIDriver, Secrets and service account tokens.
 
 use super::Csi;
 use k8s_openapi::ByteString;
@@ -9,14 +9,14 @@ use kube::ResourceExt;
 use kube::api::Api;
 use std::collections::BTreeMap;
 
-/// The key under which a driver finds the tokens that it asked for.
+/// The volume context key for the tokens that a driver requests.
 const TOKENS: &str = "csi.storage.k8s.io/serviceAccount.tokens";
 
-/// As the protocol carries contexts and secrets.
+/// The CSI type of contexts and secrets.
 pub type Texts = BTreeMap<String, String>;
 
 impl Csi {
-    /// What the cluster says of a driver; one that it says nothing of is an ordinary one.
+    /// The driver's CSIDriver spec, or the defaults if it has no CSIDriver object.
     pub(super) async fn rules(&self, driver: &str) -> Result<CSIDriverSpec, String> {
         let found = Api::<CSIDriver>::all(self.client.clone()).get_opt(driver).await;
         let found =
@@ -24,7 +24,7 @@ impl Csi {
         Ok(found.map(|driver| driver.spec).unwrap_or_default())
     }
 
-    /// What a driver is to be told in secret.
+    /// The contents of a Secret to pass to a driver.
     pub(super) async fn secret(&self, from: Option<&SecretReference>) -> Result<Texts, String> {
         let Some(SecretReference { name: Some(name), namespace }) = from else {
             return Ok(Texts::new());
@@ -35,8 +35,8 @@ impl Csi {
         Ok(data.into_iter().map(|(key, value)| (key, text(value))).collect())
     }
 
-    /// Tokens of the pod's account for each audience that the driver names, under the key where it looks for
-    /// them; nothing if it names none.
+    /// Service account tokens of the pod for each audience that the driver requests, under the [`TOKENS`] key; empty if
+    /// it requests none.
     pub(super) async fn tokens(&self, pod: &Pod, rules: &CSIDriverSpec) -> Result<Texts, String> {
         let requests = rules.token_requests.as_deref().unwrap_or_default();
         let account = pod.spec.as_ref().and_then(|spec| spec.service_account_name.as_deref());

@@ -1,8 +1,8 @@
-//! The kubelet's folder as drivers' manifests know it, and what lies where in it.
+//! The kubelet root directory that drivers' manifests expect, and the CSI paths in it.
 //!
-//! A driver runs in a pod that has this folder mounted from the node, and what it mounts there has to be
-//! seen on the node. So the folder is a shared mount: the machine's own, or else one that we make. Other
-//! kubelets may have their things in it too: only what was made for a volume of ours is ever removed.
+//! A driver runs in a pod that mounts this directory from the node, and the driver's mounts in it must be visible on
+//! the node. The directory is therefore a shared mount: either the host's, or a bind mount that the kubelet creates.
+//! Other kubelets may use it too, so only paths created for this kubelet's volumes are ever removed.
 
 use super::volume::Volume;
 use crate::mounts::{is_shared, mounts_below, unmount_below};
@@ -14,12 +14,12 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Where it is written down that the mount is ours.
+/// The file that records that this kubelet created the mount.
 const NOTE: &str = "shared.json";
 const VERSION: u32 = 1;
 const BIND: MsFlags = MsFlags::MS_BIND.union(MsFlags::MS_REC);
 
-/// A folder that was mounted on itself to make it shared, until the machine's next boot.
+/// Records a directory that was bind-mounted on itself to make it shared. Valid until the next boot.
 #[derive(Debug, Serialize, Deserialize)]
 struct Shared {
     version: u32,
@@ -27,7 +27,7 @@ struct Shared {
     boot: String,
 }
 
-/// The kubelet's folder.
+/// The kubelet root directory.
 #[derive(Debug, Clone)]
 pub struct Folders(PathBuf);
 
@@ -36,7 +36,7 @@ impl Folders {
         Self(root.to_owned())
     }
 
-    /// Where drivers make themselves known.
+    /// The directory in which plugins create their registration sockets.
     pub fn registry(&self) -> PathBuf {
         self.0.join("plugins_registry")
     }
@@ -45,7 +45,7 @@ impl Folders {
         self.0.join("plugins/kubernetes.io/csi")
     }
 
-    /// Where a volume is made ready for all pods of the node.
+    /// The path at which a volume is staged for all pods of the node.
     pub fn staging(&self, volume: &Volume) -> PathBuf {
         match volume.is_block {
             true => self.plugin().join("volumeDevices/staging").join(&volume.name),
@@ -56,7 +56,7 @@ impl Folders {
         }
     }
 
-    /// Where a volume is shown to one pod.
+    /// The path at which a volume is published to one pod.
     pub fn target(&self, volume: &Volume, uid: &str) -> PathBuf {
         match volume.is_block {
             true => self.plugin().join("volumeDevices/publish").join(&volume.name).join(uid),
@@ -67,10 +67,10 @@ impl Folders {
         }
     }
 
-    /// Removes a path that a driver was given, and the folders that it alone was in.
+    /// Removes a staging or target path and the parent directories that become empty.
     ///
     /// # Errors
-    /// Something is still mounted or left there.
+    /// The path is still mounted or not empty.
     pub fn remove(&self, path: &Path) -> io::Result<()> {
         if let Some(left) = mounts_below(path)?.first() {
             let text = format!("{} is still mounted", left.display());
@@ -97,11 +97,8 @@ impl Folders {
         Ok(())
     }
 
-    /// Makes the folders that drivers expect, and shares them with what runs in pods. `notes` is a folder of
-    /// our own.
-    ///
-    /// # Errors
-    /// They can't be made, or not be shared.
+    /// Creates the directories that drivers expect and makes the root a shared mount. `state_dir` is private to this
+    /// kubelet.
     pub fn prepare(&self, notes: &Path) -> io::Result<()> {
         for folder in ["plugins_registry", "plugins", "pods"] {
             fs::create_dir_all(self.0.join(folder))?;
@@ -123,10 +120,7 @@ fn boot() -> io::Result<String> {
     Ok(fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned())
 }
 
-/// Takes away the mount by which the folder was shared, unless somebody uses it.
-///
-/// # Errors
-/// The kernel's.
+/// Removes the bind mount that made the root directory shared, unless it is in use.
 pub fn unshare(notes: &Path) -> io::Result<usize> {
     let note = match fs::read(notes.join(NOTE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
@@ -137,7 +131,7 @@ pub fn unshare(notes: &Path) -> io::Result<usize> {
     }
     let unmounted = match umount2(&note.path, MntFlags::UMOUNT_NOFOLLOW) {
         Ok(()) => 1,
-        // The agent died before it was made.
+        // The agent died before it created the mount.
         Err(nix::Error::EINVAL | nix::Error::ENOENT) => 0,
         // Another kubelet's volumes are in it.
         Err(nix::Error::EBUSY) => return Ok(0),
@@ -147,10 +141,7 @@ pub fn unshare(notes: &Path) -> io::Result<usize> {
     Ok(unmounted)
 }
 
-/// Takes away all that drivers have mounted at these paths, as a boot would.
-///
-/// # Errors
-/// The kernel's.
+/// Unmounts everything that drivers have mounted at these paths, as a reboot would.
 pub fn unmount_all<'a>(paths: impl IntoIterator<Item = &'a PathBuf>) -> io::Result<usize> {
     paths.into_iter().map(|path| unmount_below(path)).sum()
 }
@@ -160,7 +151,7 @@ mod tests {
     use super::*;
     use nix::sched::{CloneFlags, unshare as unshare_namespace};
 
-    /// Runs a test whose mounts end with its thread.
+    /// Runs a test in a private mount namespace, which ends with its thread.
     fn with_own_mounts(test: impl FnOnce() + Send + 'static) {
         let run = std::thread::spawn(move || {
             unshare_namespace(CloneFlags::CLONE_NEWNS).expect("this needs root");

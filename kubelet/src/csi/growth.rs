@@ -1,4 +1,4 @@
-//! Growth: a volume has become larger, and its file system on this node is to follow.
+//! Node expansion: grows a volume's filesystem on this node after the volume was expanded.
 
 use super::Csi;
 use super::driver::{Driver, text};
@@ -21,7 +21,7 @@ const NODE_ERROR: &str = "NodeResizeError";
 const CONDITIONS: [&str; 4] =
     ["Resizing", "FileSystemResizePending", "ControllerResizeError", NODE_ERROR];
 
-/// How far a claim's growth is.
+/// The progress of a claim's expansion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step<'a> {
     Begun,
@@ -61,22 +61,22 @@ fn status(claim: &PersistentVolumeClaim, bytes: i64, step: Step<'_>, now: Timest
     json!({"status": status})
 }
 
-/// Why a file system has to grow.
+/// Why a filesystem must be expanded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Need {
-    /// The claim waits for it.
+    /// The claim is waiting for node expansion.
     Claim,
-    /// Another node has told the claim already; this one's file system has yet to follow.
+    /// Another node has already updated the claim; the filesystem on this node is not expanded yet.
     Node,
 }
 
-/// Whether a claim waits for its node to let the volume's file system grow.
+/// Whether a claim is waiting for node expansion.
 fn waits_for_growth(claim: &PersistentVolumeClaim) -> bool {
     let Some(status) = &claim.status else { return false };
     let step = status.allocated_resource_statuses.as_ref().and_then(|all| all.get("storage"));
     match step {
         Some(step) => matches!(step.as_str(), "NodeResizePending" | "NodeResizeInProgress"),
-        // Resizers of before that field.
+        // Resizers that predate `allocatedResourceStatuses`.
         None => {
             let mut conditions = status.conditions.iter().flatten();
             conditions.any(|c| c.type_ == "FileSystemResizePending" && c.status == "True")
@@ -84,7 +84,7 @@ fn waits_for_growth(claim: &PersistentVolumeClaim) -> bool {
     }
 }
 
-/// Whether a volume's file system has to grow that takes it to be of `known` bytes.
+/// Whether a volume's filesystem must be expanded, given that its last known size is `known` bytes.
 fn need(claim: &PersistentVolumeClaim, volume: &Volume, known: i64) -> Option<Need> {
     let is_shared = volume.access_modes.iter().any(|mode| mode == "ReadWriteMany");
     match waits_for_growth(claim) {
@@ -94,14 +94,14 @@ fn need(claim: &PersistentVolumeClaim, volume: &Volume, known: i64) -> Option<Ne
 }
 
 impl Csi {
-    /// Whether a volume's file system on this node has to grow.
+    /// Whether a volume's filesystem on this node must be expanded.
     pub(super) fn need_of_growth(&self, wanted: &Wanted<'_>) -> Option<Need> {
         let known = self.records.lock().get(&wanted.volume.id()).map_or(0, |record| record.bytes);
         need(wanted.claim?, &wanted.volume, known)
     }
 
-    /// Has the driver let a volume's file system grow if it has to, and says so. A volume that can't grow is
-    /// used as it is.
+    /// Calls NodeExpandVolume if needed and records an event. If expansion fails, the volume is used at its current
+    /// size.
     pub(super) async fn grow(
         &self,
         driver: &Driver,

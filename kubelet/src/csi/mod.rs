@@ -1,9 +1,8 @@
-//! Volumes of storage drivers (CSI): the node's half.
+//! The node side of CSI volumes.
 //!
-//! A driver is a pod like any other. It makes itself known by a socket ([`registry`]), says where it is
-//! ([`node`]), and is asked to make volumes ready and to show them to pods ([`volumes`]). What it was asked
-//! is written down before it is asked ([`record`]), and everything is safe to ask again: an agent or a
-//! driver that dies in the midst of a call does it once more.
+//! A driver runs as an ordinary pod. It registers through a socket ([`registry`]), reports the node's topology
+//! ([`node`]), and is called to stage and publish volumes ([`volumes`]). Each call is checkpointed before it is made
+//! ([`record`]), and all calls are idempotent: if the agent or the driver dies during a call, the call is repeated.
 
 mod attachment;
 mod driver;
@@ -39,18 +38,18 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
-/// So long a pod waits for something that may come at any moment, before its user hears why; it goes on
-/// waiting then.
+/// How long a pod waits for a driver or an attachment before an event reports the cause. The pod keeps waiting
+/// afterwards.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// A driver that has registered, and the socket by which it did.
+/// A registered driver and its registration socket.
 #[derive(Debug, Clone)]
 struct Registered {
     socket: PathBuf,
     driver: Driver,
 }
 
-/// What a node knows of its drivers and their volumes.
+/// The CSI drivers and volumes of a node.
 pub struct Csi {
     /// The node's name.
     node: String,
@@ -61,18 +60,18 @@ pub struct Csi {
     folders: Folders,
     drivers: watch::Sender<BTreeMap<String, Registered>>,
     records: Mutex<Records>,
-    /// Volumes that this agent had staged; for those of one before it is asked again.
+    /// Volumes that this agent process has staged. Volumes staged before a restart are staged again.
     staged: Mutex<BTreeSet<String>>,
-    /// Held while a volume's driver works on it.
+    /// Per-volume locks, held during calls to the driver.
     turns: Turns,
-    /// Volumes that must not be detached, and those of which the API knows it.
+    /// Volumes that must not be detached, and those that the Node's status already reports as in use.
     in_use: watch::Sender<BTreeSet<String>>,
     told_in_use: watch::Sender<BTreeSet<String>>,
-    /// What the controller says is attached here.
+    /// The Node's `status.volumesAttached`.
     attached: watch::Sender<BTreeSet<String>>,
-    /// What the drivers say of this node.
+    /// The node info that each driver reported.
     infos: Mutex<BTreeMap<String, node::Info>>,
-    /// Held while the node's objects are written.
+    /// Held while the Node and CSINode are updated.
     telling: tokio::sync::Mutex<()>,
     /// The Node's uid; empty until it has registered.
     node_uid: watch::Sender<String>,
@@ -81,7 +80,7 @@ pub struct Csi {
 }
 
 impl Csi {
-    /// That of a node with these settings, with what the agent before has left.
+    /// Loads the records that the previous agent process left.
     pub fn new(
         config: &KubeletConfig,
         client: Client,
@@ -111,7 +110,7 @@ impl Csi {
         }
     }
 
-    /// Follows drivers, and lets go of volumes that nobody uses, until dropped.
+    /// Starts the tasks that maintain the CSINode and unstage unused volumes. They run until dropped.
     pub fn start(self: &Arc<Self>, tasks: &Tasks) -> [AbortOnDropHandle<()>; 2] {
         if let Err(error) = self.folders.prepare(&self.notes) {
             let root = self.folders.registry();
@@ -124,7 +123,7 @@ impl Csi {
         ]
     }
 
-    /// Where plugins make themselves known.
+    /// The directory in which plugins create their registration sockets.
     pub fn registry(&self) -> PathBuf {
         self.folders.registry()
     }
@@ -134,7 +133,7 @@ impl Csi {
         self.node_uid.send_replace(uid.to_owned());
     }
 
-    /// The node's object says that these volumes are attached.
+    /// Records the volumes that the Node lists as attached.
     pub fn on_attached(&self, names: BTreeSet<String>) {
         tell(&self.attached, names);
     }
@@ -144,15 +143,15 @@ impl Csi {
         self.in_use.subscribe()
     }
 
-    /// The API has heard that these are in use.
+    /// Records the volumes that were reported as in use in the Node's status.
     pub fn on_told(&self, names: BTreeSet<String>) {
         self.told_in_use.send_replace(names);
     }
 
-    /// Returns once the API knows which volumes are in use.
+    /// Returns once the Node's status reports the current volumes in use.
     pub async fn until_told(&self) {
         let is_current = |told: &BTreeSet<String>| *told == *self.in_use.borrow();
-        // The sender is our own.
+        // Cannot fail: `self` owns the sender.
         let _ = self.told_in_use.subscribe().wait_for(is_current).await;
     }
 
@@ -161,7 +160,7 @@ impl Csi {
         self.drivers.send_modify(|all| drop(all.insert(name.to_owned(), registered)));
     }
 
-    /// Forgets drivers by their sockets; gives their names.
+    /// Unregisters the drivers whose sockets are gone and returns their names.
     pub fn forget(&self, is_gone: impl Fn(&Path) -> bool) -> Vec<String> {
         let known = self.drivers.borrow().clone().into_iter();
         let gone: Vec<_> =
@@ -173,7 +172,7 @@ impl Csi {
         gone
     }
 
-    /// A driver that may be about to register.
+    /// Returns a driver, waiting briefly for it to register.
     async fn driver_soon(&self, name: &str) -> Result<Driver, String> {
         let mut drivers = self.drivers.subscribe();
         let coming = drivers.wait_for(|drivers| drivers.contains_key(name));
@@ -190,7 +189,7 @@ impl Csi {
     }
 }
 
-/// Tells of names, if they are others than before.
+/// Publishes `names` if they changed.
 fn tell(who: &watch::Sender<BTreeSet<String>>, names: BTreeSet<String>) {
     who.send_if_modified(|known| {
         let is_news = *known != names;
@@ -199,20 +198,17 @@ fn tell(who: &watch::Sender<BTreeSet<String>>, names: BTreeSet<String>) {
     });
 }
 
-/// Our own folder for what is written down of drivers and volumes.
+/// The agent's directory for CSI state.
 pub fn notes(config: &KubeletConfig) -> PathBuf {
     config.data_dir.join("csi")
 }
 
-/// Uids of the pods that may have volumes of drivers.
+/// UIDs of the pods that may have CSI volumes.
 pub fn pods(notes: &Path) -> BTreeSet<String> {
     Records::open(notes).pods()
 }
 
-/// Takes away what drivers have mounted for a node, as a boot would; says how much there was.
-///
-/// # Errors
-/// The kernel's.
+/// Unmounts everything that drivers have mounted for a node, as a reboot would. Returns the number of mounts.
 pub fn unmount_all(notes: &Path) -> io::Result<usize> {
     let records = Records::open(notes);
     let paths = records.all().flat_map(|(_, record)| record.paths());

@@ -1,5 +1,5 @@
-//! What the cluster is told of the drivers on this node: the node's CSINode, and on the Node itself labels
-//! that say where it is and an annotation with the drivers' own names for it.
+//! Publishes this node's CSI drivers to the API: the CSINode, and on the Node the topology labels and the annotation
+//! with each driver's node ID.
 
 use super::Csi;
 use k8s_openapi::api::core::v1::Node;
@@ -18,22 +18,22 @@ use thiserror::Error;
 
 const RETRY: Duration = Duration::from_secs(1);
 
-/// What a driver says of this node.
+/// The node info that a driver reports.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Info {
     /// The driver's entry in the CSINode.
     entry: CSINodeDriver,
-    /// Where the node is, in labels.
+    /// The node's topology labels.
     topology: BTreeMap<String, String>,
 }
 
-/// Why the cluster was not told.
+/// Why the Node or CSINode could not be updated.
 #[derive(Debug, Error)]
 pub enum NodeError {
-    /// What the driver says can't be.
+    /// The driver's node info is invalid.
     #[error("{0}")]
     Refused(String),
-    /// It may be tried again.
+    /// A retryable API error.
     #[error("{0}")]
     Api(String),
 }
@@ -51,7 +51,7 @@ impl From<kube::Error> for NodeError {
 
 impl Info {
     /// # Errors
-    /// The driver does not know the node.
+    /// The driver reported no node ID.
     pub fn of(driver: &str, info: &NodeGetInfoResponse) -> Result<Self, String> {
         if info.node_id.is_empty() {
             return Err("NodeGetInfo: the response has no node_id".to_owned());
@@ -69,8 +69,8 @@ impl Info {
     }
 }
 
-/// The lists of drivers to write one after the other until one of them is as wanted: an entry can't
-/// change, it can only go and come back.
+/// The successive driver lists to write to reach the wanted state. An entry is immutable, so a change removes it and
+/// adds it again.
 fn steps(
     now: &[CSINodeDriver],
     driver: &str,
@@ -122,10 +122,10 @@ fn patch(
 }
 
 impl Csi {
-    /// Tells the cluster of a driver.
+    /// Adds a driver to the Node and CSINode.
     ///
     /// # Errors
-    /// The API's, or what the driver says does not fit the node.
+    /// An API call fails, or the driver's topology conflicts with the node's labels.
     pub async fn announce(&self, info: Info) -> Result<(), NodeError> {
         let name = info.entry.name.clone();
         self.infos.lock().insert(name.clone(), info.clone());
@@ -136,7 +136,7 @@ impl Csi {
         told
     }
 
-    /// Tells the cluster that a driver is gone, unless it is back.
+    /// Removes a driver from the Node and CSINode, unless it has registered again.
     pub async fn withdraw(self: Arc<Self>, driver: String) {
         while !self.infos.lock().contains_key(&driver) {
             match self.tell(&driver, None).await {
@@ -149,7 +149,7 @@ impl Csi {
         }
     }
 
-    /// Sees to it that the CSINode is there, and says all again whenever the node has registered anew.
+    /// Ensures that the CSINode exists, and publishes all drivers again whenever the node re-registers.
     pub async fn keep_node(self: Arc<Self>) {
         let mut uids = self.node_uid.subscribe();
         loop {
@@ -186,7 +186,7 @@ impl Csi {
         Ok(())
     }
 
-    /// The node's CSINode, made if it is not there. One of an earlier node of this name goes.
+    /// The node's CSINode, created if missing. A CSINode owned by an earlier Node of this name is replaced.
     async fn csi_node(&self) -> Result<CSINode, NodeError> {
         let uid =
             self.node_uid.subscribe().wait_for(|uid| !uid.is_empty()).await.map(|uid| uid.clone());

@@ -1,7 +1,7 @@
-//! What drivers were asked to do on this node, written down before they are asked.
+//! Checkpoints of the CSI calls made on this node, written before each call.
 //!
-//! Below `<data dir>/csi/volumes` each volume has a file. An agent that starts anew, or that was killed in
-//! the midst of a call, finds there what has to be undone.
+//! Each volume has a file in `<data dir>/csi/volumes`. An agent that restarts, even during a call, reads there what
+//! must be undone.
 
 use rkube_api::csi::unique_name;
 use rkube_process::file;
@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 const VERSION: u32 = 1;
 
-/// Where a volume is shown to a pod.
+/// Where a volume is published to a pod.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Place {
     /// The volume's name in the pod's spec.
@@ -28,15 +28,15 @@ pub struct Record {
     version: u32,
     pub driver: String,
     pub handle: String,
-    /// The controller has attached it to this node, and takes it away only when nobody uses it.
+    /// The volume is attached to this node by the controller, which detaches it only when it is unused.
     pub is_attached: bool,
-    /// How large its file system here takes it to be; 0 if that was never asked.
+    /// The size to which the filesystem was last expanded on this node; 0 if unknown.
     #[serde(default)]
     pub bytes: i64,
-    /// Where it is made ready for all pods; none if the driver knows no such step.
+    /// The staging path; `None` if the driver does not stage volumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub staged: Option<PathBuf>,
-    /// Where it is shown to which pod, by uid; nowhere yet while the pod waits for it.
+    /// Publications by pod UID; `None` while the pod waits for the volume.
     pub published: BTreeMap<String, Option<Place>>,
 }
 
@@ -64,7 +64,7 @@ impl Record {
         }
     }
 
-    /// All paths that a driver was given.
+    /// All staging and target paths that were passed to the driver.
     pub fn paths(&self) -> impl Iterator<Item = &PathBuf> {
         self.published.values().flatten().map(|place| &place.path).chain(&self.staged)
     }
@@ -78,7 +78,7 @@ pub struct Records {
 }
 
 impl Records {
-    /// Those in a folder of our own, as the agent before has left them.
+    /// Loads the records from the agent's CSI state directory.
     pub fn open(notes: &Path) -> Self {
         let dir = notes.join("volumes");
         let files = fs::read_dir(&dir).into_iter().flatten().flatten().map(|entry| entry.path());
@@ -114,16 +114,13 @@ impl Records {
         self.all.values().flat_map(|record| record.published.keys().cloned()).collect()
     }
 
-    /// The volumes that must not be detached, by the names that the controller knows.
+    /// The unique names of the volumes that must not be detached.
     pub fn in_use(&self) -> BTreeSet<String> {
         let attached = self.all.values().filter(|record| record.is_attached);
         attached.map(|record| unique_name(&record.driver, &record.handle)).collect()
     }
 
-    /// Writes a record whole or not at all, and for good.
-    ///
-    /// # Errors
-    /// The disk's: nothing has changed then.
+    /// Writes a record atomically and durably. On error, nothing has changed.
     pub fn put(&mut self, id: &str, record: Record) -> io::Result<()> {
         if self.all.get(id) == Some(&record) {
             return Ok(());
@@ -134,10 +131,7 @@ impl Records {
         Ok(())
     }
 
-    /// Forgets a volume of which nothing is left.
-    ///
-    /// # Errors
-    /// The disk's.
+    /// Removes the record of a volume that is fully torn down.
     pub fn remove(&mut self, id: &str) -> io::Result<()> {
         fs::remove_file(self.file(id))?;
         self.all.remove(id);

@@ -1,4 +1,4 @@
-//! A storage driver that has made itself known is asked what it says of this node, and the cluster is told.
+//! Registers a CSI driver: queries its node info and publishes that to the API.
 
 use super::Csi;
 use super::driver::Driver;
@@ -8,13 +8,13 @@ use std::path::Path;
 
 /// Why a driver was not registered.
 pub enum Failure {
-    /// It has to be told what is wrong with it.
+    /// The driver is at fault and must be notified of the error.
     Theirs(String),
-    /// It is tried again.
+    /// Registration is retried.
     Ours(String),
 }
 
-/// Uses the driver at `endpoint` for as long as its `socket` is there.
+/// Registers the driver at `endpoint`. It stays registered while its `socket` exists.
 pub async fn install(
     csi: &Csi,
     socket: &Path,
@@ -36,7 +36,7 @@ pub async fn install(
     Ok(())
 }
 
-/// Whether a plugin is one that we know how to talk to.
+/// Checks that a plugin has a name and supports CSI 1.x.
 fn check(info: &PluginInfo) -> Result<(), String> {
     if info.name.is_empty() {
         return Err("the plugin has no name".to_owned());

@@ -1,4 +1,4 @@
-//! What is in use of drivers' volumes, and how they are: asked when somebody wants to know.
+//! Queries the usage and health of CSI volumes on demand.
 
 use super::Csi;
 use super::driver::text;
@@ -8,10 +8,10 @@ use rkube_proto::csi::volume_usage::Unit;
 use rkube_proto::csi::{NodeGetVolumeStatsRequest, NodeGetVolumeStatsResponse};
 use std::time::Duration;
 
-/// Who asks waits for all drivers, and no longer than this.
+/// The caller waits for all drivers, so each call is limited to this time.
 const LIMIT: Duration = Duration::from_secs(5);
 
-/// What a driver says of a volume.
+/// Converts a driver's response.
 fn usage(told: &NodeGetVolumeStatsResponse) -> VolumeUsage {
     let amount = |unit: Unit| {
         let one = told.usage.iter().find(|usage| usage.unit() == unit)?;
@@ -33,13 +33,13 @@ fn usage(told: &NodeGetVolumeStatsResponse) -> VolumeUsage {
 }
 
 impl Csi {
-    /// What is in use of a pod's volumes, by their names in its spec; without those whose drivers don't say.
+    /// The usage of a pod's volumes, by their names in its spec. Volumes whose drivers report no stats are omitted.
     pub async fn usage(&self, uid: &str) -> Vec<(String, VolumeUsage)> {
         let ids = self.records.lock().of_pod(uid);
         join_all(ids.iter().map(|id| self.usage_of(id, uid))).await.into_iter().flatten().collect()
     }
 
-    /// The same of one volume.
+    /// The usage of one volume.
     pub(super) async fn usage_of(&self, id: &str, uid: &str) -> Option<(String, VolumeUsage)> {
         let record = self.records.lock().get(id).cloned()?;
         let place = record.published.get(uid)?.clone()?;

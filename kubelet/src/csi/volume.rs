@@ -1,4 +1,4 @@
-//! A pod's volume as its driver is told of it: pure.
+//! Describes a pod's volume in CSI terms. Pure.
 
 use super::driver::Abilities;
 use k8s_openapi::api::core::v1::{CSIVolumeSource, PersistentVolume, Pod, SecretReference};
@@ -10,43 +10,43 @@ use rkube_proto::csi::volume_capability::{AccessMode, AccessType, BlockVolume, M
 use rkube_proto::csi::{VolumeCapability, volume_capability::access_mode::Mode};
 use std::collections::BTreeMap;
 
-/// Whose files a volume's are.
+/// Which component applies the pod's `fsGroup` to a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GroupBy {
-    /// Nobody cares.
+    /// `fsGroup` is not applied.
     Nobody,
-    /// The driver gives them to the pod's group.
+    /// The driver applies it.
     Driver,
-    /// We do.
+    /// The kubelet applies it.
     Us,
 }
 
-/// A volume of a driver that a pod wants.
+/// A CSI volume that a pod uses.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Volume {
     pub driver: String,
-    /// By which the driver knows it.
+    /// The driver's ID of the volume.
     pub handle: String,
     /// The PersistentVolume's name, or that of an inline volume in its pod.
     pub name: String,
-    /// It is made for one pod and goes with it.
+    /// An inline ephemeral volume, whose lifetime is the pod's.
     pub is_inline: bool,
     pub is_block: bool,
     pub read_only: bool,
     pub fs_type: String,
     pub mount_options: Vec<String>,
-    /// As the API names them.
+    /// The access modes, by their API names.
     pub access_modes: Vec<String>,
     pub attributes: BTreeMap<String, String>,
     pub stage_secret: Option<SecretReference>,
     pub publish_secret: Option<SecretReference>,
     pub expand_secret: Option<SecretReference>,
-    /// How large it is; 0 if nobody says.
+    /// The capacity; 0 if unspecified.
     pub bytes: i64,
 }
 
 impl Volume {
-    /// That of a claim; None if no driver stands behind it.
+    /// The volume of a PersistentVolume; `None` if that has no CSI source.
     pub fn of_claim(volume: &PersistentVolume, read_only: bool) -> Option<Self> {
         let spec = volume.spec.as_ref()?;
         let source = spec.csi.clone()?;
@@ -68,7 +68,7 @@ impl Volume {
         })
     }
 
-    /// That of a pod's own spec.
+    /// An inline volume of a pod's spec.
     pub fn inline(pod: &Pod, name: &str, source: &CSIVolumeSource) -> Self {
         let secret = source.node_publish_secret_ref.as_ref();
         Self {
@@ -88,15 +88,15 @@ impl Volume {
         }
     }
 
-    /// What the node knows it by.
+    /// The volume's ID on this node.
     pub fn id(&self) -> String {
         hash(&[&self.driver, "^", &self.handle])
     }
 
-    /// Holds the volume against what its driver is made for.
+    /// Checks the volume against the driver's `volumeLifecycleModes`.
     ///
     /// # Errors
-    /// Upstream's words.
+    /// The mode is unsupported; the message is upstream's.
     pub fn check(&self, rules: &CSIDriverSpec) -> Result<(), String> {
         let mode = if self.is_inline { "Ephemeral" } else { "Persistent" };
         let usual = ["Persistent".to_owned()];
@@ -111,7 +111,7 @@ impl Volume {
         }
     }
 
-    /// Who gives the volume's files to the pod's group, if it has one.
+    /// Which component applies the pod's `fsGroup`, if it has one.
     pub fn group_by(&self, abilities: &Abilities, rules: &CSIDriverSpec) -> GroupBy {
         let is_for_one = |mode: &String| mode == "ReadWriteOnce" || mode == "ReadWriteOncePod";
         match rules.fs_group_policy.as_deref() {
@@ -126,7 +126,7 @@ impl Volume {
         }
     }
 
-    /// How the volume is going to be used. `group` is one that the driver is to care for.
+    /// The CSI capability with which the volume is used. `group` is an `fsGroup` for the driver to apply.
     pub fn capability(&self, abilities: &Abilities, group: Option<u32>) -> VolumeCapability {
         let access_type = match self.is_block {
             true => AccessType::Block(BlockVolume {}),
@@ -149,7 +149,7 @@ impl Volume {
         }
     }
 
-    /// The volume's attributes, with what the driver wants to know of the pod.
+    /// The volume's attributes, plus pod information if the driver sets `podInfoOnMount`.
     pub fn context(&self, pod: &Pod, rules: &CSIDriverSpec) -> BTreeMap<String, String> {
         let mut context = self.attributes.clone();
         if rules.pod_info_on_mount == Some(true) {

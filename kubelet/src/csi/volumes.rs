@@ -1,4 +1,4 @@
-//! Volumes on their way to pods and back.
+//! Stages, publishes, unpublishes and unstages CSI volumes.
 
 use super::driver::text;
 use super::facts::Texts;
@@ -15,39 +15,38 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Between attempts to let go of a volume; doubled each time up to the longest.
+/// The delay between attempts to unstage a volume; doubles each time, up to the maximum.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
-/// As often as upstream looks at each pod. Claims tell by themselves that they have grown, where a node may
-/// watch them.
+/// Upstream's pod sync period. Where the node may watch claims, an expansion is noticed earlier.
 const REFRESH_SECONDS: i64 = 60;
 
-/// A volume that a pod wants.
+/// A volume that a pod requests.
 pub struct Wanted<'a> {
     pub pod: &'a Pod,
-    /// What the pod's spec calls it.
+    /// The volume's name in the pod's spec.
     pub name: &'a str,
     pub volume: Volume,
-    /// The claim that stands for it, if one does.
+    /// The volume's claim, if it has one.
     pub claim: Option<&'a PersistentVolumeClaim>,
     /// The pod's `fsGroup`.
     pub group: Option<u32>,
 }
 
-/// Where a pod's volume is.
+/// A volume that is published to a pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Published {
-    /// A folder, or a block device's file if the volume is one.
+    /// A directory, or the device file of a block volume.
     pub path: PathBuf,
-    /// Its files are still to be given to the pod's `fsGroup`.
+    /// The kubelet must still apply the pod's `fsGroup`.
     pub takes_group: bool,
 }
 
 impl Csi {
-    /// Has a volume shown to a pod, as often as it is asked for.
+    /// Stages a volume if needed and publishes it to a pod. Idempotent.
     ///
     /// # Errors
-    /// What is missing, or the driver's own words.
+    /// A prerequisite is missing, or the driver returns an error.
     pub async fn publish(&self, wanted: &Wanted<'_>) -> Result<Published, String> {
         let volume = &wanted.volume;
         let driver = self.driver_soon(&volume.driver).await?;
@@ -124,7 +123,7 @@ impl Csi {
         Ok(Published { path: target, takes_group: group_by == GroupBy::Us })
     }
 
-    /// Says that a volume is going to be used here, and waits until it is attached.
+    /// Reports a volume as in use on this node and waits until it is attached.
     async fn await_attachment(&self, wanted: &Wanted<'_>) -> Result<Texts, String> {
         let (volume, uid) = (&wanted.volume, wanted.pod.uid().unwrap_or_default());
         let turn = self.turns.take(&volume.id()).await;
@@ -136,10 +135,10 @@ impl Csi {
         self.attached(&volume.driver, &volume.handle).await
     }
 
-    /// Asks a driver again for a volume that a pod has, if the driver wants that or the volume has grown.
+    /// Publishes a pod's volume again if the driver sets `requiresRepublish` or the volume was expanded.
     ///
     /// # Errors
-    /// Those of [`Csi::publish`]: the pod has what it had.
+    /// Those of [`Csi::publish`]. The pod keeps the volume as it was.
     pub async fn refresh(&self, wanted: &Wanted<'_>) -> Result<(), String> {
         if self.need_of_growth(wanted).is_some()
             || self.rules(&wanted.volume.driver).await?.requires_republish == Some(true)
@@ -150,7 +149,7 @@ impl Csi {
         Ok(())
     }
 
-    /// Says what a driver finds wrong with a volume.
+    /// Records an event if the driver reports an abnormal volume condition.
     async fn check(&self, wanted: &Wanted<'_>) {
         let (id, uid) = (wanted.volume.id(), wanted.pod.uid().unwrap_or_default());
         let usage = self.usage_of(&id, &uid).await;
@@ -161,15 +160,15 @@ impl Csi {
         }
     }
 
-    /// After how many seconds the drivers of a pod's volumes want to be asked again; None if it has none.
+    /// The interval, in seconds, at which a pod's CSI volumes are refreshed; `None` if it has none.
     pub fn refresh_seconds(&self, uid: &str) -> Option<i64> {
         (!self.records.lock().of_pod(uid).is_empty()).then_some(REFRESH_SECONDS)
     }
 
-    /// Takes a pod's volumes away from it.
+    /// Unpublishes a pod's volumes.
     ///
     /// # Errors
-    /// A driver can't: nothing of the pod's folder may be removed yet.
+    /// A driver failed; nothing in the pod's directory may be removed yet.
     pub async fn release(&self, uid: &str) -> Result<(), String> {
         let ids = self.records.lock().of_pod(uid);
         let mut outcome = Ok(());
@@ -198,7 +197,7 @@ impl Csi {
         self.put(id, record)
     }
 
-    /// Has drivers let go of what no pod uses any more, until dropped.
+    /// Unstages volumes that no pod uses any more. Runs until dropped.
     pub(super) async fn unstage_unused(self: Arc<Self>) {
         let mut drivers = self.drivers.subscribe();
         loop {
@@ -215,7 +214,7 @@ impl Csi {
         }
     }
 
-    /// Has drivers let go of what no pod uses, once; says whether nothing is left to do.
+    /// Tries once to unstage each unused volume. Returns whether all succeeded.
     pub async fn unstage_all(&self) -> bool {
         let is_unused = |(_, record): &(&String, &Record)| record.published.is_empty();
         let unused: Vec<_> =
@@ -251,7 +250,7 @@ impl Csi {
         Ok(())
     }
 
-    /// Writes down what is about to be asked of a driver.
+    /// Updates and persists a volume's record, before the call to the driver that it describes.
     pub(super) fn note(
         &self,
         volume: &Volume,
@@ -275,7 +274,7 @@ impl Csi {
     }
 }
 
-/// An empty folder must not take the place of a volume that is mounted only where its driver runs.
+/// If the volume is mounted only in the driver's mount namespace, the pod must not get an empty directory in its place.
 fn check_mounted(target: &Path) -> Result<(), String> {
     match kind_of(target).map_err(|error| error.to_string())? {
         Some(_) => Ok(()),

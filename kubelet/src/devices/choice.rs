@@ -1,7 +1,7 @@
-//! Which devices a pod's containers get: pure.
+//! Selects devices for a pod's containers. Pure.
 //!
-//! An init container has ended when the next container starts, so that one gets its devices first. A pod
-//! thus takes no more than the scheduler has counted for it.
+//! An init container has exited when the next container starts, so its devices are reused first. A pod therefore takes
+//! no more than the scheduler counted for it.
 
 use crate::pod::containers::{Role, specs};
 use crate::pod::resources::whole;
@@ -10,7 +10,7 @@ use rkube_api::selector::qualified_name_fault;
 use rkube_proto::devices::ContainerPreferredAllocationRequest as Question;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What one container asks of one resource.
+/// One container's request for one resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Want<'a> {
     pub container: &'a str,
@@ -18,13 +18,13 @@ pub struct Want<'a> {
     count: usize,
 }
 
-/// Whether a resource is not one of Kubernetes' own.
+/// Whether a name is a valid extended resource name.
 pub fn is_extended(name: &str) -> bool {
     let is_reserved = name.contains("kubernetes.io/") || name.starts_with("requests.");
     name.contains('/') && !is_reserved && qualified_name_fault(name).is_none()
 }
 
-/// By extended resource, in the order in which the containers start.
+/// The pod's requests by extended resource, in the order in which the containers start.
 pub fn wants(pod: &Pod) -> BTreeMap<&str, Vec<Want<'_>>> {
     let mut all = BTreeMap::<_, Vec<_>>::new();
     for (spec, role) in specs(pod) {
@@ -39,7 +39,7 @@ pub fn wants(pod: &Pod) -> BTreeMap<&str, Vec<Want<'_>>> {
     all
 }
 
-/// Whether a pod asks for something that a plugin may stand behind.
+/// Whether a pod requests an extended resource, which a plugin may provide.
 pub fn may_ask(pod: &Pod) -> bool {
     !wants(pod).is_empty()
 }
@@ -48,15 +48,15 @@ pub fn may_ask(pod: &Pod) -> bool {
 #[derive(Debug)]
 pub struct Pool {
     free: BTreeSet<String>,
-    /// Those of the init containers before it.
+    /// The devices of earlier init containers.
     reusable: BTreeSet<String>,
 }
 
 impl Pool {
-    /// One that is enough for all of `wants`.
+    /// Creates a pool that can satisfy all of `wants`.
     ///
     /// # Errors
-    /// Too few are free.
+    /// Too few devices are free.
     pub fn new(free: BTreeSet<String>, wants: &[Want]) -> Result<Self, String> {
         let (mut kept, mut most) = (0, 0);
         for want in wants {
@@ -75,7 +75,7 @@ impl Pool {
         }
     }
 
-    /// What to ask a plugin that has preferences; nothing if init containers leave enough.
+    /// The GetPreferredAllocation request for a container; `None` if reusable devices suffice.
     pub fn question(&self, want: Want) -> Option<Question> {
         (want.count > self.reusable.len()).then(|| Question {
             available_device_ids: self.free.union(&self.reusable).cloned().collect(),
@@ -84,7 +84,7 @@ impl Pool {
         })
     }
 
-    /// Takes a container's devices. A preference counts as far as it names free ones.
+    /// Takes a container's devices. Preferred devices are used if they are free.
     pub fn take(&mut self, want: Want, preferred: &[String]) -> Vec<String> {
         let mut preferred = preferred.iter();
         let next = || {

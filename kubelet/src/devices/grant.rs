@@ -1,11 +1,11 @@
-//! The devices that a container was given, and what their plugin wants it to have with them.
+//! The devices allocated to a container, and the container edits that their plugin requires.
 
 use rkube_cri::Map;
 use rkube_cri::config::{self as cri, ContainerConfig};
 use rkube_proto::devices::{self as wire, ContainerAllocateResponse};
 use serde::{Deserialize, Serialize};
 
-/// What one container has of one resource.
+/// One container's allocation of one resource.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Grant {
@@ -17,7 +17,7 @@ pub struct Grant {
     pub edits: Edits,
 }
 
-/// A plugin's answer. It is kept, so that a container can restart while the plugin is away.
+/// A plugin's Allocate response. It is persisted, so that a container can restart while the plugin is unavailable.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Edits {
     env: Map,
@@ -47,7 +47,7 @@ impl Edits {
         !self.cdi.is_empty() && self.files.is_empty()
     }
 
-    /// Adds to a container. As upstream, a name or a path that it has already stays as it is.
+    /// Applies the edits to a container. As upstream, existing names and paths are not overridden.
     pub fn apply(self, config: &mut ContainerConfig) {
         for (key, value) in self.env {
             if config.envs.iter().all(|known| known.key != key) {

@@ -1,8 +1,8 @@
-//! What the next agent has to know of devices: which resources are those of plugins, and which pod has what.
+//! Checkpoints which resources belong to device plugins and which devices each pod has.
 //!
-//! The former is `devices.json` in the agent's folder: without it a pod that came before its plugin is back
-//! would start with no device. The latter is `devices.json` in each pod's folder, and holds until the
-//! machine's next boot, after which nothing runs and devices may go by other names.
+//! The resources are in `devices.json` in the agent's directory: without it, a pod that arrived before its plugin
+//! re-registered would start with no device. The allocations are in `devices.json` in each pod's directory. They are
+//! valid until the next boot, after which nothing runs and device IDs may differ.
 
 use super::grant::Grant;
 use crate::files::{read_versioned, remove_if_there};
@@ -28,13 +28,13 @@ struct OfPod {
     grants: Vec<Grant>,
 }
 
-/// The files, and what they say.
+/// The checkpoint files and their contents.
 pub struct Ledger {
     file: PathBuf,
     pods_dir: PathBuf,
     boot: String,
     resources: BTreeSet<String>,
-    /// By uid: what a pod has, or why that is not known.
+    /// By pod UID: the pod's allocations, or why they could not be read.
     pods: BTreeMap<String, Result<Vec<Grant>, String>>,
 }
 
@@ -79,10 +79,10 @@ impl Ledger {
         self.of_pod(uid).filter(|grant| grant.container == container).cloned().collect()
     }
 
-    /// The devices of a resource that pods have.
+    /// The allocated devices of a resource.
     ///
     /// # Errors
-    /// It is not known of one pod, which may have any.
+    /// One pod's checkpoint is unreadable, so it may have any device.
     pub fn taken(&self, resource: &str) -> Result<BTreeSet<String>, String> {
         let mut taken = BTreeSet::new();
         for (uid, grants) in &self.pods {

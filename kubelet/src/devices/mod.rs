@@ -1,9 +1,9 @@
-//! Devices of device plugins, such as GPUs.
+//! The device manager: allocates devices of device plugins, such as GPUs.
 //!
-//! A plugin names its resource ([`socket`]) and lists its devices for as long as it runs ([`plugin`]). A pod
-//! gets all that it asks for or waits with none ([`choice`]). What it got is written down before a container
-//! is made with it ([`ledger`], [`grant`]), and is its own until nothing of it runs: so no device is in two
-//! pods, whenever agent or plugin die.
+//! A plugin registers its resource ([`socket`]) and streams its device list while it runs ([`plugin`]). A pod gets all
+//! the devices that it requests, or waits with none ([`choice`]). The allocation is checkpointed before a container is
+//! created with it ([`ledger`], [`grant`]) and lasts until nothing of the pod runs. No device is therefore in two pods,
+//! even if the agent or the plugin crashes.
 
 mod choice;
 mod grant;
@@ -29,7 +29,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use tokio::sync::watch;
 
-/// Of the interface.
+/// The supported version of the device plugin API.
 const VERSION: &str = "v1beta1";
 
 /// A node's plugins, and which pod has which of their devices.
@@ -37,13 +37,13 @@ pub struct Devices {
     /// By the name of the resource.
     plugins: Mutex<BTreeMap<String, Plugin>>,
     ledger: Mutex<Ledger>,
-    /// Held from the look at what is free until it is written down as taken.
+    /// Held from reading the free devices until the allocation is checkpointed.
     turn: tokio::sync::Mutex<()>,
     changed: watch::Sender<()>,
 }
 
 impl Devices {
-    /// As the agent before has left them; plugins register anew.
+    /// Loads the checkpoints of the previous agent process. Plugins must register again.
     pub fn new(config: &KubeletConfig, boot_id: &str) -> Self {
         Self {
             plugins: Mutex::default(),
@@ -53,10 +53,10 @@ impl Devices {
         }
     }
 
-    /// Follows the plugin at `socket`, in place of whoever had its resource or its socket.
+    /// Registers the plugin at `socket`, replacing any plugin with the same resource or socket.
     ///
     /// # Errors
-    /// What the plugin is to be told.
+    /// The message to return to the plugin.
     pub fn register(
         &self,
         resource: &str,
@@ -83,22 +83,22 @@ impl Devices {
         Ok(())
     }
 
-    /// What the node has of each resource that a plugin ever named: nothing while that is away.
+    /// The device counts of each resource that a plugin has ever registered; zero while the plugin is unavailable.
     pub fn counts(&self) -> BTreeMap<String, Count> {
         let resources = self.ledger.lock().resources().clone();
         let count = |resource: &str| self.offer(resource).map(|offer| offer.count());
         resources.iter().map(|name| (name.clone(), count(name).unwrap_or_default())).collect()
     }
 
-    /// Tells when [`Devices::counts`] may say something else.
+    /// Signals when [`Devices::counts`] may have changed.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
     }
 
-    /// Gives a pod the devices that it asks for and does not have yet. Its folder is there.
+    /// Allocates the devices that a pod requests and does not have yet. The pod's directory must exist.
     ///
     /// # Errors
-    /// What it has to wait for.
+    /// The reason why the pod must wait.
     pub async fn assign(&self, pod: &Pod) -> Result<(), String> {
         let (uid, mut wanted) = (pod.uid().unwrap_or_default(), choice::wants(pod));
         wanted.retain(|resource, _| self.ledger.lock().lacks(&uid, resource));
@@ -106,7 +106,7 @@ impl Devices {
             return Ok(());
         }
         let _turn = self.turn.lock().await;
-        // No plugin is asked anything unless there is enough of everything.
+        // No plugin is called unless every resource has enough free devices.
         let mut found = Vec::new();
         for (resource, wants) in wanted {
             let offer = self.offer(resource)?;
@@ -127,10 +127,10 @@ impl Devices {
             .map_err(|error| format!("failed to checkpoint allocated devices: {error}"))
     }
 
-    /// Puts its devices into a container that is about to be made, and has them made ready.
+    /// Adds a container's devices to its config before it is created, and calls PreStartContainer where required.
     ///
     /// # Errors
-    /// It must not start yet.
+    /// The container must not start yet.
     pub async fn equip(
         &self,
         uid: &str,
@@ -155,10 +155,7 @@ impl Devices {
         Ok(())
     }
 
-    /// Frees the devices of a pod without processes.
-    ///
-    /// # Errors
-    /// The disk's: they stay taken.
+    /// Releases the devices of a pod that has no processes. On error they stay allocated.
     pub fn release(&self, uid: &str) -> Result<(), String> {
         self.ledger
             .lock()
@@ -172,7 +169,7 @@ impl Devices {
     }
 }
 
-/// Chooses a container's devices, and asks their plugin what it needs for them.
+/// Selects a container's devices and calls Allocate on their plugin.
 async fn grant(
     resource: &str,
     offer: &Offer,

@@ -1,4 +1,4 @@
-//! A device plugin behind its socket.
+//! gRPC client for a device plugin.
 
 use crate::calls::answer_within;
 use parking_lot::Mutex;
@@ -19,17 +19,17 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-/// How long a plugin may take over one call: other pods wait for their devices meanwhile.
+/// The timeout of one call to a plugin. Other pods wait for their devices meanwhile.
 const LIMIT: Duration = Duration::from_secs(30);
 
-/// A plugin that has registered. It is listened to until this is dropped.
+/// A registered plugin. Its device list is watched until this is dropped.
 pub struct Plugin {
     pub socket: PathBuf,
     offer: Arc<Mutex<Option<Offer>>>,
     _listening: AbortOnDropHandle<()>,
 }
 
-/// What a plugin that runs has said last, and the way to ask it more.
+/// The latest device list of a running plugin, and a client for it.
 #[derive(Clone)]
 pub struct Offer {
     client: DevicePluginClient<Channel>,
@@ -46,7 +46,7 @@ pub struct Count {
 }
 
 impl Plugin {
-    /// Listens, and again whenever that breaks off; `changed` is told of every list and of its loss.
+    /// Runs ListAndWatch and reconnects when it ends. `changed` is signalled for every list and every disconnect.
     pub fn follow(socket: &Path, changed: watch::Sender<()>) -> Self {
         let offer = Arc::new(Mutex::new(None));
         let (last, path) = (offer.clone(), socket.to_owned());
@@ -69,7 +69,7 @@ impl Plugin {
         Self { socket: socket.to_owned(), offer, _listening }
     }
 
-    /// None while it is away.
+    /// `None` while the plugin is unavailable.
     pub fn offer(&self) -> Option<Offer> {
         self.offer.lock().clone()
     }
@@ -80,7 +80,7 @@ impl Offer {
         Count { all: self.all, healthy: self.healthy.len() }
     }
 
-    /// The devices that go best together; none if it is all the same to the plugin.
+    /// The plugin's preferred devices; empty if it has no preferences.
     pub async fn prefer(
         &self,
         question: ContainerPreferredAllocationRequest,
@@ -104,7 +104,7 @@ impl Offer {
         first.ok_or_else(|| "Allocate: the response has no container_responses".to_owned())
     }
 
-    /// Has devices made ready for a container's start.
+    /// Calls PreStartContainer for these devices.
     pub async fn pre_start(&self, ids: &[String]) -> Result<(), String> {
         let request = PreStartContainerRequest { devices_ids: ids.to_vec() };
         answer("PreStartContainer", self.client.clone().pre_start_container(request))
@@ -121,7 +121,7 @@ async fn listen(
     let mut client = DevicePluginClient::new(rkube_cri::channel(socket.to_owned()));
     let options =
         answer("GetDevicePluginOptions", client.get_device_plugin_options(Empty {})).await?;
-    // Without a limit: a plugin says nothing until it has found its devices.
+    // No timeout: a plugin sends nothing until it has discovered its devices.
     let broken = |status: Status| format!("ListAndWatch: {}", status.message());
     let mut lists = client.list_and_watch(Empty {}).await.map_err(broken)?.into_inner();
     while let Some(list) = lists.message().await.map_err(broken)? {

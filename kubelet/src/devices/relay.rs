@@ -1,7 +1,7 @@
-//! Makes what plugins send to `kubelet.sock` acceptable to our HTTP/2 library.
+//! Rewrites the HTTP/2 frames that plugins send to `kubelet.sock` so that `h2` accepts them.
 //!
-//! Many of them name the socket's path as `:authority`, and `h2` resets such a call before any service sees
-//! it. The socket has one method, so headers tell nothing: each call's are replaced, unread.
+//! Many plugins send the socket's path as `:authority`, and `h2` resets such a call before any service sees it. The
+//! socket has one method, so the headers carry no information and are replaced without being parsed.
 
 use std::convert::Infallible;
 use tokio::io::{self, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -16,7 +16,7 @@ const END_HEADERS: u8 = 0x4;
 const REGISTER: &[u8] =
     b"\x83\x86\x04\x1e/v1beta1.Registration/Register\x0f\x10\x10application/grpc";
 
-/// Passes a client's frames on until either side has closed.
+/// Forwards a client's frames until either side closes.
 pub async fn relay(
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),

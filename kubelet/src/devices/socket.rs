@@ -20,7 +20,7 @@ use tonic::{Request, Response, Status};
 /// More than a whole registration.
 const BUFFER_BYTES: usize = 4096;
 
-/// Takes registrations until dropped. A node that can't is healthy all the same, and goes on trying.
+/// Serves registrations until dropped. If that fails, it keeps retrying and the node stays healthy.
 pub async fn serve(devices: Arc<Devices>, kubelet_root: PathBuf) {
     let registrar = Registrar { devices, dir: kubelet_root.join("device-plugins") };
     for failures in 1..=u32::MAX {
@@ -53,9 +53,9 @@ impl Registrar {
             return Err(io::Error::other("another kubelet is listening on kubelet.sock"));
         }
         fs::create_dir_all(&self.dir)?;
-        // Who registers can have any file of the node mounted in pods.
+        // A process that registers can have any file of the node mounted in pods.
         fs::set_permissions(&self.dir, fs::Permissions::from_mode(0o750))?;
-        // Plugins register anew when their socket goes, or ours is another one.
+        // Plugins register again when their socket is removed or the kubelet's is recreated.
         for entry in fs::read_dir(&self.dir)?.flatten() {
             if entry.file_type().is_ok_and(|kind| kind.is_socket()) {
                 fs::remove_file(entry.path())?;
@@ -69,7 +69,7 @@ impl Registrar {
         let (relayed, mut to) = tokio::io::simplex(BUFFER_BYTES);
         let io = TokioIo::new(tokio::io::join(relayed, back));
         let service = TowerToHyperService::new(RegistrationServer::new(self));
-        // A plugin whose call breaks off calls again.
+        // A plugin retries an interrupted call.
         tokio::select! {
             _ = relay(&mut from, &mut to) => {}
             _ = http2::Builder::new(TokioExecutor::new()).serve_connection(io, service) => {}

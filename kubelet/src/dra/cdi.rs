@@ -1,7 +1,8 @@
-//! The Container Device Interface: a driver names devices, and files of its own say what a container needs for them.
+//! The Container Device Interface (CDI): a driver returns device names, and its spec files define the container edits
+//! for them.
 //!
-//! Reading those is the runtime's business, but one that does not (containerd 1.6) drops the names without a word.
-//! For it the agent makes the edits that CRI can express, and refuses all others.
+//! The runtime normally reads the specs, but one without CDI (containerd 1.6) silently ignores the names. For such a
+//! runtime the agent applies the edits that CRI can express and rejects all others.
 
 use rkube_cri::config::{self as cri, ContainerConfig};
 use serde::Deserialize;
@@ -10,12 +11,12 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-/// A device that both describe is taken from the first.
+/// A device defined in both directories is taken from the first.
 const SPEC_DIRS: [&str; 2] = ["/var/run/cdi", "/etc/cdi"];
 const ANNOTATION: &str = "cdi.k8s.io/resource-claims";
 const MOUNT_OPTIONS: [&str; 5] = ["bind", "rbind", "rprivate", "ro", "rw"];
 
-/// One file. Edits are looked into only when they are needed: a device is not refused for those of another.
+/// One spec file. Edits are parsed only when needed, so a device is not rejected because of another device's edits.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Spec {
@@ -59,13 +60,13 @@ struct Mount {
     options: Vec<String>,
 }
 
-/// Names devices to a runtime that uses CDI. Before 1.7.2 containerd reads the annotation alone.
+/// Passes device names to a runtime that supports CDI. Before 1.7.2, containerd reads only the annotation.
 pub fn pass_on(devices: &[String], config: &mut ContainerConfig) {
     config.annotations.insert(ANNOTATION.into(), devices.join(","));
     config.cdi_devices.extend(devices.iter().cloned().map(|name| cri::CdiDevice { name }));
 }
 
-/// The node's specs, by precedence. One driver's broken file does not hinder the others.
+/// The node's specs, in order of precedence. One driver's invalid file does not affect the others.
 pub fn read_specs() -> Vec<Spec> {
     let mut specs = Vec::new();
     for dir in SPEC_DIRS {
@@ -86,10 +87,10 @@ fn read_spec(file: &Path) -> Result<Spec, Box<dyn std::error::Error>> {
     Ok(serde_json::from_value(rkube_api::yaml::parse_value(&fs::read_to_string(file)?)?)?)
 }
 
-/// Gives devices to a container in the runtime's stead.
+/// Applies the devices' edits to a container on behalf of the runtime.
 ///
 /// # Errors
-/// One is not described, or needs what only a runtime can do.
+/// A device is undefined, or needs an edit that only a runtime can apply.
 pub fn inject(
     specs: &[Spec],
     devices: &[String],
@@ -107,7 +108,7 @@ pub fn inject(
     Ok(())
 }
 
-/// The device named `vendor/class=name`, and the place of its spec.
+/// The device named `vendor/class=name`, and the index of its spec.
 fn find<'a>(specs: &'a [Spec], name: &str) -> Result<(usize, &'a Device), String> {
     let all = specs.iter().enumerate().flat_map(|(at, s)| s.devices.iter().map(move |d| (at, d)));
     let mut found = all.filter(|(at, d)| name.split_once('=') == Some((&specs[*at].kind, &d.name)));

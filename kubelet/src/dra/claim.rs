@@ -1,4 +1,4 @@
-//! Which claims a pod may have, and which of their devices each container gets: pure.
+//! Decides which ResourceClaims a pod may use and which of their devices each container gets. Pure.
 
 use k8s_openapi::api::core::v1::{Container, Pod, PodResourceClaim};
 use k8s_openapi::api::resource::v1::ResourceClaim;
@@ -9,7 +9,7 @@ use rkube_runtime::resource_claim::{
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// A claim that a pod has, with all that it takes to unprepare it once the object is gone.
+/// A pod's claim, with everything needed to unprepare it after the object is deleted.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Claim {
     pub namespace: String,
@@ -23,13 +23,13 @@ pub struct Claim {
 /// A prepared device.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Device {
-    /// The claim's requests that it is for; none stands for all.
+    /// The claim's requests that the device satisfies; empty means all.
     pub requests: Vec<String>,
     pub cdi: Vec<String>,
 }
 
 impl Claim {
-    /// What is to be prepared for an entry of the pod's `resourceClaims`.
+    /// The claim to prepare for an entry of the pod's `resourceClaims`.
     ///
     /// # Errors
     /// The pod may not use the claim, or not yet.
@@ -60,7 +60,7 @@ impl Device {
     }
 }
 
-/// Whether drivers have a part in the pod's start and end.
+/// Whether the pod has `resourceClaims`, so that DRA drivers take part in starting and stopping it.
 pub fn has_claims(pod: &Pod) -> bool {
     entries(pod.spec.as_ref()).next().is_some()
 }
@@ -68,7 +68,7 @@ pub fn has_claims(pod: &Pod) -> bool {
 /// The pod's entries that need a claim, each with that claim's name.
 ///
 /// # Errors
-/// One is not known yet.
+/// A claim's name is not known yet.
 pub fn names(pod: &Pod) -> Result<Vec<(&PodResourceClaim, &str)>, String> {
     if pod.status.as_ref().is_some_and(|status| status.extended_resource_claim_status.is_some()) {
         return Err("status.extendedResourceClaimStatus is not supported".into());

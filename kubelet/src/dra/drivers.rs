@@ -1,4 +1,4 @@
-//! The drivers that have registered, and the two calls that they answer.
+//! Registered DRA drivers, and the NodePrepareResources and NodeUnprepareResources calls.
 
 use super::claim::{Claim, Device};
 use crate::calls::answer_within;
@@ -14,19 +14,19 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tonic::transport::Channel;
 
-/// How long a driver may take over one call, as upstream.
+/// The timeout of one call to a driver, as upstream.
 const LIMIT: Duration = Duration::from_secs(45);
 const SERVICES: [&str; 2] = ["v1.DRAPlugin", "v1beta1.DRAPlugin"];
 const LEFT_OUT: &str = "the response has no result for the claim";
 
-/// In the order of their coming. While a driver is upgraded two may have one name: the later is asked.
+/// Drivers in order of registration. During an upgrade two may have the same name; the later one is used.
 #[derive(Default)]
 pub struct Drivers(watch::Sender<Vec<Driver>>);
 
 #[derive(Clone)]
 pub struct Driver {
     pub name: String,
-    /// By which it has registered.
+    /// The driver's registration socket.
     socket: PathBuf,
     service: Service,
 }
@@ -38,10 +38,10 @@ enum Service {
 }
 
 impl Drivers {
-    /// Uses the driver at `endpoint` for as long as its `socket` is there.
+    /// Registers the driver at `endpoint`. It stays registered while its `socket` exists.
     ///
     /// # Errors
-    /// What the driver is to be told.
+    /// The message to return to the driver.
     pub fn register(
         &self,
         socket: &Path,
@@ -69,20 +69,20 @@ impl Drivers {
         Ok(())
     }
 
-    /// Forgets drivers by their sockets.
+    /// Unregisters the drivers whose sockets are gone.
     pub fn forget(&self, is_gone: impl Fn(&Path) -> bool) {
         self.0.send_if_modified(|all| all.extract_if(.., |one| is_gone(&one.socket)).count() > 0);
     }
 
-    /// Tells when one comes or goes.
+    /// Signals when a driver registers or unregisters.
     pub fn watch(&self) -> watch::Receiver<Vec<Driver>> {
         self.0.subscribe()
     }
 
-    /// Those whose devices a claim has.
+    /// The drivers of a claim's devices.
     ///
     /// # Errors
-    /// One is not there.
+    /// A driver is not registered.
     pub fn of(&self, claim: &Claim) -> Result<Vec<Driver>, String> {
         let all = self.0.borrow();
         let named = |name: &String| {

@@ -1,9 +1,9 @@
-//! Devices that pods claim (dynamic resource allocation): the node's half.
+//! The node side of dynamic resource allocation (DRA).
 //!
-//! The scheduler has chosen a claim's devices ([`claim`]). Their drivers ([`drivers`]) prepare them before a
-//! pod's sandbox is made, and name them for the container runtime ([`cdi`]). What a driver is asked is written
-//! down first ([`record`]) and may be asked again, so agent and driver can die at any moment. A claim is
-//! unprepared when the last of the node's pods that have it has no processes left.
+//! The scheduler has allocated a claim's devices ([`claim`]). Their drivers ([`drivers`]) prepare them before the pod's
+//! sandbox is created, and return CDI names for the container runtime ([`cdi`]). Each call is checkpointed first
+//! ([`record`]) and is idempotent, so the agent and the driver may crash at any moment. A claim is unprepared when the
+//! last pod on the node that uses it has no processes left.
 
 mod cdi;
 mod claim;
@@ -32,14 +32,14 @@ pub struct Dra {
     pub drivers: Drivers,
     client: Client,
     records: Mutex<Records>,
-    /// By a claim's uid: no pod takes it between the look at who else has it and its driver's answer.
+    /// Locks by claim UID, so that no pod takes a claim between the check for other users and the driver's response.
     turns: Turns,
     /// Uids of pods whose release has begun and not succeeded yet.
     releasing: Mutex<BTreeSet<String>>,
 }
 
 impl Dra {
-    /// As the agent before has left it; drivers register anew.
+    /// Loads the checkpoints of the previous agent process. Drivers must register again.
     pub fn new(config: &KubeletConfig, client: Client, boot_id: &str) -> Self {
         let records = Mutex::new(Records::open(&config.pods_dir(), boot_id));
         Self {
@@ -51,16 +51,16 @@ impl Dra {
         }
     }
 
-    /// Has those of a pod's claims prepared that are not yet. Its folder is there.
+    /// Prepares the pod's claims that are not prepared yet. The pod's directory must exist.
     ///
     /// # Errors
-    /// What it has to wait for.
+    /// The reason why the pod must wait.
     pub async fn prepare(&self, pod: &Pod) -> Result<(), String> {
         let uid = pod.uid().unwrap_or_default();
         let api: Api<ResourceClaim> =
             Api::namespaced(self.client.clone(), &pod.namespace().unwrap_or_default());
         let held = self.records.lock().of_pod(&uid);
-        // No driver is asked anything unless the pod may have all of its claims.
+        // No driver is called unless the pod may use all of its claims.
         let mut wanted = Vec::new();
         for (entry, name) in claim::names(pod)? {
             if !held.iter().any(|claim| claim.name == name && claim.devices.is_some()) {
@@ -74,10 +74,10 @@ impl Dra {
         Ok(())
     }
 
-    /// Each pod asks for itself: the one before it may have left the claim half unprepared.
+    /// Prepares the claim for each pod separately: an earlier pod may have left it partially unprepared.
     async fn prepare_one(&self, pod: &str, claim: &mut Claim) -> Result<(), String> {
         let _turn = self.turns.take(&claim.uid).await;
-        // Before anything is written down, so that a pod whose driver never came can be deleted.
+        // Before anything is checkpointed, so that a pod whose driver never registered can be deleted.
         let drivers = self.drivers.of(claim)?;
         // A driver that tracks claims by name would undo this claim when it unprepares the old one.
         if let Some(uid) = self.records.lock().predecessor(pod, claim) {
@@ -95,10 +95,10 @@ impl Dra {
         self.records.lock().put(pod, claim)
     }
 
-    /// Puts the devices that it names into a container that is about to be made.
+    /// Adds a container's claimed devices to its config before it is created.
     ///
     /// # Errors
-    /// It would not have all of them.
+    /// A device cannot be added.
     pub async fn equip(
         &self,
         pod: &Pod,
@@ -120,10 +120,10 @@ impl Dra {
         })
     }
 
-    /// Takes its claims from a pod without processes.
+    /// Releases the claims of a pod that has no processes.
     ///
     /// # Errors
-    /// One may still be prepared, and stays the pod's.
+    /// A claim may still be prepared, and the pod keeps it.
     pub async fn release(&self, pod: &str) -> Result<(), String> {
         self.releasing.lock().insert(pod.to_owned());
         let held = self.records.lock().of_pod(pod);
@@ -134,7 +134,7 @@ impl Dra {
         self.records.lock().forget(pod)
     }
 
-    /// Whether a pod has ended but for its drivers, whatever its phase says.
+    /// Whether a pod has terminated and only waits for its drivers, whatever its phase.
     pub fn is_releasing(&self, pod: &str) -> bool {
         self.releasing.lock().contains(pod)
     }

@@ -1,4 +1,4 @@
-//! Which claims drivers may have prepared for a pod: `resource-claims.json` in the pod's folder.
+//! Checkpoints the claims that drivers may have prepared for a pod, in `resource-claims.json` in the pod's directory.
 
 use super::claim::Claim;
 use crate::files::{read_versioned, remove_if_there};
@@ -19,7 +19,8 @@ struct Record {
 }
 
 impl Record {
-    /// A boot undoes what was prepared, but drivers may remember it: either call is still due.
+    /// A reboot undoes the preparation, but drivers may remember it, so both prepare and unprepare must still be
+    /// called.
     fn claims_in(mut self, boot: &str) -> Vec<Claim> {
         if self.boot != boot {
             self.claims.iter_mut().for_each(|claim| claim.devices = None);
@@ -28,11 +29,11 @@ impl Record {
     }
 }
 
-/// The files, and what they say.
+/// The checkpoint files and their contents.
 pub struct Records {
     pods_dir: PathBuf,
     boot: String,
-    /// By uid: what a pod has, or why that is not known.
+    /// By pod UID: the pod's claims, or why they could not be read.
     pods: BTreeMap<String, Result<Vec<Claim>, String>>,
 }
 
@@ -54,7 +55,7 @@ impl Records {
     /// Whether another pod has the claim too.
     ///
     /// # Errors
-    /// It is not known of one, until that is prepared anew or has ended.
+    /// Another pod's checkpoint is unreadable. This lasts until that pod is prepared again or terminates.
     pub fn is_shared(&self, pod: &str, claim: &Claim) -> Result<bool, String> {
         for (other, claims) in self.pods.iter().filter(|(other, _)| *other != pod) {
             let claims = claims.as_ref().map_err(|why| {
@@ -93,7 +94,7 @@ impl Records {
         self.write(pod, claims)
     }
 
-    /// Removes the file of a pod that has no claims left that we know of.
+    /// Removes the checkpoint of a pod that has no known claims left.
     pub fn forget(&mut self, pod: &str) -> Result<(), String> {
         if let Some(Err(error)) = self.pods.remove(pod) {
             tracing::error!(

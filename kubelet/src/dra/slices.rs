@@ -1,5 +1,5 @@
-//! A driver that was removed can't take back what it has offered, so the agent deletes its ResourceSlices: pods
-//! would be sent here for devices that nobody prepares.
+//! Deletes the ResourceSlices of drivers that are no longer registered. A removed driver cannot do that itself, and
+//! pods would be scheduled here for devices that no driver prepares.
 
 use super::drivers::Driver;
 use k8s_openapi::api::resource::v1::ResourceSlice;
@@ -8,10 +8,11 @@ use kube::{Api, Client};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// A driver that is back within this time keeps its slices, as upstream.
+/// A driver that registers again within this time keeps its slices, as upstream.
 pub const GRACE: Duration = Duration::from_secs(30);
 
-/// Deletes the node's slices of absent drivers, after the start and after drivers came or went; until dropped.
+/// Deletes the node's slices of unregistered drivers, at startup and whenever the set of drivers changes. Runs until
+/// dropped.
 pub async fn withdraw(
     client: Client,
     node: String,

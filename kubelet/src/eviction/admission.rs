@@ -1,4 +1,4 @@
-//! Which new pods a node under pressure still takes: pure.
+//! Decides which new pods a node under pressure still admits. Pure.
 
 use super::signal::Pressure;
 use crate::pod::admission::Rejection;
@@ -7,10 +7,10 @@ use k8s_openapi::api::core::v1::{Pod, Taint};
 use rkube_api::toleration::tolerates;
 use std::collections::BTreeMap;
 
-/// Holds a new pod against the node's conditions.
+/// Checks a new pod against the node's pressure conditions.
 ///
 /// # Errors
-/// Names them, if the pod would make it worse.
+/// Lists the conditions, if the pod would worsen them.
 pub fn admit(pod: &Pod, pressures: &BTreeMap<Pressure, String>) -> Result<(), Rejection> {
     let is_critical = pod.spec.as_ref().and_then(|spec| spec.priority) >= Some(CRITICAL);
     if pressures.is_empty() || is_critical {

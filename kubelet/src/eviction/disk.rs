@@ -1,5 +1,4 @@
-//! What pods write to the node's disk: writable layers, logs and emptyDirs. And whether that is more than
-//! they may.
+//! Measures the ephemeral storage of pods (writable layers, logs and emptyDirs) and checks it against their limits.
 
 use super::rank::told;
 use crate::config::KubeletConfig;
@@ -12,7 +11,7 @@ use std::collections::BTreeMap;
 
 const RESOURCE: &str = "ephemeral-storage";
 
-/// What one pod has written, by name.
+/// One pod's ephemeral storage usage, by container and volume name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Written {
     pub containers: BTreeMap<String, Taken>,
@@ -20,7 +19,7 @@ pub struct Written {
 }
 
 impl Written {
-    /// Looks at all files; of writable layers the runtime has told the size.
+    /// Walks the pod's files. The sizes of writable layers come from the runtime.
     pub fn look(config: &KubeletConfig, pod: &Pod, layers: &BTreeMap<String, u64>) -> Self {
         let uid = pod.uid().unwrap_or_default();
         let logs = config.log_dir(&pod.namespace().unwrap_or_default(), &pod.name_any(), &uid);
@@ -42,7 +41,7 @@ impl Written {
     }
 }
 
-/// Those on the disk: one in memory can't outgrow its limit.
+/// The disk-backed emptyDirs; a memory-backed one cannot exceed its limit.
 fn empty_dirs(pod: &Pod) -> impl Iterator<Item = &Volume> {
     let volumes = pod.spec.as_ref().and_then(|spec| spec.volumes.as_ref()).into_iter().flatten();
     volumes.filter(|volume| {
@@ -63,21 +62,21 @@ fn limit(container: &Container) -> Option<u64> {
     positive(&container.resources.as_ref()?.limits.as_ref()?.get(RESOURCE)?.0)
 }
 
-/// What a container asked for; its limit stands for it where it asked for nothing.
+/// A container's ephemeral storage request, which defaults to its limit.
 pub fn request(container: &Container) -> u64 {
     let requests = container.resources.as_ref().and_then(|r| r.requests.as_ref());
     let own = requests.and_then(|requests| positive(&requests.get(RESOURCE)?.0));
     own.or_else(|| limit(container)).unwrap_or(0)
 }
 
-/// Whether a pod may write only so much.
+/// Whether a pod has any ephemeral storage limit.
 pub fn is_limited(pod: &Pod) -> bool {
     specs(pod).any(|(container, _)| limit(container).is_some())
         || empty_dirs(pod).any(|volume| size_limit(volume).is_some())
 }
 
-/// What the containers may write together, as far as they are limited; one that runs before the others
-/// has all of it for itself.
+/// The pod's total limit: the sum of its containers' limits, or the largest limit of an init container if that is
+/// greater.
 fn pod_limit(pod: &Pod) -> Option<u64> {
     let limits = |alone: bool| {
         let of_role = specs(pod).filter(move |(_, role)| (*role == Role::Init) == alone);
@@ -87,7 +86,7 @@ fn pod_limit(pod: &Pod) -> Option<u64> {
     (together > 0).then_some(together)
 }
 
-/// Why a pod that has written too much has to go.
+/// The eviction message for a pod that exceeds a limit.
 pub fn excess(pod: &Pod, written: &Written) -> Option<String> {
     for volume in empty_dirs(pod) {
         let (name, limit) = (&volume.name, size_limit(volume));

@@ -1,42 +1,42 @@
-//! Whether a node is under pressure, and for what pods have to go: pure.
+//! Evaluates eviction thresholds: whether the node is under pressure, and which signal requires an eviction. Pure.
 
 use super::signal::{Pressure, Signal};
 use super::thresholds::Threshold;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-/// How much there is of something.
+/// The observed value of one signal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seen {
     pub available: u64,
     pub capacity: u64,
 }
 
-/// What was seen at one time.
+/// The signals observed at one time.
 pub type Observations = BTreeMap<Signal, Seen>;
 
-/// What follows from it.
+/// The result of evaluating the thresholds.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Verdict {
-    /// The node's conditions that hold, with what a person should know.
+    /// The active pressure conditions, each with its message.
     pub pressures: BTreeMap<Pressure, String>,
-    /// What there has been too little of for too long, the most urgent first.
+    /// The most urgent threshold that has been met for longer than its grace period.
     pub starved: Option<Threshold>,
 }
 
-/// What it has to remember from one look to the next; thresholds by their place.
+/// State kept between evaluations. Thresholds are identified by index.
 #[derive(Debug, Default)]
 pub struct Judge {
-    /// Since when each has been passed.
+    /// When each currently met threshold was first met.
     since: BTreeMap<usize, Instant>,
-    /// Those for which something was to be done: as long as there is not so much more, it still is.
+    /// Thresholds that triggered reclaim. They stay met until the minimum reclaim is reached.
     acted: BTreeSet<usize>,
-    /// When each pressure was last seen, and what was said of it.
+    /// When each pressure was last observed, and its message.
     last: BTreeMap<Pressure, (Instant, String)>,
 }
 
 impl Judge {
-    /// Looks at everything; a pressure is told for `transition` longer than it is there.
+    /// Evaluates all thresholds. A pressure condition is reported for `transition` after it has ended.
     pub fn see(
         &mut self,
         thresholds: &[Threshold],
@@ -51,7 +51,7 @@ impl Judge {
         for at in &passed {
             self.since.entry(*at).or_insert(now);
             let threshold = &thresholds[*at];
-            // In the words of its beginning: else the node's status would be another one each time.
+            // Keep the first message; otherwise the node's status would change at each evaluation.
             let told = self.last.entry(threshold.signal.pressure());
             told.or_insert_with(|| (now, describe(threshold, seen))).0 = now;
         }
@@ -68,7 +68,7 @@ impl Judge {
     }
 }
 
-/// Whether there is too little, or not yet so much more that one may rest.
+/// Whether a threshold is met. With `with_min_reclaim`, it stays met until the minimum reclaim is also available.
 pub fn is_passed(threshold: &Threshold, seen: &Observations, with_more: bool) -> bool {
     seen.get(&threshold.signal).is_some_and(|seen| {
         let more = if with_more { threshold.more.of(seen.capacity) } else { 0 };

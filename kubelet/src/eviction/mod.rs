@@ -1,8 +1,8 @@
-//! A node that runs short of memory, disk or processes gets them back: images and dead containers go
-//! first, then pods, one at a time. Pods that write more than they may go too, whatever the node has.
+//! Node-pressure eviction. When memory, disk or PIDs run low, images and dead containers are removed first, then pods
+//! are evicted one at a time. Pods that exceed their ephemeral storage limits are evicted regardless of node pressure.
 //!
-//! What is decided stands in pure files: `thresholds` reads the settings, `judge` says what is short,
-//! `rank` which pod goes, `disk` which one writes too much, `admission` which new one is still taken.
+//! The decisions are in pure modules: `thresholds` parses the settings, `evaluator` finds the met thresholds, `rank`
+//! selects the pod to evict, `disk` checks storage limits, and `admission` filters new pods.
 
 pub mod admission;
 mod disk;
@@ -37,15 +37,15 @@ use std::time::{Duration, Instant};
 use thresholds::Threshold;
 use tokio::sync::mpsc;
 
-/// How often a node is looked at that has enough of everything.
+/// The check interval while the node is not under pressure.
 const CALM: Duration = Duration::from_secs(10);
-/// And one that has not.
+/// The check interval under pressure.
 const UNEASY: Duration = Duration::from_secs(1);
-/// Looking takes at most one part in so many of the time.
+/// The delay between checks is at least this multiple of a check's duration.
 const REST: u32 = 20;
-/// What a pod has used is free once it has ended, which should not take longer.
+/// How long to wait for an evicted pod to stop and free its resources.
 const END: Duration = Duration::from_secs(30);
-/// How long a pod has to end when it can't wait.
+/// The grace period of an immediate eviction.
 const AT_ONCE_SECONDS: i64 = 1;
 
 struct Manager {
@@ -54,15 +54,15 @@ struct Manager {
     orders: mpsc::Sender<Order>,
     thresholds: Vec<Threshold>,
     judge: Judge,
-    /// Where images lie, once the runtime has said so.
+    /// The mount point of the image filesystem, once the runtime has reported it.
     images: Option<PathBuf>,
-    /// What was last said to be short.
+    /// The signal that was last reported as starved.
     told: Option<Signal>,
 }
 
-/// Looks after the node until dropped. Who has to go is told to `orders`.
+/// Runs the eviction manager until dropped. Evictions are sent to `orders`.
 pub async fn run(context: Arc<Context>, known: Arc<Known>, orders: mpsc::Sender<Order>) {
-    // They were read before, at the start.
+    // The thresholds were validated at startup.
     let thresholds = thresholds::thresholds(&context.config).unwrap_or_default();
     let judge = Judge::default();
     let mut manager =
@@ -75,7 +75,7 @@ pub async fn run(context: Arc<Context>, known: Arc<Known>, orders: mpsc::Sender<
         if let Some(uid) = &evicted {
             manager.await_end(uid).await;
         }
-        // Before the first list of pods there is nobody who could go.
+        // Before the first pod list there is no pod to evict.
         let is_known = manager.known.is_complete();
         let is_at_a_loss = verdict.starved.is_some() && evicted.is_none() && is_known;
         let pause = if verdict.pressures.is_empty() || is_at_a_loss { CALM } else { UNEASY };
@@ -84,7 +84,7 @@ pub async fn run(context: Arc<Context>, known: Arc<Known>, orders: mpsc::Sender<
 }
 
 impl Manager {
-    /// Looks at the node, and says how it is.
+    /// Observes the node and publishes its pressure conditions.
     async fn look(&mut self) -> Verdict {
         if self.images.is_none() {
             let told = self.context.runtime.image_fs().await.ok().flatten();
@@ -113,7 +113,7 @@ impl Manager {
         let inodes = |dir: &std::path::Path| {
             let stat = nix::sys::statvfs::statvfs(dir).ok()?;
             let (available, capacity) = (stat.files_available(), stat.files());
-            // Some file systems make them as they are needed, and count none.
+            // Some filesystems allocate inodes dynamically and report none.
             (capacity > 0).then_some(Seen { available, capacity })
         };
         seen.extend(inodes(&config.data_dir).map(|seen| (Signal::NodeFsInodes, seen)));
@@ -126,7 +126,7 @@ impl Manager {
         seen
     }
 
-    /// Does what has to be done; gives the uid of the pod that has to go for the node's sake.
+    /// Reclaims resources or evicts pods. Returns the UID of a pod evicted for node pressure.
     async fn act(&mut self, verdict: &Verdict) -> Option<String> {
         let short = verdict.starved.as_ref().map(|threshold| threshold.signal);
         let is_news = std::mem::replace(&mut self.told, short) != short;
@@ -171,7 +171,7 @@ impl Manager {
         Some(first.uid)
     }
 
-    /// Ends pods that have written more than they may.
+    /// Evicts pods that exceed their ephemeral storage limits.
     async fn end_excess(&self, active: &[Arc<Pod>]) -> bool {
         let limited: Vec<Arc<Pod>> =
             active.iter().filter(|pod| disk::is_limited(pod)).cloned().collect();
@@ -190,7 +190,7 @@ impl Manager {
         ended
     }
 
-    /// What pods have written; none if the runtime does not answer.
+    /// The ephemeral storage usage of pods; `None` if the runtime does not respond.
     async fn written(&self, pods: Vec<Arc<Pod>>) -> Option<Vec<(Arc<Pod>, Written)>> {
         if pods.is_empty() {
             return Some(Vec::new());
@@ -214,7 +214,7 @@ impl Manager {
         tokio::task::spawn_blocking(look).await.ok()
     }
 
-    /// All pods with what they use of what is short.
+    /// All pods with their usage of the starved resource.
     async fn candidates(&self, signal: Signal, active: &[Arc<Pod>]) -> Option<Vec<Candidate>> {
         let candidate = |pod: &Pod, used, requested, containers| Candidate {
             uid: pod.uid().unwrap_or_default(),
@@ -272,7 +272,7 @@ impl Manager {
         }
     }
 
-    /// Waits until nothing of a pod runs any more: until then its share is not free.
+    /// Waits until no container of a pod runs; until then its resources are not freed.
     async fn await_end(&self, uid: &str) {
         let is_over = async {
             loop {

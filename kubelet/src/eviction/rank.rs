@@ -1,4 +1,4 @@
-//! Which pod goes first, and what it is told: pure.
+//! Selects the pod to evict and builds its status message. Pure.
 
 use super::judge::Seen;
 use super::signal::Signal;
@@ -7,7 +7,7 @@ use crate::pod::resources::CRITICAL;
 use rkube_api::quantity::{Format, Quantity};
 use std::cmp::Reverse;
 
-/// A pod and what it uses of what is short.
+/// A pod and its usage of the starved resource.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Candidate {
     pub uid: String,
@@ -17,7 +17,7 @@ pub struct Candidate {
     pub containers: Vec<Part>,
 }
 
-/// A container's part of it.
+/// One container's usage and request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Part {
     pub name: String,
@@ -25,19 +25,19 @@ pub struct Part {
     pub requested: u64,
 }
 
-/// The pod that has to go: one that uses more than it asked for, then the least important one, then the
-/// one that is the furthest above what it asked for.
+/// The pod to evict. Pods that exceed their request come first, then lower priority, then the largest usage above the
+/// request.
 pub fn first(candidates: Vec<Candidate>, signal: Signal) -> Option<Candidate> {
     let may_go = candidates.into_iter().filter(|pod| pod.priority < CRITICAL);
     may_go.min_by_key(|pod| {
-        // Nobody asks for processes.
+        // PIDs cannot be requested.
         let is_above = signal != Signal::Pids && pod.used > pod.requested;
         let above = i128::from(pod.used) - i128::from(pod.requested);
         (!is_above, pod.priority, Reverse(above))
     })
 }
 
-/// What the pod's status says.
+/// The status message of an evicted pod.
 pub fn message(threshold: &Threshold, seen: Option<Seen>, pod: &Candidate) -> String {
     let resource = threshold.signal.resource();
     let mut text = format!("The node was low on resource: {resource}. ");
@@ -55,7 +55,7 @@ pub fn message(threshold: &Threshold, seen: Option<Seen>, pod: &Candidate) -> St
     text
 }
 
-/// A number as quantities of memory are written.
+/// Formats a number as a binary SI quantity.
 pub fn told(amount: u64) -> String {
     let quantity = Quantity::from_i64(i64::try_from(amount).unwrap_or(i64::MAX));
     quantity.with_format(Format::BinarySi).to_string()

@@ -1,5 +1,5 @@
-//! What a full disk can do without before any pod has to go: images that nobody needs, and what pods that
-//! have ended had for themselves, containers and volumes. Their logs stay.
+//! Frees disk space before any pod is evicted: removes unused images, and the containers and volumes of terminated
+//! pods. Their logs are kept.
 
 use crate::context::Context;
 use crate::gc::is_of;
@@ -14,7 +14,7 @@ use rkube_cri::{Container, ContainerState, Image};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Removes it. What can't be removed now is looked at the next time.
+/// Reclaims disk space. A failed removal is retried at the next call.
 pub async fn reclaim(context: &Context, pods: &[Arc<Pod>]) {
     let Ok(mut containers) = context.runtime.list_containers().await else { return };
     let ended = ended(&containers, pods);
@@ -37,7 +37,7 @@ pub async fn reclaim(context: &Context, pods: &[Arc<Pod>]) {
             }
         }
     };
-    // Its panic would be a bug, told where it happens.
+    // A panic would be a bug, and is logged where it happens.
     let _ = tokio::task::spawn_blocking(remove).await;
     containers.retain(|container| !dead.contains(&container.id));
     let Some(wanted) = wanted(context, pods).await else { return };
@@ -58,7 +58,7 @@ pub async fn reclaim(context: &Context, pods: &[Arc<Pod>]) {
     }
 }
 
-/// Uids of pods that have ended for good and of which nothing runs any more.
+/// UIDs of pods in a terminal phase whose containers have all exited.
 fn ended(containers: &[Container], pods: &[Arc<Pod>]) -> BTreeSet<String> {
     let ended = pods.iter().filter(|pod| already_terminal(pod)).filter_map(|pod| pod.uid());
     let runs = |uid: &String| {
@@ -68,7 +68,7 @@ fn ended(containers: &[Container], pods: &[Arc<Pod>]) -> BTreeSet<String> {
     ended.filter(|uid| !runs(uid)).collect()
 }
 
-/// Ids of images from which pods are about to start containers; none if the runtime does not say.
+/// IDs of the images that active pods need; `None` if the runtime does not respond.
 async fn wanted(context: &Context, pods: &[Arc<Pod>]) -> Option<BTreeSet<String>> {
     let active = pods.iter().filter(|pod| !already_terminal(pod));
     let names = active.flat_map(|pod| {

@@ -1,25 +1,25 @@
-//! What a node can run short of.
+//! Eviction signals and the node conditions that they map to.
 
 use std::fmt;
 
-/// Something of which there is less and less, in the order in which it is seen to.
+/// An eviction signal, in order of urgency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Signal {
-    /// Memory that can be had without ending anything.
+    /// Available memory.
     Memory,
-    /// Free bytes where pods write.
+    /// Free bytes on the filesystem that pods write to.
     NodeFs,
-    /// Free inodes there.
+    /// Free inodes on that filesystem.
     NodeFsInodes,
-    /// Free bytes where images lie.
+    /// Free bytes on the image filesystem.
     ImageFs,
-    /// Free inodes there.
+    /// Free inodes on the image filesystem.
     ImageFsInodes,
-    /// Processes that can still be started.
+    /// Available PIDs.
     Pids,
 }
 
-/// All of them, with their names in settings.
+/// All signals, with their names in the settings.
 const NAMES: [(Signal, &str); 6] = [
     (Signal::Memory, "memory.available"),
     (Signal::NodeFs, "nodefs.available"),
@@ -30,10 +30,10 @@ const NAMES: [(Signal, &str); 6] = [
 ];
 
 impl Signal {
-    /// The signal of a name.
+    /// Parses a signal name.
     ///
     /// # Errors
-    /// Lists the names that there are.
+    /// Lists the supported names.
     pub fn named(name: &str) -> Result<Self, String> {
         let found = NAMES.iter().find(|(_, known)| *known == name).map(|(signal, _)| *signal);
         let all = || NAMES.map(|(_, known)| known).join(", ");
@@ -42,7 +42,7 @@ impl Signal {
         })
     }
 
-    /// What pods use up, as their resources call it.
+    /// The resource name of the signal.
     pub fn resource(self) -> &'static str {
         match self {
             Self::Memory => "memory",
@@ -52,7 +52,7 @@ impl Signal {
         }
     }
 
-    /// The condition of the node that tells of it.
+    /// The node condition that the signal maps to.
     pub fn pressure(self) -> Pressure {
         match self {
             Self::Memory => Pressure::Memory,
@@ -74,7 +74,7 @@ impl fmt::Display for Signal {
     }
 }
 
-/// A condition of the node under which it takes fewer pods.
+/// A node pressure condition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Pressure {
     Memory,

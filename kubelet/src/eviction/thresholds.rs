@@ -1,11 +1,11 @@
-//! How little of something is too little, as the settings say it.
+//! Parses the eviction thresholds from the settings.
 
 use super::signal::Signal;
 use crate::config::KubeletConfig;
 use crate::pod::resources::whole;
 use std::time::Duration;
 
-/// An amount, or a part of all there is.
+/// An absolute amount, or a percentage of the capacity.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Value {
     Amount(u64),
@@ -25,7 +25,7 @@ impl Value {
         })
     }
 
-    /// What that is of so much.
+    /// The absolute amount for this capacity.
     #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, clippy::cast_sign_loss)]
     pub fn of(self, capacity: u64) -> u64 {
         match self {
@@ -35,22 +35,22 @@ impl Value {
     }
 }
 
-/// When something has to be done.
+/// An eviction threshold.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Threshold {
     pub signal: Signal,
-    /// Less than this is too little.
+    /// The threshold is met when less than this is available.
     pub value: Value,
-    /// It may be so for this long; none: not at all, and pods get no time to end either.
+    /// The grace period of a soft threshold. `None` for a hard threshold, which also gives pods no time to terminate.
     pub grace: Option<Duration>,
-    /// So much more is made free, once something is done.
+    /// The minimum reclaim beyond the threshold.
     pub more: Value,
-    /// No more than this is ever wanted: large disks need not have a tenth free.
+    /// An upper bound for a percentage: a large disk does not need a tenth free.
     enough: Option<u64>,
 }
 
 impl Threshold {
-    /// What has to be there, of so much in all.
+    /// The amount that must be available, for this capacity.
     pub fn wanted(&self, capacity: u64) -> u64 {
         let wanted = self.value.of(capacity);
         match self.value {
@@ -63,7 +63,7 @@ impl Threshold {
 /// All thresholds of a node, hard ones first.
 ///
 /// # Errors
-/// Names the setting that can't be read.
+/// Names the invalid setting.
 pub fn thresholds(config: &KubeletConfig) -> Result<Vec<Threshold>, String> {
     let of = |list: &[(String, String)], signal: Signal| {
         list.iter().find(|(name, _)| *name == signal.to_string()).map(|(_, value)| value.clone())
@@ -94,7 +94,7 @@ pub fn thresholds(config: &KubeletConfig) -> Result<Vec<Threshold>, String> {
     Ok(all)
 }
 
-/// The hard ones as they are set, two of them in either of two ways.
+/// The hard thresholds, with the overrides of `--eviction-disk-percent` and `--eviction-memory-mib`.
 fn hard(config: &KubeletConfig) -> Vec<(String, String)> {
     let mut all = config.eviction_hard.clone();
     let disk = config.eviction_disk_percent.map(|percent| format!("{percent}%"));
@@ -108,14 +108,14 @@ fn hard(config: &KubeletConfig) -> Vec<(String, String)> {
     all
 }
 
-/// Bytes that stay free on the disk of pods, of so many in all.
+/// The bytes that must stay free on a node filesystem of this size.
 pub fn disk_reserve(config: &KubeletConfig, size: u64) -> u64 {
     let all = thresholds(config).unwrap_or_default();
     let of_disk = all.iter().filter(|threshold| threshold.signal == Signal::NodeFs);
     of_disk.map(|threshold| threshold.wanted(size)).max().unwrap_or(0)
 }
 
-/// `1m30s` and the like.
+/// Parses a duration such as `1m30s`.
 fn seconds(text: &str) -> Result<Duration, String> {
     let span: Result<jiff::SignedDuration, _> = text.parse();
     let span = span.ok().and_then(|span| Duration::try_from(span).ok());

@@ -1,5 +1,5 @@
-//! What there is on the machine of a node's containers, and how it is removed. Nothing is looked at
-//! that does not lie below the node's own directories and cgroup.
+//! Finds and removes the host resources of a node's containers. Only the node's own directories and cgroup are
+//! examined.
 
 use super::{Found, Trace};
 use crate::cgroup::{self, Cgroups};
@@ -18,7 +18,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// Where containerd keeps something for each container, below its folder.
+/// The directories, relative to containerd's, that have an entry for each container.
 const BUNDLES: [&str; 7] = [
     "run/runc/k8s.io",
     "run/io.containerd.runtime.v2.task/k8s.io",
@@ -28,10 +28,10 @@ const BUNDLES: [&str; 7] = [
     "run/io.containerd.grpc.v1.cri/containers",
     "root/io.containerd.grpc.v1.cri/containers",
 ];
-/// Where it mounts the network namespaces that it makes.
+/// The directory in which containerd mounts the network namespaces that it creates.
 const NETWORKS: &str = "run/io.containerd.grpc.v1.cri/netns";
 
-/// What was ended and taken away.
+/// Counts of what was stopped and removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stopped {
     /// containerd, shims and all processes of containers.
@@ -42,20 +42,20 @@ pub struct Stopped {
     pub pods: usize,
 }
 
-/// The places where a node's containers leave traces.
+/// The host locations in which a node's containers leave resources.
 pub struct Machine {
-    /// Folder of the node's own containerd.
+    /// The directory of the node's managed containerd.
     containerd: PathBuf,
     pods: PathBuf,
     logs: PathBuf,
-    /// Folder of notes on storage drivers' volumes.
+    /// The CSI state directory.
     drivers: PathBuf,
     cgroups: Cgroups,
     cgroup_root: String,
 }
 
 impl Machine {
-    /// Those of a node with these settings and cgroups.
+    /// The locations for a node with these settings and cgroups.
     pub(super) fn of(config: &KubeletConfig, cgroups: Cgroups) -> Self {
         Self {
             containerd: config.data_dir.join("containerd"),
@@ -67,12 +67,12 @@ impl Machine {
         }
     }
 
-    /// Those of a node with these settings, on this machine's own cgroups.
+    /// The locations for a node with these settings, using the host's cgroups.
     pub fn of_config(config: &KubeletConfig) -> Self {
         Self::of(config, Cgroups::detect())
     }
 
-    /// Everything there is.
+    /// Takes an inventory of the node's resources.
     pub fn look(&self) -> Found {
         let mut pods: BTreeSet<String> = names(&self.pods).collect();
         pods.extend(csi::pods(&self.drivers));
@@ -91,7 +91,7 @@ impl Machine {
         Found { containers, empty_networks: self.empty_networks(), pods }
     }
 
-    /// Namespace and name of a pod that has a folder of logs.
+    /// The namespace and name of a pod that has a log directory.
     pub fn name_of(&self, uid: &str) -> Option<(String, String)> {
         names(&self.logs).find_map(|folder| match pod_of(&folder)? {
             (namespace, name, of) if of == uid => Some((namespace.into(), name.into())),
@@ -99,7 +99,7 @@ impl Machine {
         })
     }
 
-    /// Removes a trace; a pod's own is the business of its worker.
+    /// Removes a resource. A pod's resources are removed by the pod cleanup instead.
     pub fn remove(&self, trace: &Trace) -> io::Result<()> {
         match trace {
             Trace::Container(id) => self.remove_container(id),
@@ -108,18 +108,18 @@ impl Machine {
         }
     }
 
-    /// Ends the node's own containerd and all containers, and puts the machine back as a boot would:
-    /// volumes, images and what containerd knows of containers stay.
+    /// Stops the node's managed containerd and all containers, and resets the host as a reboot would. Volumes, images
+    /// and containerd's container metadata are kept.
     ///
     /// # Errors
-    /// When a process does not end or a mount stays.
+    /// A process cannot be killed or a mount cannot be removed.
     pub fn stop_all(&self) -> io::Result<Stopped> {
         let all = processes::all();
         let config = self.containerd.join("config.toml");
         let of_it = |what: &dyn Fn(&Process) -> bool| -> Vec<i32> {
             all.iter().filter(|process| what(process)).map(|process| process.pid).collect()
         };
-        // It first, so that it starts nothing for what ends.
+        // containerd is killed first, so that it starts nothing in response to the exits.
         let containerds = of_it(&|process| process.is_containerd(&config));
         let runtime = of_it(&|process| self.container_of(process).is_some());
         let pods = self.own_pods(&all);
@@ -149,7 +149,7 @@ impl Machine {
         Ok(Stopped { processes, mounts, pods: pods.len() })
     }
 
-    /// Pods with a cgroup, but for those of another node that was given the same cgroup.
+    /// Pods that have a cgroup, except those of another node that shares the cgroup root.
     fn own_pods(&self, all: &[Process]) -> Vec<String> {
         let socket = self.containerd.join("containerd.sock");
         let others: BTreeSet<&str> = all
@@ -175,7 +175,7 @@ impl Machine {
         let cgroups = self.cgroups_of(id, &all);
         pids.extend(cgroups.iter().flat_map(|cgroup| self.cgroups.processes(cgroup)));
         if !pids.is_empty() {
-            // A containerd that knows of them cleans up after them; what it leaves is seen again.
+            // If containerd knows these processes, it cleans up after them; the next scan finds what it leaves.
             return end(&pids);
         }
         for cgroup in &cgroups {
@@ -211,7 +211,7 @@ impl Machine {
         process.arguments.last().filter(|_| is_runc && is_ours).cloned()
     }
 
-    /// Network namespaces without a process.
+    /// Network namespaces that contain no process.
     fn empty_networks(&self) -> BTreeSet<PathBuf> {
         let dir = self.containerd.join(NETWORKS);
         let files: Vec<PathBuf> = names(&dir).map(|name| dir.join(name)).collect();
@@ -224,7 +224,7 @@ impl Machine {
         files.into_iter().filter(is_empty).collect()
     }
 
-    /// Files of addresses that are taken, each with the sandbox that has it.
+    /// The IPAM files of allocated IPs, each with the sandbox that holds the IP.
     fn addresses(&self) -> Vec<(PathBuf, String)> {
         let ipam = self.containerd.join("ipam");
         let networks = names(&ipam).map(|network| ipam.join(network));
@@ -232,8 +232,8 @@ impl Machine {
         files.filter_map(|file| Some((file.clone(), sandbox_of(&file)?))).collect()
     }
 
-    /// Gives back a sandbox's addresses, under the lock that the allocator takes too: it may have
-    /// given one to another sandbox since.
+    /// Releases a sandbox's IPs under the IPAM plugin's lock, because the plugin may have reallocated one to another
+    /// sandbox.
     fn release_addresses(&self, id: &str) -> io::Result<()> {
         for (file, _) in self.addresses().into_iter().filter(|(_, owner)| owner == id) {
             let Some(dir) = file.parent() else { continue };
@@ -254,33 +254,34 @@ fn end(pids: &[i32]) -> io::Result<()> {
     }
 }
 
-/// The sandbox that has an address, from the allocator's file of that name: its id and the name of
-/// the interface, a line each.
+/// The sandbox that holds an IP. The IPAM file is named after the IP and has two lines: the sandbox ID and the
+/// interface name.
 fn sandbox_of(file: &Path) -> Option<String> {
     file.file_name()?.to_str()?.parse::<std::net::IpAddr>().ok()?;
     let text = fs::read_to_string(file).ok()?;
     Some(text.lines().next()?.trim().to_owned())
 }
 
-/// The id in a folder's name: containerd hides a folder before it removes it, and may die in between.
+/// The ID in a directory name. containerd prefixes a directory with a dot before it removes it, and may crash in
+/// between.
 fn unhidden(name: String) -> String {
     name.strip_prefix('.').map(str::to_owned).unwrap_or(name)
 }
 
-/// Namespace, name and uid of the pod with this folder of logs.
+/// Parses a pod log directory name into namespace, name and UID.
 fn pod_of(folder: &str) -> Option<(&str, &str, &str)> {
     let mut parts = folder.split('_');
     Some((parts.next()?, parts.next()?, parts.next()?)).filter(|_| parts.next().is_none())
 }
 
-/// Whether this is the id of a container: other names lie beside them.
+/// Whether a name is a container ID; the same directories contain other names.
 fn is_id(name: &str) -> bool {
     name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 fn remove_network(file: &Path) -> io::Result<()> {
     match umount2(file, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
-        // Made, and not mounted any more.
+        // The file exists but is no longer mounted.
         Ok(()) | Err(nix::Error::EINVAL | nix::Error::ENOENT) => {}
         Err(error) => return Err(error.into()),
     }

@@ -1,10 +1,10 @@
-//! What dead processes leave behind on a node, found and removed.
+//! Finds and removes resources that crashed processes leave on a node.
 //!
-//! A containerd that dies while it makes a sandbox knows nothing of it afterwards: shim, first
-//! process, address and network namespace stay. An agent that dies while pods start leaves the same,
-//! and their folders and cgroups. Nobody tells of any of it. So whole inventories are compared: what
-//! is there below this node's own directories and names with what the API and the runtime know.
-//! What nobody knows may just be being made; it goes once it has been so for a while.
+//! If containerd crashes while it creates a sandbox, it has no record of it afterwards: the shim, the first process,
+//! the IP and the network namespace remain. An agent that crashes while pods start leaves the same, plus the pods'
+//! directories and cgroups. No event reports this, so whole inventories are compared: what exists under this node's
+//! directories and names against what the API server and the runtime know. An unowned resource may still be being
+//! created, so it is removed only after it has been unowned for a while.
 
 mod machine;
 
@@ -19,47 +19,47 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How often everything is compared while nothing is suspected.
+/// The scan interval while nothing is suspected of being orphaned.
 const REST: Duration = Duration::from_secs(20);
-/// And while something is.
+/// The scan interval while something is suspected.
 const AGAIN: Duration = Duration::from_secs(4);
-/// A runtime whose caller has died still cleans up or gets on for so long.
+/// How long a runtime may still be cleaning up or continuing after its caller has died.
 const AGE: Duration = Duration::from_secs(8);
-/// While pods start it may be theirs: the runtime is not given longer for one.
+/// While pods are starting, a resource may belong to one of them. No runtime call for a start takes longer than this.
 const AGE_WHILE_PODS_START: Duration = Duration::from_secs(150);
 
-/// Something on the node that belongs to somebody.
+/// A host resource that belongs to a container or a pod.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Trace {
-    /// Processes, files and the address of a container or sandbox, by its id.
+    /// The processes, files and IP of a container or sandbox, by its ID.
     Container(String),
-    /// A network namespace, by its file: the machine's end of the pod's cable goes with it.
+    /// A network namespace, by its file. Removing it also removes the host end of the pod's veth pair.
     Network(PathBuf),
-    /// Folder, logs and cgroup of a pod, by its uid.
+    /// The directory, logs and cgroup of a pod, by its UID.
     Pod(String),
 }
 
-/// What there is on the node.
+/// The resources that exist on the node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Found {
-    /// Ids of containers and sandboxes of which there is anything.
+    /// IDs of containers and sandboxes that have any resource.
     pub containers: BTreeSet<String>,
-    /// Network namespaces made for pods in which no process is.
+    /// Pod network namespaces that contain no process.
     pub empty_networks: BTreeSet<PathBuf>,
-    /// Uids of pods of which there is anything.
+    /// UIDs of pods that have any resource.
     pub pods: BTreeSet<String>,
 }
 
-/// What the API and the runtime know.
+/// The containers and pods that the API server and the runtime know.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Owners {
     /// Ids of containers and sandboxes.
     pub containers: BTreeSet<String>,
-    /// Uids of pods, the runtime's among them.
+    /// UIDs of pods, including those known only to the runtime.
     pub pods: BTreeSet<String>,
 }
 
-/// What nobody knows.
+/// The resources that have no owner.
 fn strays(found: Found, owners: &Owners) -> BTreeSet<Trace> {
     let containers = found.containers.into_iter().filter(|id| !owners.containers.contains(id));
     let pods = found.pods.into_iter().filter(|uid| !owners.pods.contains(uid));
@@ -67,13 +67,13 @@ fn strays(found: Found, owners: &Owners) -> BTreeSet<Trace> {
     containers.map(Trace::Container).chain(networks).chain(pods.map(Trace::Pod)).collect()
 }
 
-/// Strays, each with the time at which it was first seen and whether no pod was starting since then:
-/// it is not the runtime's work for us, in that case.
+/// Suspected orphans, each with the time when it was first seen and whether a scan since then found no pod starting. In
+/// that case the resource does not belong to a pending start.
 #[derive(Default)]
 struct Suspects(BTreeMap<Trace, (Instant, bool)>);
 
 impl Suspects {
-    /// Takes in what is astray at `now`; gives what has been so for long enough.
+    /// Records the resources that are unowned at `now`. Returns those that have been unowned for long enough.
     fn see(&mut self, strays: BTreeSet<Trace>, now: Instant, is_idle: bool) -> Vec<Trace> {
         self.0.retain(|trace, _| strays.contains(trace));
         for trace in strays {
@@ -88,7 +88,7 @@ impl Suspects {
     }
 }
 
-/// Compares and removes until dropped: at the start, whenever the runtime was away, and regularly.
+/// Scans and removes orphans until dropped: at startup, after each runtime restart, and periodically.
 pub async fn run(context: Arc<Context>, known: Arc<Known>) {
     let machine = Arc::new(Machine::of(&context.config, context.cgroups.clone()));
     let mut suspects = Suspects::default();
@@ -110,21 +110,21 @@ pub async fn run(context: Arc<Context>, known: Arc<Known>) {
     }
 }
 
-/// Returns when the runtime that is there now has ended.
+/// Returns when the current runtime process exits.
 async fn runtime_gone(context: &Context) {
     if let Ok(mut events) = context.runtime.events().await {
         while events.next().await.is_some() {}
     }
 }
 
-/// Compares once and removes what is old enough. Says whether it could compare.
+/// Scans once and removes orphans that are old enough. Returns whether the scan was possible.
 async fn look(
     context: &Arc<Context>,
     known: &Known,
     machine: &Arc<Machine>,
     suspects: &mut Suspects,
 ) -> bool {
-    // In this order: what was there and has an owner is known by then.
+    // Take the inventory first, so that the owner of every listed resource is known when owners are listed.
     let Some(found) = blocking(machine, Machine::look).await else { return false };
     let is_idle = !context.starts.any_pending();
     let Some(owners) = owners(context, known).await else { return false };
@@ -138,8 +138,8 @@ async fn look(
     true
 }
 
-/// None while the API or the runtime can't be asked: a pod's emptyDir outlives its containers, and
-/// only the API's word ends it.
+/// `None` while the API server or the runtime is unavailable: a pod's emptyDir outlives its containers, and may be
+/// removed only when the API server reports the pod gone.
 async fn owners(context: &Context, known: &Known) -> Option<Owners> {
     let sandboxes = context.runtime.list_sandboxes().await.ok()?;
     let containers = context.runtime.list_containers().await.ok()?;
@@ -172,7 +172,7 @@ async fn remove(
     removed.unwrap_or(Ok(())).map_err(|error| error.to_string())
 }
 
-/// Files and processes are looked at where nobody else waits.
+/// Runs file and process operations on a blocking thread.
 async fn blocking<T: Send + 'static>(
     machine: &Arc<Machine>,
     work: impl FnOnce(&Machine) -> T + Send + 'static,

@@ -1,7 +1,7 @@
-//! A block device for a volume without a file system: a file of the volume's full size behind a loop device.
+//! Raw block volumes: a file of the volume's full size behind a loop device.
 //!
-//! Containers use the device by its number and hold nothing that the kernel would count, so it is
-//! attached to stay, and detached once no pod's folder shows it.
+//! Containers use the device by its number and hold no reference that the kernel counts. The device is therefore
+//! attached without autoclear, and detached once no pod directory has it mounted.
 
 use super::tools::run;
 use super::{Keeper, Refusal, Volumes, users};
@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 const LOOPS: &str = "/sys/block";
 
-/// Volumes that are devices.
+/// The backend for raw block volumes.
 pub struct Device;
 
 impl Keeper for Device {
@@ -53,28 +53,28 @@ impl Keeper for Device {
 }
 
 impl Volumes {
-    /// Shows a pod the device of a volume, at a place in its folder.
+    /// Attaches a volume's loop device and passes its path to `expose`, which mounts it in a pod's directory.
     ///
     /// # Errors
-    /// The volume is not here, or the kernel's.
+    /// The volume is not on this node, or attaching or mounting fails.
     pub fn lend_device(
         &self,
         name: &str,
         show: impl FnOnce(&Path) -> Result<(), String>,
     ) -> Result<(), String> {
         self.open(name)?;
-        // Nobody detaches what is attached and not shown yet.
+        // The lock prevents a device from being detached between attaching and mounting.
         let _changing = self.changing.lock();
         let device = attach(&self.dir.join(name));
         show(&device.map_err(|why| format!("failed to attach volume {name}: {why}"))?)
     }
 
-    /// Detaches the devices that no pod has any more.
+    /// Detaches the devices that no pod uses any more.
     ///
     /// # Errors
-    /// Names the one that can't be detached.
+    /// Names the volume that cannot be detached.
     pub fn take_back_devices(&self) -> Result<(), String> {
-        // Each pod that goes asks for this, and hardly any has had a device: it need not wait for its turn.
+        // Every pod cleanup calls this and few pods have a device, so check before taking the lock.
         let names = super::names(&self.dir).filter(|name| !name.starts_with('.'));
         let lent: Vec<_> = names.filter(|name| attached(&self.dir.join(name)).is_some()).collect();
         if lent.is_empty() {
@@ -92,13 +92,13 @@ impl Volumes {
     }
 }
 
-/// What the device shows.
+/// The device's backing file.
 pub fn file(home: &Path) -> PathBuf {
     home.join("disk")
 }
 
-/// A device has no way to say that the disk below is full, so all of it is taken at once. Where the file
-/// system can't do that, the volume's room is at least promised to nobody else.
+/// A block device cannot report that the underlying disk is full, so all space is preallocated. If the filesystem
+/// cannot do that, the space is at least not allocated to other volumes.
 fn extend(disk: &File, bytes: u64) -> io::Result<()> {
     let length = i64::try_from(bytes).map_err(|_| io::ErrorKind::FileTooLarge)?;
     match fallocate(disk, FallocateFlags::empty(), 0, length) {
@@ -120,7 +120,7 @@ fn attach(home: &Path) -> Result<PathBuf, String> {
     let image = file(home);
     let device = run("losetup", options.into_iter().chain([image.as_os_str()]))
         .map_err(|error| error.to_string())?;
-    // Else everything would be cached twice. Not every file system below can do it.
+    // Avoids double caching. Not every underlying filesystem supports it.
     if let Err(error) = run("losetup", ["--direct-io=on", &device]) {
         tracing::debug!(%error, image = %image.display(), "cannot enable direct I/O for volume");
     }
@@ -133,18 +133,15 @@ pub fn attached(home: &Path) -> Option<PathBuf> {
     loops().find(|(_, shown)| *shown == image).map(|(device, _)| device)
 }
 
-/// Lets go of the volume's device.
+/// Detaches the volume's device.
 fn detach(home: &Path) -> Result<(), String> {
     let Some(device) = attached(home) else { return Ok(()) };
     let detached = run("losetup", ["--detach".as_ref(), device.as_os_str()]);
     detached.map(drop).map_err(|error| error.to_string())
 }
 
-/// Detaches all devices that show files in a folder; says how many there were. It is for folders of nodes that
-/// don't run.
-///
-/// # Errors
-/// Names the device that can't be detached.
+/// Detaches all devices whose backing files are in a directory, and returns their number. Only for the directories of
+/// stopped nodes.
 pub fn detach_below(dir: &Path) -> io::Result<usize> {
     let Ok(dir) = dir.canonicalize() else { return Ok(0) };
     let devices = loops().filter(|(_, shown)| shown.starts_with(&dir) && shown.ends_with("disk"));
@@ -157,7 +154,7 @@ pub fn detach_below(dir: &Path) -> io::Result<usize> {
     Ok(count)
 }
 
-/// All loop devices, each with the file that it shows.
+/// All loop devices, each with its backing file.
 fn loops() -> impl Iterator<Item = (PathBuf, PathBuf)> {
     super::names(Path::new(LOOPS)).filter(|name| name.starts_with("loop")).filter_map(|name| {
         let shown = fs::read_to_string(Path::new(LOOPS).join(&name).join("loop/backing_file"));

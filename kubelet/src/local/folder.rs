@@ -1,4 +1,5 @@
-//! A plain folder, which holds nobody to its size: for machines that can do nothing else.
+//! The plain directory backend, which does not enforce the size. It is the fallback for hosts that support no other
+//! backend.
 
 use super::{Keeper, Refusal, make_data};
 use crate::node::machine::taken;
@@ -7,10 +8,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Every file has to be looked at to know what a folder takes.
+/// Measuring a directory walks all its files, so the result is cached.
 const LOOK_AGAIN: Duration = Duration::from_secs(600);
 
-/// Plain folders, and what they took when last looked at.
+/// The plain directory backend, with the cached usage of each volume.
 #[derive(Default)]
 pub struct Folder {
     looked: Mutex<BTreeMap<PathBuf, (Instant, u64)>>,

@@ -1,7 +1,6 @@
-//! A file system of its own in a file that takes as much of the disk as is in it.
+//! The image backend: a dedicated filesystem in a sparse file.
 //!
-//! `mount` attaches a loop device that the kernel takes away with the last mount, so none is left
-//! over whoever dies.
+//! `mount` attaches a loop device that the kernel detaches with the last unmount, so no crash leaks one.
 
 use super::tools::{ToolError, run, unmount};
 use super::{Keeper, Refusal, make_data};
@@ -31,7 +30,7 @@ fn journal_size(bytes: u64) -> u64 {
     (bytes / MIB / 32).clamp(4, 128) * MIB
 }
 
-/// Volumes with a file system in a file.
+/// The backend for volumes with a filesystem in a file.
 pub struct Image;
 
 impl Keeper for Image {
@@ -44,7 +43,7 @@ impl Keeper for Image {
         let block = if bytes < 512 * MIB { "-b1024" } else { "-b4096" };
         let journal = format!("-Jsize={}", journal_size(bytes) / MIB);
         let layout = [block, &journal, "-i4096", "-I256"];
-        // No blocks held back for root; nothing is written that need not be.
+        // No blocks are reserved for root, and unnecessary writes are skipped.
         let options = ["-q", "-F", "-m0", "-E", "lazy_itable_init=1,nodiscard"];
         let arguments = options.iter().chain(&layout).map(OsStr::new).chain([image.as_os_str()]);
         run("mkfs.ext4", arguments).map_err(|error| match error {
@@ -82,7 +81,7 @@ impl Keeper for Image {
             run("resize2fs", [&device])
         }) {
             Ok(_) => Ok(()),
-            // Only who may exceed quotas may do it to what is mounted.
+            // Online resizing needs `CAP_SYS_RESOURCE`.
             Err(refused) => grow_closed(home).map_err(|why| format!("{refused}; {why}")),
         }
     }
@@ -100,14 +99,14 @@ pub fn file(home: &Path) -> PathBuf {
     home.join("image")
 }
 
-/// Takes the volume away from everybody for a moment, if nobody uses it.
+/// Unmounts the volume, resizes it and mounts it again, provided that it is not in use.
 fn grow_closed(home: &Path) -> Result<(), String> {
     let image = file(home);
     unmount(&home.join("mount")).map_err(|error| {
         format!("the volume can be expanded only when it is not in use ({error})")
     })?;
     let resized = match device(&image) {
-        // Whoever has it mounted elsewhere would go on writing what is moved here.
+        // A process that has it mounted elsewhere would keep writing during the resize.
         Ok(_) => Err("the volume can be expanded only when no pod uses it".to_owned()),
         Err(_) => {
             let check = run("e2fsck", ["-f".as_ref(), "-p".as_ref(), image.as_os_str()]);
@@ -121,11 +120,11 @@ fn grow_closed(home: &Path) -> Result<(), String> {
 fn mount(home: &Path) -> Result<(), String> {
     let (image, target) = (file(home), home.join("mount"));
     fs::create_dir_all(&target).map_err(|error| format!("{}: {error}", target.display()))?;
-    // What is deleted inside goes back to the node. Inode tables in a sparse file are zero already.
+    // `discard` returns deleted data's space to the node. Inode tables in a sparse file are zero already.
     let options = ["-t", "ext4", "-o", "loop,discard,noinit_itable"].map(OsString::from);
     let arguments = options.into_iter().chain([image.clone().into(), target.into()]);
     run("mount", arguments).map_err(|error| error.to_string())?;
-    // Else everything would be cached twice. Not every file system below can do it.
+    // Avoids double caching. Not every underlying filesystem supports it.
     let direct = device(&image).and_then(|device| run("losetup", ["--direct-io=on", &device]));
     if let Err(error) = direct {
         tracing::debug!(%error, image = %image.display(), "cannot enable direct I/O for volume");
@@ -133,7 +132,7 @@ fn mount(home: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// The loop device that shows a file.
+/// The loop device that is attached to a file.
 fn device(image: &Path) -> Result<String, ToolError> {
     let options = ["--noheadings", "--output", "NAME", "--associated"].map(OsStr::new);
     let found = run("losetup", options.into_iter().chain([image.as_os_str()]))?;

@@ -1,18 +1,15 @@
-//! The node's folders for claims, each limited in size.
+//! Local persistent volumes, each limited in size.
 //!
-//! Below `<data dir>/volumes` each volume has a folder of its own:
+//! Each volume has a directory in `<data dir>/volumes`, which contains:
 //!
-//! ```text
-//! pvc-1/volume.json   how large it is and how it is kept to that
-//! pvc-1/image         its file system, if it has one of its own
-//! pvc-1/mount/data    what pods see
-//! pvc-2/disk          what a block device shows, for a volume that is to be one
-//! ```
+//! - `volume.json`: the size and how it is enforced
+//! - `image`: the volume's filesystem, if it has a dedicated one
+//! - `mount/data`: the directory that pods mount
+//! - `disk`: the backing file of a raw block volume
 //!
-//! Pods' folder lies inside what is mounted, so an empty one never takes the place of lost data. A
-//! volume is made and removed aside and renamed, so that what stands under its name is whole.
-//! Everything is read from the disk each time: an agent that starts anew knows as much as the one
-//! before.
+//! The data directory is inside the mount, so an empty directory never replaces lost data. Volumes are created and
+//! removed in a temporary location and renamed, so a volume under its final name is complete. All state is read from
+//! disk each time, so nothing is lost when the agent restarts.
 
 mod device;
 mod folder;
@@ -47,65 +44,64 @@ use tokio::sync::watch;
 
 pub use device::detach_below;
 
-/// What is being made, or was until its agent died.
+/// Holds volumes that are being created, or whose creation was interrupted.
 const NEW: &str = ".new";
-/// What is being removed.
+/// Holds volumes that are being removed.
 const GONE: &str = ".gone";
-/// No file system fits into less.
+/// The smallest size that holds a filesystem.
 const SMALLEST: u64 = 4 << 20;
 
-/// A volume as the one who asked for it is told.
+/// A volume as returned to the client that requested it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Volume {
-    /// The folder for pods, or the file that their device shows.
+    /// The data directory, or the backing file of a block volume.
     pub path: PathBuf,
-    /// How much it holds.
+    /// The capacity.
     pub bytes: u64,
-    /// Whether more than that is refused.
+    /// Whether the capacity is enforced.
     pub enforced: bool,
 }
 
-/// Why a volume was not made or not removed.
+/// Why a volume could not be created or removed.
 #[derive(Debug, Error)]
 pub enum VolumeError {
-    /// The question makes no sense.
+    /// The request is invalid.
     #[error("{0}")]
     Invalid(String),
-    /// There is no room for it.
+    /// There is not enough space.
     #[error("{0}")]
     NoRoom(String),
-    /// Somebody uses it.
+    /// The volume is in use.
     #[error("{0}")]
     Busy(String),
-    /// The machine refuses.
+    /// An operation on the host failed.
     #[error("{0}")]
     Failed(String),
 }
 
-/// One way of keeping a volume to its size. `home` is the volume's own folder.
+/// A way to store a volume and enforce its size. `home` is the volume's directory.
 trait Keeper: Send + Sync {
-    /// Makes the empty folder for pods.
+    /// Creates the empty volume.
     fn make(&self, home: &Path, bytes: u64) -> Result<(), Refusal>;
-    /// Makes what is there visible; repeating it is harmless.
+    /// Makes an existing volume accessible. Idempotent.
     fn open(&self, home: &Path) -> Result<(), String>;
-    /// Lets an open volume hold more.
+    /// Expands an open volume.
     fn grow(&self, home: &Path, bytes: u64) -> Result<(), String>;
-    /// How much of the disk it takes.
+    /// The disk space that the volume occupies.
     fn used(&self, home: &Path) -> u64;
-    /// Forgets what is known of it outside its folder.
+    /// Removes the volume's state outside its directory.
     fn forget(&self, home: &Path) -> Result<(), String>;
 }
 
-/// Why a volume was not made in one way.
+/// Why a backend could not create a volume.
 enum Refusal {
-    /// This machine can't do it so; there are other ways.
+    /// This host does not support the backend; another one may work.
     NotHere(String),
-    /// It should have worked.
+    /// The backend is supported but failed.
     Failed(String),
 }
 
-/// The volumes of a node. All calls look at the disk and may wait for it: they are for threads where
-/// nobody else waits.
+/// The local volumes of a node. All methods do disk I/O, so call them on a blocking thread.
 pub struct Volumes {
     config: KubeletConfig,
     dir: PathBuf,
@@ -113,13 +109,12 @@ pub struct Volumes {
     image: Image,
     folder: Folder,
     device: Device,
-    /// Held by whoever changes something.
+    /// Held during every change.
     changing: Mutex<()>,
     changed: watch::Sender<()>,
 }
 
 impl Volumes {
-    /// Those of a node with these settings.
     pub fn new(config: &KubeletConfig) -> Self {
         Self {
             dir: config.data_dir.join("volumes"),
@@ -133,28 +128,28 @@ impl Volumes {
         }
     }
 
-    /// Tells whenever a volume was made, grew or was removed.
+    /// Signals whenever a volume is created, expanded or removed.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
     }
 
-    /// Makes a volume of files, or lets one grow that is smaller.
+    /// Creates a filesystem volume, or expands an existing smaller one.
     ///
     /// # Errors
-    /// When there is no room, or the machine refuses.
+    /// There is not enough space, or an operation on the host fails.
     pub fn put(&self, name: &str, bytes: u64) -> Result<Volume, VolumeError> {
         self.put_as(name, bytes, &[Way::Quota, Way::Image, Way::Folder])
     }
 
-    /// Makes a volume that is a block device, or lets one grow that is smaller.
+    /// Creates a block volume, or expands an existing smaller one.
     ///
     /// # Errors
-    /// When there is no room, or the machine refuses.
+    /// There is not enough space, or an operation on the host fails.
     pub fn put_device(&self, name: &str, bytes: u64) -> Result<Volume, VolumeError> {
         self.put_as(name, bytes, &[Way::Device])
     }
 
-    /// Keeps a new volume in the first of these ways that this machine can do.
+    /// A new volume uses the first of `kinds` that this host supports.
     fn put_as(&self, name: &str, bytes: u64, ways: &[Way]) -> Result<Volume, VolumeError> {
         check_name(name)?;
         if bytes == 0 {
@@ -176,10 +171,10 @@ impl Volumes {
         Ok(Volume { path, bytes: record.bytes, enforced: record.kept != Way::Folder })
     }
 
-    /// The folder of a volume for a pod, mounted if need be.
+    /// A volume's data directory for a pod, mounted if necessary.
     ///
     /// # Errors
-    /// Names what is missing: there is never an empty folder in place of lost data.
+    /// Names what is missing. An empty directory is never substituted for lost data.
     pub fn open(&self, name: &str) -> Result<PathBuf, String> {
         check_name(name).map_err(|error| error.to_string())?;
         let _changing = self.changing.lock();
@@ -191,7 +186,7 @@ impl Volumes {
             )
         })?;
         if let Some(wanted) = record.wanted {
-            // What kept it from growing may have ended.
+            // Whatever blocked the expansion may be over.
             let grown = self.enlarge(name, &record, wanted);
             grown.unwrap_or_else(|why| {
                 tracing::debug!(name, why, "failed to expand volume; it keeps its current size")
@@ -200,10 +195,10 @@ impl Volumes {
         self.open_as(name, &record)
     }
 
-    /// Removes a volume with all its data; one that is not there is no error.
+    /// Removes a volume with all its data. A missing volume is not an error.
     ///
     /// # Errors
-    /// When it is in use, or the disk refuses.
+    /// The volume is in use, or I/O fails.
     pub fn remove(&self, name: &str) -> Result<(), VolumeError> {
         check_name(name)?;
         let changing = self.changing.lock();
@@ -226,7 +221,7 @@ impl Volumes {
             io::ErrorKind::ResourceBusy => busy(),
             _ => failed(error),
         })?;
-        // A record that can't be read must not keep a volume for ever.
+        // An unreadable record must not prevent the removal.
         if let Ok(Some(record)) = Record::read(&home) {
             self.keeper(record.kept).forget(&home).map_err(VolumeError::Failed)?;
         }
@@ -236,7 +231,7 @@ impl Volumes {
         fs::rename(&home, gone.join(name)).map_err(failed)?;
         sync_directory(&self.dir).map_err(failed)?;
         self.changed.send_replace(());
-        // A large file takes its time.
+        // Deleting a large file is slow.
         drop(changing);
         discard(&gone.join(name)).map_err(failed)
     }
@@ -246,16 +241,13 @@ impl Volumes {
         image::capacity_of(self.room().free())
     }
 
-    /// Whether a volume is mounted for a pod of this uid, which these processes belong to.
+    /// Whether a volume is mounted for the pod with this UID and these processes.
     pub fn is_used_by(&self, name: &str, uid: &str, processes: &[i32]) -> bool {
         check_name(name).is_ok()
             && users::is_used(&self.dir.join(name), &self.config.pod_dir(uid), processes)
     }
 
-    /// Removes what an agent that died was making or removing.
-    ///
-    /// # Errors
-    /// When the disk refuses.
+    /// Removes volumes whose creation or removal was interrupted by a crash.
     pub fn sweep(&self) -> io::Result<()> {
         let _changing = self.changing.lock();
         for dir in [self.dir.join(NEW), self.dir.join(GONE)] {
@@ -368,31 +360,31 @@ impl Volumes {
     }
 }
 
-/// What is to be said of a file that held a volume's data.
+/// The error message for a volume's missing backing file.
 fn lost(file: &Path) -> String {
     let advice = "its data is lost; restore it from a backup, or delete the claim";
     format!("{} no longer exists: {advice}", file.display())
 }
 
-/// The folder for pods.
+/// The data directory that pods mount.
 fn data(home: &Path) -> PathBuf {
     home.join("mount/data")
 }
 
-/// Makes the folder for pods, open to all users as an emptyDir is.
+/// Creates the data directory, world-writable like an emptyDir.
 fn make_data(home: &Path) -> io::Result<()> {
     let data = data(home);
     fs::create_dir_all(&data)?;
     fs::set_permissions(&data, fs::Permissions::from_mode(0o777))
 }
 
-/// Removes a volume's folder, wherever it stands.
+/// Unmounts and removes a volume's directory.
 fn discard(home: &Path) -> io::Result<()> {
     tools::unmount(&home.join("mount"))?;
     crate::files::remove_dir_if_there(home)
 }
 
-/// A name comes from a request and becomes a folder's.
+/// Validates a name, which comes from a request and becomes a directory name.
 fn check_name(name: &str) -> Result<(), VolumeError> {
     let is_inner = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let is_part = |part: &str| {

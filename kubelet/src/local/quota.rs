@@ -1,5 +1,5 @@
-//! A quota of the disk's own file system, where it was mounted with quotas for projects: a project is
-//! a folder with all that is in it.
+//! The quota backend: uses project quotas, if the node's filesystem is mounted with them. A project is a directory
+//! tree.
 
 use super::tools::run;
 use super::{Keeper, Refusal, data, make_data};
@@ -9,7 +9,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-/// Volumes with a quota.
+/// The backend for volumes with a project quota.
 pub struct Quota;
 
 impl Keeper for Quota {
@@ -32,7 +32,7 @@ impl Keeper for Quota {
         set_limit(home, bytes)
     }
 
-    /// A folder of a project tells its own size and room as a whole disk does.
+    /// For a project's directory, `statvfs` reports the project's limit and usage.
     fn used(&self, home: &Path) -> u64 {
         let stat = nix::sys::statvfs::statvfs(&data(home));
         stat.map_or(0, |stat| {
@@ -41,7 +41,7 @@ impl Keeper for Quota {
     }
 
     fn forget(&self, home: &Path) -> Result<(), String> {
-        // Where quotas were switched off since there is nothing to forget.
+        // If quotas have been disabled since, there is no limit to remove.
         disk(home).map_or(Ok(()), |_| set_limit(home, 0))
     }
 }
@@ -57,27 +57,27 @@ fn set_limit(home: &Path, bytes: u64) -> Result<(), String> {
     set.map(drop).map_err(|error| error.to_string())
 }
 
-/// A number for a volume that no other one has, on this disk or elsewhere: nobody hands them out.
+/// The project ID of a volume. There is no allocator, so it is a hash of the name.
 fn project(home: &Path) -> u32 {
     let name = home.file_name().unwrap_or_default();
     let hash = Sha256::digest(name.as_encoded_bytes());
     let number = hash.iter().take(4).fold(0, |number: u32, byte| number << 8 | u32::from(*byte));
-    // Low ones are people's own.
+    // Low IDs are left to administrators.
     number >> 1 | 1 << 30
 }
 
-/// Makes the folder for pods a project, with all that will be made in it.
+/// `chattr` arguments that assign the data directory and its future contents to a project.
 fn own(project: u32, home: &Path) -> Vec<OsString> {
     vec!["+P".into(), "-p".into(), project.to_string().into(), data(home).into()]
 }
 
-/// No limit of files, none of bytes that may be exceeded for a while; 0 is no limit at all.
+/// `setquota` arguments for a hard block limit, without inode or soft limits; 0 means unlimited.
 fn limit(project: u32, bytes: u64, disk: &str) -> Vec<OsString> {
     let (project, kib) = (project.to_string(), bytes.div_ceil(1024).to_string());
     ["-P", &project, "0", &kib, "0", "0", disk].map(OsString::from).into()
 }
 
-/// The disk below a folder, if it has quotas for projects.
+/// The device that holds a directory, if it is mounted with project quotas.
 fn disk(dir: &Path) -> Option<String> {
     let device = fs::metadata(dir).ok()?.dev();
     let device = format!("{}:{}", nix::sys::stat::major(device), nix::sys::stat::minor(device));

@@ -1,4 +1,4 @@
-//! What is written down of a volume.
+//! The persisted metadata of a local volume.
 
 use rkube_process::file;
 use serde::{Deserialize, Serialize};
@@ -7,31 +7,31 @@ use std::io;
 use std::path::Path;
 
 const FILE: &str = "volume.json";
-/// Volumes of files are written as they always were, so that an agent of before can use them.
+/// Filesystem volumes keep version 1, so that an older agent can use them.
 const VERSION: u32 = 1;
 const VERSION_OF_DEVICES: u32 = 2;
 
-/// How a volume is kept to its size.
+/// The backend that stores a volume and enforces its size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Way {
-    /// A quota of the disk's own file system.
+    /// A project quota on the node's filesystem.
     Quota,
-    /// A file system of its own.
+    /// A dedicated filesystem in a file.
     Image,
-    /// Not at all.
+    /// A plain directory; the size is not enforced.
     Folder,
-    /// It is a block device.
+    /// A raw block device.
     Device,
 }
 
-/// A volume's size and how it is kept to it.
+/// A volume's size and backend.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     version: u32,
     pub bytes: u64,
     pub kept: Way,
-    /// What it is to hold as soon as nobody uses it.
+    /// The size to expand to once the volume is not in use.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wanted: Option<u64>,
 }
@@ -42,15 +42,15 @@ impl Record {
         Self { version, bytes, kept, wanted: None }
     }
 
-    /// The same volume, which is to be larger as soon as it can.
+    /// A copy of the record with a pending expansion.
     pub fn wanting(&self, bytes: u64) -> Self {
         Self { wanted: Some(bytes), ..self.clone() }
     }
 
-    /// That of the volume in a folder; none if there is no such folder.
+    /// Reads the record of the volume in a directory; `None` if the directory does not exist.
     ///
     /// # Errors
-    /// When there is one, and its record is missing or not to be understood.
+    /// The directory exists, but its record is missing or invalid.
     pub fn read(home: &Path) -> Result<Option<Self>, String> {
         let file = home.join(FILE);
         let damaged = |why: String| {
@@ -79,7 +79,7 @@ impl Record {
         }
     }
 
-    /// Writes it whole or not at all, and for good.
+    /// Writes the record atomically and durably.
     pub fn write(&self, home: &Path) -> io::Result<()> {
         file::write(&home.join(FILE), &serde_json::to_vec(self)?, file::PUBLIC)
     }

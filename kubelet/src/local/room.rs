@@ -1,20 +1,20 @@
-//! How much of the disk may still be promised: pure.
+//! Computes how much disk space can still be allocated to volumes. Pure.
 
 use super::VolumeError;
 
-/// The disk if every volume were full.
+/// The node's free disk space, assuming that every volume fills up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Room {
-    /// Free now.
+    /// Bytes that are free now.
     disk: u64,
-    /// Of that, what volumes may still fill.
+    /// Free bytes that are allocated to existing volumes.
     promised: u64,
-    /// Of that, what stays free so that the node is not under pressure.
+    /// Free bytes that are reserved to keep the node out of disk pressure.
     reserve: u64,
 }
 
 impl Room {
-    /// `volumes` says of each how large it may get and how much of the disk it takes already.
+    /// `volumes` yields each volume's size and the disk space that it already occupies.
     pub fn of(disk: u64, reserve: u64, volumes: impl Iterator<Item = (u64, u64)>) -> Self {
         let promised = volumes
             .map(|(bytes, used)| bytes.saturating_sub(used))
@@ -26,7 +26,7 @@ impl Room {
         self.disk.saturating_sub(self.promised).saturating_sub(self.reserve)
     }
 
-    /// Whether `more` bytes may be promised to a volume.
+    /// Checks that `more` bytes can be allocated to a volume.
     pub fn check(&self, name: &str, more: u64) -> Result<(), VolumeError> {
         if more <= self.free() {
             return Ok(());

@@ -1,4 +1,5 @@
-//! Volumes with real loop mounts, in mounts and a folder of the test's own: this needs root.
+//! Tests of local volumes with real loop mounts, in a private mount namespace and a temporary directory. They need
+//! root.
 
 use super::*;
 use nix::mount::{MsFlags, mount};
@@ -8,7 +9,8 @@ use std::io::Write;
 
 const MIB: u64 = 1 << 20;
 
-/// Runs a test in a thread whose mounts end with it, whatever comes of it; loop devices go with them.
+/// Runs a test in a thread with a private mount namespace, so that its mounts and loop devices are released even if it
+/// fails.
 fn with_own_mounts(test: impl FnOnce(&KubeletConfig) + Send) {
     let dir = tempfile::tempdir().unwrap();
     let config = KubeletConfig {
@@ -29,7 +31,7 @@ fn with_own_mounts(test: impl FnOnce(&KubeletConfig) + Send) {
     });
 }
 
-/// Writes until it fails or `most` is reached.
+/// Writes until a write fails or `max_bytes` is reached.
 fn fill(file: &Path, most: u64) -> io::Result<()> {
     let mut file = File::create(file)?;
     for _ in 0..most / MIB {
@@ -47,7 +49,7 @@ fn data_outlives_agent_and_machine() {
         assert_eq!(names(&volume.path).count(), 0, "databases require an empty directory");
         fs::write(volume.path.join("kept"), "1").unwrap();
         assert_eq!(Volumes::new(config).open("pvc-1").unwrap(), volume.path);
-        // As after a boot.
+        // Simulates a reboot.
         tools::unmount(&config.data_dir.join("volumes/pvc-1/mount")).unwrap();
         assert!(!volume.path.exists());
         let volumes = Volumes::new(config);
@@ -58,8 +60,8 @@ fn data_outlives_agent_and_machine() {
     });
 }
 
-/// Writes so many MiB as a pod's program would; says what it is told if it can't. Quotas don't hold for
-/// whoever administers the machine.
+/// Writes `mib` MiB as an unprivileged user, because quotas do not apply to root. Returns the error output if that
+/// fails.
 fn fill_as_user(file: &Path, mib: u64) -> String {
     let options = ["--reuid=1000", "--regid=1000", "--clear-groups", "dd", "if=/dev/zero", "bs=1M"];
     let mut write = std::process::Command::new("setpriv");
@@ -90,7 +92,7 @@ fn a_quota_holds_a_volume_to_its_size() {
         assert_eq!(volumes.put("pvc-1", 64 * MIB).unwrap().bytes, 64 * MIB);
         assert_eq!(fill_as_user(&volume.path.join("b"), 32), "");
         volumes.remove("pvc-1").unwrap();
-        // What is made anew under the name has a limit of its own, and nothing counted yet.
+        // A volume recreated under the same name has a new limit and no usage.
         let again = volumes.put("pvc-1", 16 * MIB).unwrap();
         assert_eq!(fill_as_user(&again.path.join("a"), 12), "");
         assert_ne!(fill_as_user(&again.path.join("b"), 8), "");
@@ -140,7 +142,7 @@ fn the_reported_free_space_fits_a_claim_with_its_metadata() {
     }
 }
 
-/// Some sandboxes take `CAP_SYS_RESOURCE` from root, without which nothing mounted can grow.
+/// Some sandboxes drop `CAP_SYS_RESOURCE` from root, without which a mounted filesystem cannot be resized.
 fn may_resize_mounted() -> bool {
     let status = fs::read_to_string("/proc/thread-self/status").unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("CapEff:")).unwrap();
@@ -174,7 +176,7 @@ fn a_file_system_grows_under_its_users() {
     with_own_mounts(|config| {
         assert!(may_resize_mounted());
         let volumes = Volumes::new(config);
-        // A disk with quotas would do without one.
+        // Force an image: a filesystem with quotas would not use one.
         let volume = volumes.put_as("pvc-1", 16 * MIB, &[Way::Image]).unwrap();
         let mut open = File::create(volume.path.join("open")).unwrap();
         assert_eq!(volumes.put("pvc-1", 64 * MIB).unwrap().bytes, 64 * MIB);
@@ -322,7 +324,7 @@ fn a_volume_grows_at_the_latest_for_its_next_pod() {
         fs::create_dir(&of_pod).unwrap();
         let bind = MsFlags::MS_BIND;
         mount(Some(&volume.path), &of_pod, None::<&str>, bind, None::<&str>).unwrap();
-        // Who may exceed quotas may enlarge what is in use.
+        // With `CAP_SYS_RESOURCE`, a volume in use is expanded at once.
         if let Err(error) = volumes.put("pvc-1", 64 * MIB) {
             assert!(error.to_string().ends_with("only when no pod uses it"), "{error}");
         }
@@ -337,7 +339,7 @@ fn unmount(place: &Path) {
     nix::mount::umount(place).unwrap();
 }
 
-/// Shows a volume's device at a place, as a pod's folder has it.
+/// Bind-mounts a volume's device at a path, as in a pod's directory.
 fn show_device(volumes: &Volumes, name: &str, place: &Path) {
     fs::create_dir_all(place.parent().unwrap()).unwrap();
     fs::write(place, "").unwrap();
@@ -371,7 +373,7 @@ fn a_device_is_attached_as_long_as_a_pod_has_it_and_grows_meanwhile() {
         assert_eq!(volumes.put_device("pvc-1", 32 * MIB).unwrap().bytes, 32 * MIB);
         assert_eq!(places.each_ref().map(|place| size_of_device(place)), [32 * MIB; 2]);
 
-        // One pod goes; then the other one, of which only the next agent learns.
+        // One pod is removed, then the other, which only the next agent process notices.
         unmount(&places[0]);
         volumes.take_back_devices().unwrap();
         assert!(device::attached(&home).is_some());

@@ -1,4 +1,4 @@
-//! The machine's tools, and mounts.
+//! Runs external host tools, and unmounts filesystems.
 
 use crate::mounts::is_mount;
 use nix::errno::Errno;
@@ -9,18 +9,18 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use thiserror::Error;
 
-/// Why a tool did not do what it was told.
+/// Why a tool failed.
 #[derive(Debug, Error)]
 pub enum ToolError {
-    /// It is not there, or can't be started.
+    /// The tool is not installed or cannot be started.
     #[error("cannot run {tool}: {source}; install the package that provides it ({package})")]
     Start { tool: &'static str, package: &'static str, source: io::Error },
-    /// It refused.
+    /// The tool exited with an error.
     #[error("{tool}: {message}")]
     Refused { tool: &'static str, message: String },
 }
 
-/// Runs a tool; gives what it printed.
+/// Runs a tool and returns its standard output.
 pub fn run<S: AsRef<OsStr>>(
     tool: &'static str,
     arguments: impl IntoIterator<Item = S>,
@@ -43,7 +43,7 @@ pub fn run<S: AsRef<OsStr>>(
     Err(ToolError::Refused { tool, message })
 }
 
-/// Takes away what is mounted on a folder; nothing there is no error.
+/// Unmounts a directory. It is not an error if nothing is mounted.
 pub fn unmount(target: &Path) -> io::Result<()> {
     if !is_mount(target).unwrap_or(false) {
         return Ok(());

@@ -1,4 +1,4 @@
-//! Whether a pod has a volume mounted, however it got it.
+//! Detects whether a pod has a volume mounted, by any means.
 
 use super::{data, device};
 use crate::mounts::is_mount;
@@ -6,7 +6,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-/// Whether the volume in `home` is mounted below a pod's folder, or seen by one of its processes.
+/// Whether the volume in `home` is mounted below a pod's directory or is visible to one of its processes.
 pub fn is_used(home: &Path, pod_dir: &Path, processes: &[i32]) -> bool {
     let sign = Sign::of(home);
     let read = |process: &str| {
@@ -24,13 +24,13 @@ fn is_copy(target: &str, original: &str) -> bool {
     target.rsplit('/').take(2).eq(original.rsplit('/').take(2))
 }
 
-/// By what a mount of the volume is known.
+/// Identifies the mounts of a volume in `mountinfo`.
 enum Sign {
-    /// A device of its own, as `major:minor`.
+    /// The volume's dedicated device, as `major:minor`.
     Device(String),
-    /// The folder on the node's disk, from the volume's name on.
+    /// The directory's path on the node's filesystem, starting at `/volumes/`.
     Folder(String),
-    /// The file of a block device, by its name: pods are shown it among their mounts.
+    /// The name of a block device node, which is bind-mounted for pods.
     Node(String),
 }
 
@@ -55,7 +55,7 @@ impl Sign {
         }
     }
 
-    /// Whether one of these mounts shows it, at a place that counts.
+    /// Whether one of these mounts is of the volume and has a target that `counts` accepts.
     fn is_in(&self, mounts: &str, counts: impl Fn(&str) -> bool) -> bool {
         mounts.lines().any(|line| {
             let mut fields = line.split(' ').skip(2);

@@ -1,14 +1,14 @@
-//! What the node's status tells of its images.
+//! Builds the image list of the node's status.
 
 use k8s_openapi::api::core::v1::ContainerImage;
 use rkube_cri::Image;
 use std::cmp::Reverse;
 
-/// Every watcher of nodes gets the list, so it is short, as upstream's.
+/// Every watcher of Nodes receives the list, so it is capped, as upstream.
 const MOST: usize = 50;
 const MOST_NAMES: usize = 5;
 
-/// The largest images with their names, those with digests first.
+/// The largest images with their names, digests before tags.
 pub fn reported(images: &[Image]) -> Vec<ContainerImage> {
     let mut largest: Vec<&Image> = images.iter().collect();
     largest.sort_by_key(|image| (Reverse(image.size), &image.id));

@@ -1,4 +1,4 @@
-//! The node's lease: renewed on time whatever else goes on, in a task of its own.
+//! Renews the node's Lease in a dedicated task, so that other work cannot delay it.
 
 use crate::config::KubeletConfig;
 use jiff::Timestamp;
@@ -9,11 +9,11 @@ use kube::api::{Api, ObjectMeta, Patch, PatchParams, PostParams};
 use serde_json::json;
 use std::time::Duration;
 
-/// Where leases of nodes live.
+/// The namespace of node Leases.
 pub const NAMESPACE: &str = "kube-node-lease";
-/// After this long without a renewal others think the node dead; they go by their own flag.
+/// The Lease's `leaseDurationSeconds`. The node controller uses its own grace period setting instead.
 const DURATION_SECONDS: i32 = 40;
-/// A renewal that hangs makes room for the next attempt.
+/// A renewal that hangs is abandoned after this time and retried.
 const TIMEOUT: Duration = Duration::from_secs(4);
 const RETRY: Duration = Duration::from_millis(200);
 
@@ -37,7 +37,7 @@ async fn renew_in_time(client: &Client, name: &str, owner_uid: &str) -> Result<(
     }
 }
 
-/// Renews a node's lease once, making it if it is not there.
+/// Renews a node's Lease once, creating it if it does not exist.
 pub async fn renew(client: &Client, name: &str, owner_uid: &str) -> kube::Result<()> {
     let api: Api<Lease> = Api::namespaced(client.clone(), NAMESPACE);
     let now = MicroTime(Timestamp::now());

@@ -1,4 +1,4 @@
-//! What the machine has, and how much of it is free.
+//! The host's capacity, identity and free resources.
 
 use crate::config::KubeletConfig;
 use crate::pod::resources::{milli, whole};
@@ -6,10 +6,10 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-/// What doesn't change while the kubelet runs.
+/// Host properties that do not change while the kubelet runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Machine {
-    /// CPUs in thousandths.
+    /// CPU capacity in millicores.
     pub cpu_milli: i64,
     /// Bytes of memory.
     pub memory: i64,
@@ -21,29 +21,29 @@ pub struct Machine {
     pub kernel: String,
     /// The distribution.
     pub os_image: String,
-    /// Of the installation.
+    /// The contents of `/etc/machine-id`.
     pub machine_id: String,
-    /// Of this boot.
+    /// The kernel's boot ID.
     pub boot_id: String,
 }
 
-/// What is free now.
+/// The host's currently free resources.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Free {
     /// Bytes of memory.
     pub memory: u64,
     /// Bytes of the filesystem that pods write to.
     pub disk: u64,
-    /// Bytes that filesystem has in all.
+    /// The total size of that filesystem, in bytes.
     pub disk_size: u64,
-    /// Processes that may still be started.
+    /// Available PIDs.
     pub pids: u64,
-    /// Processes that there may be in all.
+    /// The kernel's `pid_max`.
     pub most_pids: u64,
 }
 
 impl Machine {
-    /// Looks at this machine; settings may offer less than there is.
+    /// Inspects the host. The settings may override its CPU and memory capacity.
     pub fn look(config: &KubeletConfig) -> Self {
         let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         let cpu = config.node_cpu.as_deref().and_then(milli);
@@ -63,7 +63,7 @@ impl Machine {
 }
 
 impl Free {
-    /// Looks at this machine.
+    /// Measures the host's free resources.
     pub fn look(dir: &Path) -> Self {
         let (disk_size, disk) = storage(dir).unwrap_or((u64::MAX, u64::MAX));
         let number = |path: &str| first_line(path).parse::<u64>().unwrap_or(u64::from(u32::MAX));
@@ -86,14 +86,13 @@ pub fn most_tasks() -> Option<i64> {
     ["pid_max", "threads-max"].into_iter().filter_map(limit).min()
 }
 
-/// What tells this boot from all others.
+/// The kernel's unique ID of this boot.
 pub fn boot_id() -> String {
     first_line("/proc/sys/kernel/random/boot_id")
 }
 
-/// Bytes of a filesystem: all that may ever be used, and those that are free. What is held back
-/// (for root, by a quota) counts for neither, as in the percentage that `df` prints: it is no sign
-/// that the disk fills up.
+/// The usable and the free bytes of a filesystem. Reserved space (for root, or by a quota) counts for neither, as in
+/// the percentage that `df` prints, because it does not indicate that the disk is filling up.
 pub fn storage(dir: &Path) -> Option<(u64, u64)> {
     let stat = nix::sys::statvfs::statvfs(dir).ok()?;
     let unit = stat.fragment_size();
@@ -101,14 +100,14 @@ pub fn storage(dir: &Path) -> Option<(u64, u64)> {
     Some(((used + free) * unit, free * unit))
 }
 
-/// What files take of a disk.
+/// The disk usage of files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Taken {
     pub bytes: u64,
     pub inodes: u64,
 }
 
-/// What all files below a folder take, which are all looked at.
+/// The disk usage of a directory tree. Walks all its files.
 pub fn taken(dir: &Path) -> Taken {
     let (mut sum, mut open) = (Taken::default(), vec![dir.to_owned()]);
     while let Some(dir) = open.pop() {

@@ -1,4 +1,4 @@
-//! The node as the API sees it: registered, alive (lease), and in this state (status).
+//! The Node object: registration, the heartbeat Lease and status updates.
 
 pub mod images;
 pub mod lease;

@@ -1,12 +1,11 @@
-//! Registering the node and keeping its status current.
+//! Registers the node and keeps its status current.
 //!
-//! The status is sent when it says something new and else every five minutes; the lease says in
-//! between that the node lives. While the node is not Ready the runtime is asked every few
-//! milliseconds, so that Ready follows its reason at once; afterwards every ten seconds. What
-//! somebody else has made of our conditions is put right.
+//! The status is sent when it changes and otherwise every five minutes; the Lease is the heartbeat in between. While
+//! the node is not Ready the runtime is polled every few milliseconds, so that Ready is reported without delay;
+//! afterwards every ten seconds. If another writer changes the kubelet's conditions, they are restored.
 //!
-//! How much may still be promised to claims goes with it, and alone only when it has changed by so much
-//! that it matters to a scheduler, or because a volume came or went.
+//! The free capacity for local volumes is sent with the status. It triggers an update only when it has changed enough
+//! to matter to the scheduler, or when a volume was created or removed.
 
 use super::machine::{Free, Machine};
 use super::status::{
@@ -27,17 +26,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// While the node is not Ready.
+/// The poll interval while the node is not Ready.
 const EAGER: Duration = Duration::from_millis(10);
-/// After this long it will not be a matter of moments any more.
+/// Fast polling ends this long after startup.
 const EAGER_FOR: Duration = Duration::from_secs(30);
-/// Not Ready for long, or the runtime has just not answered.
+/// The poll interval when the node is still not Ready after that, or the runtime did not respond.
 const WAITING: Duration = Duration::from_millis(500);
 /// While the host lacks a prerequisite.
 const PREREQUISITES_INTERVAL: Duration = Duration::from_secs(2);
-/// While all is well.
+/// The poll interval while the node is Ready.
 const CALM: Duration = Duration::from_secs(10);
-/// A status that says nothing new is sent this often.
+/// An unchanged status is sent this often.
 const HEARTBEAT: Duration = Duration::from_secs(300);
 const RETRY: Duration = Duration::from_millis(100);
 
@@ -66,7 +65,7 @@ fn labels(config: &KubeletConfig, machine: &Machine) -> BTreeMap<String, String>
     own.into_iter().chain(config.node_labels.iter().cloned()).collect()
 }
 
-/// Creates the node, or adopts the one of this name; tries until the API has taken it.
+/// Creates the Node, or adopts the existing one of this name. Retries until that succeeds.
 pub async fn register(client: &Client, config: &KubeletConfig, view: &View) -> Node {
     loop {
         match try_register(client, config, view).await {
@@ -174,19 +173,19 @@ async fn look(context: &Context, view: &mut View) {
     }
 }
 
-/// Whether a scheduler should hear that this many bytes may be promised, and not as many as it was told.
+/// Whether the free volume capacity differs enough from the reported value to matter to the scheduler.
 fn matters(told: Option<u64>, bytes: u64, disk_size: u64) -> bool {
     told.is_none_or(|told| told.abs_diff(bytes) > disk_size / 100)
 }
 
 struct Reporter {
     sent: Option<NodeStatus>,
-    /// The bytes for claims that were sent.
+    /// The free volume capacity that was last reported.
     promised: Option<u64>,
     sent_at: Instant,
-    /// The object's revision with what was sent.
+    /// The Node's revision after the last update.
     revision: u64,
-    /// What the API had before; transitions go on from there.
+    /// The status that the API server had before; it supplies the transition times.
     known: Option<NodeStatus>,
     /// The status from the last watch event, until its `allocatable` has been corrected.
     unreconciled: Option<NodeStatus>,
@@ -223,10 +222,10 @@ impl Reporter {
                 // The longest part, and the one that changes least.
                 fields.remove("images");
             }
-            // What stands there may be of the agent before.
+            // Clears a stale value that the previous agent process may have left.
             fields.entry("volumesInUse").or_insert(Value::Null);
         }
-        // Addresses are merged by their type, which those of two families have in common.
+        // A strategic merge keys addresses by type, which both addresses of a dual-stack node share.
         if let Some(addresses) = patch["status"]["addresses"].as_array_mut()
             && config.node_ips().count() > 1
         {
@@ -272,7 +271,7 @@ impl Reporter {
             Event::Listed { skipped, .. } if !skipped.0.is_empty() => return,
             Event::Listed { mut items, .. } => match items.pop() {
                 Some(node) => {
-                    // Whatever was before: an API may come back in an earlier state.
+                    // Reset, because the API server may have been restored to an earlier state.
                     self.revision = 0;
                     node
                 }
@@ -288,7 +287,7 @@ impl Reporter {
         let is_newer = revision(&node).is_none_or(|revision| revision > self.revision);
         view.pod_cidr = node.spec.and_then(|spec| spec.pod_cidr).filter(|cidr| !cidr.is_empty());
         self.unreconciled.clone_from(&node.status);
-        // Such as that we are not alive: say that we are.
+        // For example, the node controller marked the node Unknown: report the status again.
         let is_changed = |sent: &NodeStatus| !agrees(node.status.as_ref(), sent);
         if is_newer && self.sent.as_ref().is_some_and(is_changed) {
             self.sent = None;
@@ -302,7 +301,7 @@ fn revision(node: &Node) -> Option<u64> {
     node.resource_version()?.parse().ok()
 }
 
-/// Whether the API has every condition as we sent it.
+/// Whether the stored status has every condition as it was sent.
 fn agrees(known: Option<&NodeStatus>, sent: &NodeStatus) -> bool {
     let known: Vec<_> =
         known.iter().flat_map(|status| status.conditions.iter().flatten()).collect();

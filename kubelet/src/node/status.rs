@@ -1,4 +1,4 @@
-//! The node's status: pure.
+//! Computes the node's status. Pure.
 
 use super::machine::{Free, Machine};
 use crate::config::KubeletConfig;
@@ -15,32 +15,32 @@ use rkube_cri::{Readiness, RuntimeStatus, Version};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-/// The Kubernetes version that this kubelet speaks, and our own.
+/// The kubelet version: the supported Kubernetes version, and rkube's own.
 pub const VERSION: &str = rkube_api::version::FULL;
-/// A runtime that has answered within this time is as it said then: containers run on without it,
-/// and one that died is soon started again.
+/// The runtime's last status stays valid for this long after its last response: containers keep running without it, and
+/// a crashed runtime is restarted quickly.
 const RUNTIME_GRACE: Duration = Duration::from_secs(30);
 /// The condition, and the reason of the event, of a node whose starts make no progress.
 pub const POD_START_STALLED: &str = "PodStartStalled";
 
-/// What a status is made from.
+/// The inputs of the node's status.
 #[derive(Debug, Clone, Default)]
 pub struct View {
-    /// What the machine has.
+    /// The host's capacity and identity.
     pub machine: Machine,
-    /// What is free.
+    /// The host's free resources.
     pub free: Free,
-    /// What it is short of, with what a person should know.
+    /// The active pressure conditions, each with its message.
     pub pressures: BTreeMap<Pressure, String>,
-    /// Bytes that may still be promised to claims.
+    /// Bytes that can still be allocated to local volumes.
     pub promise: u64,
-    /// The runtime's version, once it has answered.
+    /// The runtime's version, once it has responded.
     pub version: Option<Version>,
-    /// What the runtime says of itself; the error says why it can't be asked.
+    /// The runtime's status, or why it cannot be queried.
     pub runtime: Option<Result<RuntimeStatus, String>>,
-    /// When the runtime last answered.
+    /// When the runtime last responded.
     pub answered: Option<Instant>,
-    /// The last question to the runtime was left without an answer.
+    /// The last status call to the runtime failed.
     pub is_unanswered: bool,
     /// The result of checking the host's prerequisites; `None` before the first check.
     pub prerequisites: Option<Result<(), String>>,
@@ -48,20 +48,20 @@ pub struct View {
     pub network_error: Option<String>,
     /// Describes the stall while starts make no progress.
     pub start_stall: Option<String>,
-    /// The machine shuts down.
+    /// The node is shutting down.
     pub is_leaving: bool,
-    /// The range of addresses for the node's pods.
+    /// The node's pod CIDR.
     pub pod_cidr: Option<String>,
     /// Volumes that must not be detached.
     pub volumes_in_use: BTreeSet<String>,
     /// The devices of plugins, by resource.
     pub devices: BTreeMap<String, Count>,
-    /// Its images, once they were listed.
+    /// The node's images, once they were listed.
     pub images: Option<Vec<ContainerImage>>,
 }
 
 impl View {
-    /// The runtime was asked how it is.
+    /// Records the result of a status call to the runtime.
     pub fn on_runtime(&mut self, answer: Result<RuntimeStatus, String>, now: Instant) {
         self.is_unanswered = answer.is_err();
         if answer.is_ok() {
@@ -74,7 +74,7 @@ impl View {
     }
 }
 
-/// The status that the API should have. `before` gives the times of earlier transitions.
+/// The desired node status. `before` supplies the times of earlier transitions.
 pub fn node_status(
     config: &KubeletConfig,
     view: &View,
@@ -119,7 +119,7 @@ pub fn allocatable_changes(
         .collect()
 }
 
-/// Whether two statuses say the same apart from when it was said.
+/// Whether two statuses are equal apart from their heartbeat times.
 pub fn says_the_same(one: &NodeStatus, other: &NodeStatus) -> bool {
     let timeless = |status: &NodeStatus| {
         let mut status = status.clone();

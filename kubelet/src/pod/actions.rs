@@ -1,5 +1,4 @@
-//! Carrying out a plan's actions. Each is a future of its own that ends in an [`Outcome`]; none
-//! touches the worker's state.
+//! Executes a plan's actions. Each is a separate future that yields an [`Outcome`]; none touches the worker's state.
 
 use super::env::{Place, environment};
 use super::inquiry::Pauses;
@@ -34,11 +33,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// What a container has at least between TERM and KILL after a hook: a failed one, or one that used up
-/// the grace period.
+/// The minimum time between SIGTERM and SIGKILL after a hook that failed or used up the grace period.
 const GRACE_AFTER_HOOK_SECONDS: i64 = 2;
 
-/// What came of an action.
+/// The result of an action.
 #[derive(Debug)]
 pub enum Outcome {
     Prepared(Result<(), String>),
@@ -58,27 +56,26 @@ pub enum Outcome {
     Nothing,
 }
 
-/// A container that was not made or not started.
+/// A container that could not be created or started.
 #[derive(Debug)]
 pub struct StartFailure {
     /// `CreateContainerConfigError` and the like.
     pub reason: &'static str,
-    /// What went wrong.
     pub message: String,
-    /// What there is of it.
+    /// The container's status, if it was created.
     pub container: Option<cri::Container>,
 }
 
-/// Why a report did not arrive.
+/// Why a status update failed.
 #[derive(Debug)]
 pub enum ReportError {
-    /// The object is gone or another one has its name.
+    /// The pod was deleted, or replaced by another of the same name.
     Gone,
-    /// It may be tried again.
+    /// A retryable error.
     Failed(String),
 }
 
-/// What an action works on.
+/// The inputs of an action.
 #[derive(Clone)]
 pub struct Job {
     pub context: Arc<Context>,
@@ -88,12 +85,12 @@ pub struct Job {
     pub round: u32,
     /// Fires when the pod begins to terminate. It cancels queued starts and postStart hooks.
     pub terminating: CancellationToken,
-    /// The status that the API has.
+    /// The status stored in the API server.
     pub known: Option<PodStatus>,
 }
 
 impl Job {
-    /// Carries out one action.
+    /// Executes one action.
     pub async fn run(self, action: Action) -> Outcome {
         match action {
             Action::Prepare => Outcome::Prepared(self.prepare().await),
@@ -137,8 +134,8 @@ impl Job {
         place
     }
 
-    /// Has objects watched whose changes the pod's volumes follow. Claims are among them where a storage driver
-    /// is to hear that they grow.
+    /// Watches the objects that back the pod's volumes. If the pod has CSI volumes, that includes its claims, so that
+    /// expansions are noticed.
     fn track(&self) {
         let mut keys = volumes::objects_of(&self.pod);
         if self.context.csi.refresh_seconds(&self.uid()).is_some() {
@@ -243,7 +240,7 @@ impl Job {
         context.runtime.run_sandbox(&config, handler).await.map_err(|error| error.message)
     }
 
-    /// On another thread, since it may wait for systemd.
+    /// Runs on a blocking thread, because the change may wait for systemd.
     async fn change_cgroup(
         &self,
         change: impl FnOnce(&Cgroups, &str) -> std::io::Result<()> + Send + 'static,
@@ -267,7 +264,7 @@ impl Job {
         set.map_err(|error| format!("failed to set CPU shares of pod {}: {error}", self.uid()))
     }
 
-    /// A limit that nobody asked for keeps no pod from running where it can't be set.
+    /// Failing to set the default PID limit does not prevent the pod from running.
     async fn limit_pids(&self) -> std::io::Result<()> {
         let limit = |most| self.change_cgroup(move |cgroups, pod| cgroups.limit_pids(pod, most));
         match (self.context.config.pod_max_pids, most_tasks()) {
@@ -289,8 +286,8 @@ impl Job {
         self.pod.spec.as_ref().is_some_and(|spec| spec.host_network != Some(true))
     }
 
-    /// Tells the node's network where the pod is, and has its host ports led to it; also after a restart of
-    /// ours, when nobody else knows them.
+    /// Registers the pod's IPs with the node's network and maps its host ports. Also called after an agent restart,
+    /// which loses that state.
     pub async fn set_network(&self, sandbox: &Sandbox) {
         if !self.has_own_network() {
             return;
@@ -309,7 +306,7 @@ impl Job {
         }
         let result = self.context.runtime.stop_sandbox(&id).await.map_err(|e| e.to_string());
         if let Err(error) = &result {
-            // Also here: the pod's object may be gone, and its events with its namespace.
+            // Also logged, because the pod and its namespace may be gone, and events with them.
             tracing::warn!(%error, uid = self.uid(), "failed to stop pod sandbox");
             let message = format!("Failed to stop pod sandbox: {error}");
             self.warn("FailedKillPod", message);
@@ -430,7 +427,7 @@ impl Job {
         Ok(id)
     }
 
-    /// Starts a container; if no answer comes, it may run all the same.
+    /// Starts a created container. If the runtime does not respond, the container may be running anyway.
     async fn start_made(&self, id: &str, spec: &Container) -> cri::Result<()> {
         let mut pauses = Pauses::default();
         loop {
@@ -459,7 +456,7 @@ impl Job {
         let list = self.list_of(&spec.name);
         let demands = demands::of_container(&self.pod, list, spec);
         let able = demands::verify(&demands, context.runtime.as_ref(), handler).await?;
-        // The others were told with their sandbox.
+        // Other containers were reported when the sandbox was created.
         if list == "ephemeralContainers" {
             for message in demands::without_effect(&demands, &able) {
                 self.warn("FieldWithoutEffect", message);
@@ -508,7 +505,7 @@ impl Job {
         Ok(config)
     }
 
-    /// The field of the pod's spec that a container stands in.
+    /// The field of the pod's spec that lists a container.
     fn list_of(&self, name: &str) -> &'static str {
         match find_any(&self.pod, name) {
             Some((_, Role::Ephemeral)) => "ephemeralContainers",
@@ -517,7 +514,7 @@ impl Job {
         }
     }
 
-    /// The pod's cgroup has to leave room for its containers at every moment.
+    /// The pod's cgroup limits must cover its containers' limits at every step.
     async fn resize(self, containers: Vec<(String, String)>, before: PodLimits) -> Outcome {
         let after = resources::pod_limits(&self.pod);
         let mut done = Vec::new();
@@ -539,7 +536,7 @@ impl Job {
         Outcome::Resized { done, result }
     }
 
-    /// Whether containers, by name and instance, use no more memory than they are to have.
+    /// Checks that each container, given by name and ID, uses no more memory than its new limit.
     async fn memory_allows(&self, containers: &[(String, String)]) -> Result<(), String> {
         let stats = self.context.runtime.stats().await.map_err(|error| error.message)?;
         for (name, id) in containers {
@@ -551,7 +548,7 @@ impl Job {
         Ok(())
     }
 
-    /// A hook that fails ends the container; its restart follows the pod's policy.
+    /// A failed hook stops the container; its restart follows the pod's policy.
     async fn post_start(&self, spec: &Container, id: &str) {
         let Some(hook) = lifecycle::post_start(spec) else { return };
         let place = self.place();
@@ -594,8 +591,7 @@ impl Job {
         Outcome::Looked { id: id.to_owned(), found }
     }
 
-    /// Stops a container, as often as it takes until the runtime says that it has ended; none if it
-    /// is gone.
+    /// Stops a container, retrying until the runtime reports it exited. Returns `None` if it is gone.
     async fn end(&self, id: &str, spec: &Container, deadline: Timestamp) -> Option<cri::Container> {
         let mut pauses = Pauses::default();
         let signal = lifecycle::stop_signal(spec).and_then(Result::ok);
@@ -611,7 +607,7 @@ impl Job {
         }
     }
 
-    /// A container's spec; of one that is in no spec any more, its name.
+    /// A container's spec, or one with only the name if the pod no longer lists the container.
     pub fn spec_of(&self, name: &str) -> Container {
         let known = find_any(&self.pod, name).map(|(spec, _)| spec.into_owned());
         known.unwrap_or_else(|| Container { name: name.to_owned(), ..Container::default() })
@@ -697,7 +693,7 @@ impl Job {
     }
 }
 
-/// Takes volumes and the devices of plugins away from a pod without processes, so that others may have them.
+/// Releases the volumes and plugin devices of a pod that has no processes, so that other pods can use them.
 async fn release(context: &Context, uid: &str) -> Result<(), String> {
     context.devices.release(uid)?;
     let dir = context.config.pod_dir(uid);
@@ -738,14 +734,15 @@ pub async fn clean(
     tokio::task::spawn_blocking(remove).await.map_err(|e| e.to_string())?
 }
 
-/// What failed is planned again as soon as its outcome is known: not at once.
+/// A failed action is planned again as soon as its outcome is known, so delay the outcome.
 async fn pause_if_failed<E>(result: &Result<(), E>) {
     if result.is_err() {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }
 
-/// Takes away what would fail each further attempt to end a sandbox, and pauses.
+/// After a failure, removes corrupt CNI results, which would fail every further attempt to stop the sandbox, and delays
+/// the retry.
 async fn mend_if_failed(sandbox: &str, result: &Result<(), String>) {
     if result.is_err()
         && let Err(error) = cni_results::forget_torn(Path::new(cni_results::DIR), sandbox)

@@ -1,7 +1,7 @@
-//! Whether the node takes a pod that is new to it.
+//! Kubelet admission: whether the node accepts a new pod.
 //!
-//! The scheduler has seen to it that a pod fits. One that came past it, with a `nodeName` in its spec, may
-//! not: it fails at once, so that whoever made it can make another.
+//! The scheduler ensures that a pod fits. A pod that bypassed it by setting `nodeName` may not fit; it fails at once,
+//! so that its controller can create another.
 
 use super::resources::{Amount, pod_requests};
 use k8s_openapi::api::core::v1::Pod;
@@ -9,16 +9,16 @@ use rkube_api::host_port::HostPort;
 use rkube_api::sysctl;
 use std::sync::Arc;
 
-/// Why the node does not take a pod.
+/// Why the node rejects a pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rejection {
-    /// In the pod's status and in an event.
+    /// The reason in the pod's status and in an event.
     pub reason: String,
-    /// For a person.
+    /// The human-readable message.
     pub message: String,
 }
 
-/// What the node has for pods.
+/// The node's capacity for pods.
 #[derive(Clone, Copy, Debug)]
 pub struct Room {
     /// CPU and memory.
@@ -50,10 +50,10 @@ pub fn check_support(pod: &Pod, unsafe_sysctls: &[sysctl::Pattern]) -> Result<()
     }
 }
 
-/// Holds a pod against what the others have of the node.
+/// Checks that a pod fits beside the node's other pods.
 ///
 /// # Errors
-/// Says what there is too little of, or that a host port is taken.
+/// Names the insufficient resource, or reports a host port conflict.
 pub fn admit(pod: &Pod, others: &[Arc<Pod>], room: Room) -> Result<(), Rejection> {
     let wanted = pod_requests(pod);
     let taken: Vec<Amount> = others.iter().map(|other| pod_requests(other)).collect();

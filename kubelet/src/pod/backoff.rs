@@ -1,5 +1,5 @@
-//! When a container that ended is started again: at once the first time, then after 10 s, doubling
-//! to 5 min; a container that was up for 10 min starts from the beginning.
+//! Container restart back-off: immediate the first time, then 10 s, doubling up to 5 min. It resets after a container
+//! has run for 10 min.
 
 use jiff::{SignedDuration, Timestamp};
 
@@ -10,22 +10,22 @@ const HEALTHY_SECONDS: i64 = 600;
 /// The restarts of one container so far, and when the next one is due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BackOff {
-    /// Ends since the container was last healthy for long.
+    /// Exits since the back-off was last reset.
     pub ends: u32,
-    /// Seconds that the container waits after its last end.
+    /// Seconds that the container waits after its last exit.
     pub delay_seconds: i64,
     /// The next start is not before this.
     pub due: Timestamp,
 }
 
 impl BackOff {
-    /// The back-off after one more end of a container that ran for `ran_seconds`.
+    /// The back-off after another exit of a container that ran for `ran_seconds`.
     pub fn after(previous: Option<BackOff>, ended: Timestamp, ran_seconds: i64) -> BackOff {
         let before = previous.filter(|_| ran_seconds < HEALTHY_SECONDS).map_or(0, |b| b.ends);
         Self::nth(before.saturating_add(1), ended)
     }
 
-    /// The back-off after the `ends`-th end.
+    /// The back-off after the given number of exits.
     pub fn nth(ends: u32, ended: Timestamp) -> BackOff {
         let delay_seconds = delay(ends);
         let due =
@@ -34,7 +34,7 @@ impl BackOff {
     }
 }
 
-/// Seconds to wait after the `n`-th failure of something that is tried again at once the first time.
+/// Seconds to wait after the `n`-th failure; the first retry is immediate.
 pub fn delay(n: u32) -> i64 {
     match n {
         0 | 1 => 0,

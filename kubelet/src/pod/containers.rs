@@ -3,20 +3,20 @@
 use k8s_openapi::api::core::v1::{Container, EphemeralContainer, Pod};
 use std::borrow::Cow;
 
-/// What part a container of the spec plays.
+/// The role of a container in the pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// Runs to its end before the others.
+    /// Runs to completion before the others.
     Init,
-    /// An init container that stays.
+    /// An init container that keeps running.
     Sidecar,
     /// The application.
     Main,
-    /// Added to the running pod to look into it; it has no part in the pod's life.
+    /// Added to a running pod for debugging; it does not affect the pod's lifecycle.
     Ephemeral,
 }
 
-/// All containers of a pod in the order of their start, but for the ephemeral ones.
+/// All containers of a pod in start order, except ephemeral ones.
 pub fn specs(pod: &Pod) -> impl Iterator<Item = (&Container, Role)> {
     let spec = pod.spec.as_ref();
     let init = spec.and_then(|s| s.init_containers.as_ref()).into_iter().flatten();
@@ -44,7 +44,7 @@ pub fn init_role(container: &Container) -> Role {
     }
 }
 
-/// The ephemeral containers of a pod as specs, each with the container whose processes it is to see.
+/// The ephemeral containers of a pod as specs, each with its `targetContainerName`.
 pub fn ephemeral(pod: &Pod) -> impl Iterator<Item = (Container, Option<&str>)> {
     let list = pod.spec.as_ref().and_then(|s| s.ephemeral_containers.as_ref());
     list.into_iter().flatten().map(|e| {
@@ -53,7 +53,7 @@ pub fn ephemeral(pod: &Pod) -> impl Iterator<Item = (Container, Option<&str>)> {
     })
 }
 
-/// What an ephemeral container has in common with the others: it has no ports, probes or resources.
+/// Converts an ephemeral container to a `Container`; it has no ports, probes or resources.
 fn as_container(spec: &EphemeralContainer) -> Container {
     Container {
         args: spec.args.clone(),

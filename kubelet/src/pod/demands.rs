@@ -1,11 +1,11 @@
-//! What a pod asks for that not every node can do, or none of ours.
+//! Checks pod fields that need a node feature, or that rkube does not support.
 //!
-//! A pod never runs with less than it asks for: before its sandbox is made, and before each start
-//! of a container, the fields that need something special are held against what the node's runtime
-//! and kernel can do. The first that can't be carried out is refused by its name.
+//! A pod never runs with less than it requests. Before its sandbox is created, and before each container start, such
+//! fields are checked against the features of the node's runtime and kernel. The first field that cannot be applied is
+//! reported by name.
 //!
-//! Labels of SELinux are no condition on a machine without it: manifests carry them for those that have it,
-//! and run on the others everywhere. There the pod is told that they have no effect.
+//! SELinux labels are not required on a host without SELinux: manifests set them for hosts that have it and are
+//! expected to run elsewhere too. There an event reports that they have no effect.
 
 use super::lifecycle;
 use super::security::{APPARMOR_ANNOTATION, annotated_apparmor};
@@ -14,20 +14,20 @@ use rkube_cri::{Features, Runtime};
 use std::fs;
 use std::path::Path;
 
-/// What a field needs.
+/// The node feature that a field needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Need {
-    /// The kernel and the runtime confine processes by SELinux; a node without it does nothing.
+    /// SELinux in the kernel and the runtime. On a node without SELinux the field is ignored.
     SeLinux,
     /// The kernel confines processes by AppArmor.
     AppArmor,
-    /// Mounts can be read-only with all that is below them.
+    /// Recursive read-only mounts.
     RecursiveReadOnly,
-    /// The same, but the pod does without if it has to.
+    /// Recursive read-only mounts if available; otherwise the pod runs without them.
     RecursiveReadOnlyIfPossible,
-    /// Groups that the image gives a user can be left out.
+    /// The runtime can omit the groups that the image defines for a user.
     StrictGroups,
-    /// Something that no node has, and what.
+    /// A feature that no node supports, with the reason.
     Never(&'static str),
 }
 
@@ -36,14 +36,13 @@ pub enum Need {
 pub struct Demand {
     /// Such as `spec.hostUsers`.
     pub field: String,
-    /// What it needs.
     pub need: Need,
 }
 
-/// What a node can do.
+/// The features that a node supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Abilities {
-    /// The runtime's part.
+    /// The runtime's features.
     pub runtime: Features,
     /// The kernel has SELinux switched on.
     pub selinux: bool,
@@ -52,7 +51,7 @@ pub struct Abilities {
 }
 
 impl Abilities {
-    /// Of this node, for pods of one of the runtime's handlers.
+    /// Detects this node's features for one runtime handler.
     async fn look(runtime: &dyn Runtime, handler: &str) -> Result<Self, String> {
         let enabled = fs::read_to_string("/sys/module/apparmor/parameters/enabled");
         Ok(Self {
@@ -85,10 +84,10 @@ impl Abilities {
     }
 }
 
-/// Holds demands against what the node can do; asks the runtime only if there are any.
+/// Checks demands against the node's features. Queries the runtime only if there are demands.
 ///
 /// # Errors
-/// Names the field that can't be carried out, and why.
+/// Names the field that cannot be applied, and why.
 pub async fn verify(
     demands: &[Demand],
     runtime: &dyn Runtime,
@@ -134,7 +133,7 @@ impl Found {
     }
 }
 
-/// What a pod demands, with all containers that it starts with.
+/// The demands of a pod, including those of its init and regular containers.
 pub fn of_pod(pod: &Pod) -> Vec<Demand> {
     let Some(spec) = &pod.spec else { return Vec::new() };
     let mut found = Found::default();
@@ -168,7 +167,7 @@ fn of_spec(spec: &PodSpec, found: &mut Found) {
     found.note(apparmor, field("appArmorProfile"), Need::AppArmor);
 }
 
-/// What a container demands; `list` is the field of the pod's spec that it stands in.
+/// The demands of a container; `list` is the field of the pod's spec that lists it.
 pub fn of_container(pod: &Pod, list: &str, container: &Container) -> Vec<Demand> {
     let mut found = Found::default();
     let field = |name: &str| format!("spec.{list}{{{}}}.{name}", container.name);
@@ -239,7 +238,7 @@ mod tests {
             Features { selinux: true, recursive_read_only: true, strict_groups: true, cdi: true };
         let strong = Abilities { runtime, selinux: true, apparmor: true };
         let profile = json!({"type": "RuntimeDefault"});
-        // The field, its value, and whether a node that can do all can carry it out.
+        // The field, its value, and whether a node with all features supports it.
         let cases = [
             ("hostUsers", json!(false), false),
             ("os", json!({"name": "windows"}), false),

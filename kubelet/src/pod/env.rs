@@ -1,4 +1,4 @@
-//! Environment variables, and `$(NAME)` in commands, arguments and values.
+//! Builds a container's environment variables, and expands `$(NAME)` in commands, arguments and values.
 
 use crate::objects::{ObjectError, Objects};
 use k8s_openapi::api::core::v1::{Container, EnvVarSource, ObjectFieldSelector, Pod, Service};
@@ -34,7 +34,7 @@ impl Env {
     }
 }
 
-/// What is known of the pod on this node when a container starts.
+/// The node and pod facts that the downward API exposes when a container starts.
 #[derive(Debug, Clone, Default)]
 pub struct Place {
     /// Name of the node.
@@ -43,7 +43,7 @@ pub struct Place {
     pub host_ips: Vec<String>,
     /// Addresses of the pod.
     pub pod_ips: Vec<String>,
-    /// Allocatable CPU of the node in thousandths of a core: what an unlimited container may use.
+    /// Allocatable CPU of the node in millicores: the limit of an unlimited container.
     pub node_cpu_milli: i64,
     /// Allocatable memory of the node in bytes.
     pub node_memory: i64,
@@ -117,7 +117,7 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// What is missing but optional is no error.
+/// A missing optional object is not an error.
 pub fn optional<T>(
     found: Result<T, ObjectError>,
     is_optional: Option<bool>,
@@ -209,7 +209,7 @@ pub fn field_value(
     })
 }
 
-/// `metadata.labels['x']` and the like.
+/// Resolves a subscripted path such as `metadata.labels['x']`.
 fn one_of(pod: &Pod, path: &str) -> Option<String> {
     let key = |prefix: &str| path.strip_prefix(prefix)?.strip_suffix("']");
     let map = |map: &BTreeMap<String, String>, key| map.get(key).cloned().unwrap_or_default();
@@ -257,7 +257,7 @@ pub fn resource_value(
     Ok((value / unit + i64::from(value % unit != 0)).to_string())
 }
 
-/// The limit and the request of disk space, in bytes; the limit stands for a missing request.
+/// The ephemeral storage limit and request, in bytes; the request defaults to the limit.
 fn storage(container: &Container) -> (Option<i64>, Option<i64>) {
     let resources = container.resources.as_ref();
     let get = |list: Option<&BTreeMap<String, Quantity>>| whole(&list?.get("ephemeral-storage")?.0);
@@ -295,7 +295,7 @@ pub fn expand(text: &str, env: &Env) -> String {
     result
 }
 
-/// Where services are, for those who look for them in the environment.
+/// The Service link variables, such as `NAME_SERVICE_HOST`.
 pub fn service_variables(
     services: &[Service],
     namespace: &str,

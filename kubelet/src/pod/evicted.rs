@@ -1,14 +1,14 @@
-//! Why and how fast a pod has to leave its node.
+//! The eviction request that is sent to a pod's worker.
 
-/// What a pod's worker is told.
+/// The reason and the grace period of an eviction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Eviction {
-    /// One word for its status.
+    /// The reason in the pod's status.
     pub reason: &'static str,
-    /// For its status and an event.
+    /// The message in the pod's status and in an event.
     pub message: String,
-    /// How long its containers have to end.
+    /// The grace period of its containers.
     pub grace_seconds: i64,
-    /// The node needs what it uses: it is not the pod's own fault, and a Job need not count it.
+    /// The eviction is caused by node pressure, not by the pod, so a Job need not count it as a failure.
     pub is_disruption: bool,
 }

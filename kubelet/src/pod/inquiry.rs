@@ -1,7 +1,7 @@
-//! Asking the runtime about a pod's sandbox and containers until it has answered.
+//! Queries the runtime about a pod's sandbox and containers, retrying until it responds.
 //!
-//! Only an answer is a fact. A runtime that is away, hangs or fails to look has said nothing of what
-//! runs; gone is only what a runtime that answers does not know.
+//! Only a response is trusted. A runtime that is unavailable, hangs or returns an error gives no information about what
+//! runs. A container counts as gone only when the runtime responds with NotFound.
 
 use super::actions::Job;
 use super::start;
@@ -13,8 +13,8 @@ use std::time::Duration;
 const FIRST_PAUSE: Duration = Duration::from_millis(8);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
-/// Pauses between questions, each a quarter longer than the one before: what took long to come true
-/// is noticed a little later.
+/// Delays between polls, each a quarter longer than the last, so that detection latency is proportional to the time
+/// already waited.
 pub struct Pauses(Duration);
 
 impl Default for Pauses {
@@ -24,14 +24,14 @@ impl Default for Pauses {
 }
 
 impl Pauses {
-    /// Waits for as long as it is the turn of.
+    /// Sleeps for the current delay and increases it.
     pub async fn next(&mut self) {
         tokio::time::sleep(self.0).await;
         self.0 = (self.0 * 5 / 4).min(LONGEST_PAUSE);
     }
 }
 
-/// Asks until there is an answer; none if the runtime does not know the subject.
+/// Retries until the runtime responds. Returns `None` for NotFound.
 async fn ask_until_answered<T, F>(mut question: impl FnMut() -> F) -> Option<T>
 where
     F: Future<Output = cri::Result<T>>,
@@ -53,7 +53,7 @@ where
 }
 
 impl Job {
-    /// A container as it is, with its last word if it has ended; none if it is gone.
+    /// A container's status, with its termination message if it has exited; `None` if it is gone.
     pub async fn look(&self, id: &str, spec: &Container) -> Option<cri::Container> {
         let mut container =
             ask_until_answered(|| self.context.runtime.container_status(id)).await?;
@@ -66,7 +66,7 @@ impl Job {
         Some(container)
     }
 
-    /// A container whose process has ended: the runtime says so some time after it has.
+    /// Waits until the runtime reports a container as no longer running, which lags behind the exit of its process.
     pub async fn look_at_end(&self, id: &str, spec: &Container) -> Option<cri::Container> {
         let mut pauses = Pauses::default();
         loop {
@@ -77,12 +77,12 @@ impl Job {
         }
     }
 
-    /// A sandbox as it is; none if it is gone.
+    /// A sandbox's status; `None` if it is gone.
     pub async fn look_at_sandbox(&self, id: &str) -> Option<Sandbox> {
         ask_until_answered(|| self.context.runtime.sandbox_status(id)).await
     }
 
-    /// A sandbox whose process has ended; none if it is gone.
+    /// Waits until the runtime reports a sandbox as not ready; `None` if it is gone.
     pub async fn look_at_sandbox_end(&self, id: &str) -> Option<Sandbox> {
         let mut pauses = Pauses::default();
         loop {
@@ -93,7 +93,7 @@ impl Job {
         }
     }
 
-    /// The id of a container that may have been made by a call without an answer.
+    /// The ID of a container that a call without a response may have created.
     pub async fn find_made(&self, name: &str, attempt: u32) -> Option<String> {
         let all = ask_until_answered(|| self.context.runtime.list_containers()).await?;
         let uid = self.uid();

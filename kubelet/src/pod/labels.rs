@@ -12,11 +12,11 @@ pub const POD_UID: &str = "io.kubernetes.pod.uid";
 pub const CONTAINER_NAME: &str = "io.kubernetes.container.name";
 /// Annotation of containers: seconds of grace, for when the pod's spec is no longer known.
 pub const GRACE: &str = "io.kubernetes.pod.terminationGracePeriod";
-/// Annotation of a container: which spec it was made from.
+/// Annotation of a container: the hash of the spec that it was created from.
 pub const HASH: &str = "io.kubernetes.container.hash";
-/// Annotation of a container: the resources that it was made with, as JSON.
+/// Annotation of a container: the resources that it was created with, as JSON.
 pub const RESOURCES: &str = "rkube.io/resources";
-/// Annotation of a container: its volumes as its status tells of them, as JSON.
+/// Annotation of a container: its volume mounts as reported in its status, as JSON.
 pub const MOUNTS: &str = "rkube.io/volume-mounts";
 /// Annotation of a container: see [`super::restarts::round`].
 pub const ROUND: &str = "rkube.dev/restart-round";

@@ -1,4 +1,4 @@
-//! Hooks of a container's life: postStart and preStop.
+//! Container lifecycle: the postStart and preStop hooks, and the stop signal.
 
 use super::inquiry::Pauses;
 use super::prober::Prober;
@@ -7,17 +7,17 @@ use k8s_openapi::api::core::v1::{Container, LifecycleHandler};
 use nix::sys::signal::Signal;
 use std::time::{Duration, Instant};
 
-/// Signals from here on have no names but their distance.
+/// Real-time signals, which are named by their offset from either end of this range.
 const REAL_TIME: std::ops::RangeInclusive<u32> = 34..=64;
 
-/// A hook without a time limit of its own ends at the latest after this.
+/// The timeout of a hook that has no other time limit.
 pub const LONGEST: Duration = Duration::from_secs(3600);
 
-/// Runs a hook to its end or until `limit`. It runs at least once: a command of which nobody knows
-/// whether it ran is run again when the runtime is back.
+/// Runs a hook to completion or until `limit`. Delivery is at least once: if it is unknown whether a command ran, it
+/// runs again when the runtime is back.
 ///
 /// # Errors
-/// What the command wrote or the server answered.
+/// The command's output or the server's response.
 pub async fn run(
     prober: &Prober,
     handler: &LifecycleHandler,
@@ -60,7 +60,7 @@ pub fn pre_stop(container: &Container) -> Option<&LifecycleHandler> {
     container.lifecycle.as_ref()?.pre_stop.as_ref()
 }
 
-/// The number of the signal that the container wants to be stopped by; none if it names none.
+/// The number of the container's `stopSignal`; `None` if it is unset.
 ///
 /// # Errors
 /// Linux has no signal of that name.

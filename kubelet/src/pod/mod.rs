@@ -1,5 +1,5 @@
-//! Pods: what is known of each ([`state`]), what to do next ([`plan`]), what to tell the API
-//! ([`status`]), and the tasks that carry it out ([`worker`]).
+//! Pod management: each pod's known state ([`state`]), the next actions ([`plan`]), the status to report ([`status`]),
+//! and the tasks that execute the actions ([`worker`]).
 
 pub mod admission;
 pub mod backoff;

@@ -1,4 +1,4 @@
-//! What a container mounts of its pod's volumes, as far as the spec says it.
+//! Derives from the spec which of a pod's volumes a container mounts, and their status entries.
 
 use super::containers::specs;
 use k8s_openapi::api::core::v1::{
@@ -22,7 +22,7 @@ pub fn volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {
     declared.filter(move |volume| used.contains(volume.name.as_str()))
 }
 
-/// The volumes of a container that are images, by name.
+/// The image volumes that a container mounts, by name.
 pub fn images<'a>(pod: &'a Pod, container: &Container) -> BTreeMap<&'a str, &'a ImageVolumeSource> {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     let is_mounted =
@@ -33,8 +33,8 @@ pub fn images<'a>(pod: &'a Pod, container: &Container) -> BTreeMap<&'a str, &'a 
         .collect()
 }
 
-/// What the status says of a container's volumes: with the images behind them, and whether this node can make all
-/// that is mounted below them read-only too.
+/// The `volumeMounts` of a container's status. `images` has the references of its image volumes; `can_recurse` is
+/// whether this node supports recursive read-only mounts.
 pub fn told(
     container: &Container,
     images: &BTreeMap<String, String>,

@@ -1,14 +1,14 @@
-//! A pod's status as a patch that leaves alone what others have written: pure.
+//! Builds a pod status patch that preserves what other writers have set. Pure.
 
 use k8s_openapi::api::core::v1::PodStatus;
 use serde_json::json;
 
-/// Fields of a status that it may cease to have.
+/// Status fields that must be nulled when they are no longer set.
 const MAY_BE_GONE: [&str; 6] =
     ["reason", "message", "podIP", "podIPs", "initContainerStatuses", "ephemeralContainerStatuses"];
 
-/// The strategic merge patch from what the API has to `status`. Conditions merge by type, so those
-/// of others stay; addresses would merge too and are replaced.
+/// The strategic merge patch from the stored status to `status`. Conditions merge by type, so other writers' conditions
+/// are kept. `podIPs` would merge too and is replaced instead.
 pub fn status_patch(
     uid: &str,
     before: Option<&PodStatus>,
@@ -43,7 +43,7 @@ pub fn status_patch(
     json!({"metadata": {"uid": uid}, "status": value})
 }
 
-/// A condition that says nothing more than that it holds: what it said before is to go.
+/// Sets a condition's missing `reason` and `message` to an explicit null, so that the merge removes the old values.
 fn without_old_reason(condition: &mut serde_json::Value) {
     for field in ["reason", "message"] {
         if condition[field].is_null() {

@@ -1,7 +1,7 @@
-//! What to do next for a pod: a pure function of its [`State`].
+//! Plans the next actions for a pod, as a pure function of its [`State`].
 //!
-//! A plan lists everything that may start now; actions go on side by side. What is in flight is
-//! never planned again, so a plan may be made after every piece of news.
+//! A plan lists everything that may start now; actions run concurrently. An action in flight is never planned again, so
+//! it is safe to plan after every event.
 
 use super::probes::Kind;
 use super::resources::{PodLimits, pod_limits};
@@ -15,18 +15,18 @@ use k8s_openapi::api::core::v1::{Container, PodStatus};
 use rkube_cri::{self as cri, ContainerState};
 use std::time::Duration;
 
-/// A pod that starts within this time is told as Running in its first report; one that takes
-/// longer shows as being created. Half the wait that a person notices.
+/// A pod that starts within this time is reported as Running in its first status update; a slower one is first shown as
+/// being created. It is half of the delay that a person notices.
 const QUIET_START_MS: i64 = 300;
 
-/// Between a report and one that only puts right what somebody else has made of it: two who disagree
-/// don't do so at full speed.
+/// The minimum time between a status update and one that only reverts another writer's change, so that two conflicting
+/// writers do not loop at full speed.
 const CORRECTION_SECONDS: i64 = 1;
 
-/// Something to carry out. Each has a key; of equal keys only one is in flight.
+/// An action to execute. At most one action per key is in flight.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Action {
-    /// Make the pod's folder, volumes and files, or bring them up to date; find its devices.
+    /// Create or refresh the pod's directory, volumes and files, and allocate its devices.
     Prepare,
     /// Find or pull the image of this container.
     Pull {
@@ -35,28 +35,28 @@ pub enum Action {
     },
     /// Run a sandbox.
     RunSandbox {
-        /// Counts the pod's sandboxes.
+        /// The sandbox's attempt number.
         attempt: u32,
     },
     /// Create and start a container.
     Start {
         /// The container's name.
         container: String,
-        /// Counts its instances.
+        /// The container's attempt number.
         attempt: u32,
         /// The image by the runtime's reference.
         image: String,
-        /// The instance whose processes it is to see, for an ephemeral container with a target.
+        /// For an ephemeral container with a target, the instance whose PID namespace it joins.
         target: Option<String>,
     },
-    /// Give running containers what is allocated to them.
+    /// Apply the allocated resources to running containers.
     Resize {
-        /// Names and instances.
+        /// Container names and instance IDs.
         containers: Vec<(String, String)>,
-        /// What the pod's containers have together so far.
+        /// The pod's limits before the resize.
         before: PodLimits,
     },
-    /// End a container.
+    /// Stop a container.
     Stop {
         /// The container's name.
         container: String,
@@ -75,33 +75,33 @@ pub enum Action {
         id: String,
         /// The container's name.
         container: String,
-        /// Which of its instances; its log goes with it.
+        /// The instance's attempt number; its log is removed too.
         attempt: u32,
     },
-    /// End a sandbox.
+    /// Stop a sandbox.
     StopSandbox {
         /// The sandbox.
         id: String,
     },
-    /// Remove a sandbox with what is in it.
+    /// Remove a sandbox and its containers.
     RemoveSandbox {
         /// The sandbox.
         id: String,
     },
-    /// Tell the API.
+    /// Update the pod's status in the API server.
     Report(Box<PodStatus>),
-    /// Remove the object from the API.
+    /// Delete the Pod object.
     Finalize,
-    /// Give volumes and devices back that others may want.
+    /// Release volumes and devices for use by other pods.
     Release,
-    /// Remove folders, cgroups and the like.
+    /// Remove the pod's directories, cgroups and other resources.
     Clean,
-    /// Give up what is in flight under this key.
+    /// Cancel the action in flight with this key.
     Cancel(String),
 }
 
 impl Action {
-    /// The key that says whether two actions are the same.
+    /// The key that identifies equivalent actions.
     pub fn key(&self) -> String {
         match self {
             Action::Prepare => "prepare".into(),
@@ -122,16 +122,16 @@ impl Action {
     }
 }
 
-/// What to start now, and when to look again if nothing happens.
+/// The actions to start now, and when to plan again if no event arrives.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Plan {
-    /// Side by side.
+    /// Actions that run concurrently.
     pub actions: Vec<Action>,
-    /// Something is due then.
+    /// The delay until the next action is due.
     pub recheck_after: Option<Duration>,
 }
 
-/// Collects a plan.
+/// A plan under construction.
 struct Draft<'a> {
     state: &'a State,
     now: Timestamp,
@@ -139,7 +139,7 @@ struct Draft<'a> {
     next: Option<Timestamp>,
 }
 
-/// What to do next.
+/// Plans the next actions for a pod.
 pub fn plan(state: &State, node: &status::Node, now: Timestamp) -> Plan {
     let mut draft = Draft { state, now, actions: Vec::new(), next: None };
     match state.ending {
@@ -159,7 +159,7 @@ impl Draft<'_> {
         self.actions.push(action);
     }
 
-    /// Whether `due` has come; if not, the plan is made again then.
+    /// Whether `due` has passed; if not, schedules a recheck for that time.
     fn is_due(&mut self, due: Timestamp) -> bool {
         if due > self.now {
             self.next = Some(self.next.map_or(due, |next| next.min(due)));
@@ -187,7 +187,7 @@ impl Draft<'_> {
         self.surplus();
     }
 
-    /// The worker turns this into [`Ending::Deadline`]; here it only has to be looked at in time.
+    /// The worker turns this into [`Ending::Deadline`]; the plan only schedules a recheck at the deadline.
     fn is_past_active_deadline(&mut self) -> bool {
         match status::active_deadline(self.state) {
             Some(deadline) => self.is_due(deadline),
@@ -218,7 +218,7 @@ impl Draft<'_> {
             Some(sandbox) if sandbox.ready => return,
             Some(dead) => {
                 if !self.state.stopped.contains(&dead.id) {
-                    // A start that was under way may yet have come off in it.
+                    // A start that was in flight may have succeeded in the dead sandbox.
                     if self.state.running().any(|c| c.sandbox == dead.id) {
                         return;
                     }
@@ -229,20 +229,20 @@ impl Draft<'_> {
             }
             None => 0,
         };
-        // Drivers of network devices put them into the sandbox while it is made.
+        // DRA network drivers add their devices to the sandbox while it is created.
         if dra::has_claims(&self.state.pod) && !self.is_prepared() {
             return;
         }
         let failures = self.state.sandbox_error.as_ref();
         let due = failures.map_or(self.now, |error| error.due);
-        // A name stays reserved for a while after a failure: a new attempt takes a new one.
+        // A sandbox name stays reserved for a while after a failure, so each attempt uses a new one.
         let attempt = attempt + failures.map_or(0, |error| error.failures);
         if self.is_due(due) {
             self.push(Action::RunSandbox { attempt });
         }
     }
 
-    /// Images of all containers that are still to start, so that they arrive while the sandbox is made.
+    /// Pulls the images of all containers that are still to start, in parallel with creating the sandbox.
     fn pulls(&mut self) {
         let state = self.state;
         for (spec, role) in specs(&state.pod) {
@@ -312,7 +312,7 @@ impl Draft<'_> {
         }
     }
 
-    /// Ephemeral containers wait for nobody but the one that they look into, and run once.
+    /// Ephemeral containers wait only for their target container, and run once.
     fn ephemerals(&mut self) {
         let state = self.state;
         for (spec, target) in ephemeral(&state.pod) {
@@ -329,7 +329,7 @@ impl Draft<'_> {
             return;
         }
         match current {
-            // It has never run: the next one takes its number.
+            // It never ran, so the next instance reuses its attempt number.
             Some(made) if made.state == ContainerState::Created => self.remove(made),
             _ => self.start(&spec.name, None),
         }
@@ -354,8 +354,7 @@ impl Draft<'_> {
         }
     }
 
-    /// Containers that a probe condemns, that were made from another image than the spec's, or whose
-    /// sandbox has died.
+    /// Stops containers that failed a probe, whose image differs from the spec's, or whose sandbox has died.
     fn unhealthy(&mut self) {
         let state = self.state;
         let stopping: Vec<_> = state.running().filter_map(|c| self.why_restart(c)).collect();
@@ -381,7 +380,7 @@ impl Draft<'_> {
             return Some((container, 0, message));
         }
         if container.state == ContainerState::Unknown {
-            // It may run: another one must not start beside it.
+            // It may be running, and a second instance must not start beside it.
             let message =
                 format!("Container {name} is in unknown state, try killing it before restart");
             return Some((container, self.grace(), message));
@@ -419,7 +418,7 @@ impl Draft<'_> {
         resize::needs_restart(spec, &self.state.given(instance), &to)
     }
 
-    /// Containers that can be given what is allocated to them while they run.
+    /// Resizes the containers that can be resized in place.
     fn resize(&mut self) {
         let state = self.state;
         let current = |spec: &Container| state.current_here(&spec.name).cloned();
@@ -438,7 +437,7 @@ impl Draft<'_> {
         self.push(Action::Resize { containers, before });
     }
 
-    /// One ended instance a container is kept for its log and state; older ones go.
+    /// Keeps one exited instance per container for its log and state, and removes older ones.
     fn surplus(&mut self) {
         for instances in self.state.containers.values() {
             let older = instances.len().saturating_sub(2);
@@ -446,9 +445,9 @@ impl Draft<'_> {
         }
     }
 
-    // --- ended by itself ---
+    // --- completed ---
 
-    /// All has ended and nothing starts again: give back the address, keep the logs.
+    /// All containers have exited and none restarts: release the IP and keep the logs.
     fn settle(&mut self) {
         self.stop_running();
         if self.state.running().next().is_none() {
@@ -457,7 +456,7 @@ impl Draft<'_> {
         }
     }
 
-    // --- ending ---
+    // --- terminating ---
 
     fn end(&mut self) {
         for key in self.state.in_flight.iter().filter(|key| key.starts_with("pull/")) {
@@ -477,7 +476,7 @@ impl Draft<'_> {
         }
     }
 
-    /// The application first, then sidecars, the last one first.
+    /// Stops the main containers first, then the sidecars in reverse order.
     fn stop_running(&mut self) {
         let state = self.state;
         let deadline = state.deadline.unwrap_or_else(|| after(self.now, self.grace()));
@@ -500,14 +499,13 @@ impl Draft<'_> {
         }
     }
 
-    /// Whether nothing of the pod runs and its volumes are free for others: nobody may hear before that it
-    /// is gone.
+    /// Whether nothing of the pod runs and its volumes are released. The pod must not be reported as gone before that.
     fn is_released(&mut self) -> bool {
         let state = self.state;
         if state.sandbox.as_ref().is_some_and(|s| !state.stopped.contains(&s.id)) {
             return false;
         }
-        // Of a pod without an object nobody knows its volumes.
+        // The volumes of a pod without an API object are unknown.
         let is_unknown = state.ending == Some(Ending::Gone);
         let has_any = volumes::has_others(&state.pod)
             || devices::may_ask(&state.pod)
@@ -527,7 +525,7 @@ impl Draft<'_> {
         }
     }
 
-    /// The object goes when the API knows how all ended; the rest of the cleaning goes beside it.
+    /// Deletes the Pod object once the final status is reported; the remaining cleanup runs concurrently.
     fn finalize(&mut self) {
         let state = self.state;
         if let Some(sandbox) = &state.sandbox {
@@ -560,14 +558,14 @@ impl Draft<'_> {
         let wanted = status(state, node, self.now);
         let mut due = state.report_due.unwrap_or(self.now);
         match &state.reported {
-            // As after a restart of ours.
+            // For example, after an agent restart.
             None if status::agree(Some(&wanted), state.known_status()) => return,
             None if status::is_being_created(&wanted) => {
                 let quiet = SignedDuration::from_millis(QUIET_START_MS);
                 due = due.max(state.since.checked_add(quiet).unwrap_or(Timestamp::MAX));
             }
             None => {}
-            // Somebody else has changed what is ours to say.
+            // Another writer has changed fields that the kubelet owns.
             Some(report) if !status::agree(report.kept.as_ref(), state.known_status()) => {
                 due = due.max(after(report.at, CORRECTION_SECONDS));
             }
@@ -575,7 +573,7 @@ impl Draft<'_> {
             Some(_) => {}
         }
         if self.is_due(due) {
-            // The last word on how all ended has to be there before the object goes.
+            // The final status must be stored before the object is deleted.
             let last = self.actions.iter().position(|a| *a == Action::Finalize);
             if let Some(position) = last {
                 self.actions.remove(position);
@@ -585,7 +583,7 @@ impl Draft<'_> {
     }
 }
 
-/// Whether an instance ran to a good end.
+/// Whether an instance exited successfully.
 pub fn is_done(container: &cri::Container) -> bool {
     container.state == ContainerState::Exited && container.exit_code == 0
 }
@@ -594,7 +592,7 @@ pub fn is_done(container: &cri::Container) -> bool {
 pub fn restarts(state: &State, container: &cri::Container, role: Role) -> bool {
     match container.state {
         ContainerState::Running | ContainerState::Unknown => false,
-        // Made but never started: a former process of ours ended in between.
+        // Created but never started: the previous agent process exited in between.
         ContainerState::Created => !state.busy(&format!("start/{}", container.name)),
         ContainerState::Exited => state.restarts_after(role, container),
     }

@@ -1,4 +1,4 @@
-//! Asks what probes and hooks ask: over HTTP, TCP or gRPC from the node, or by a command inside.
+//! Executes the checks of probes and hooks: HTTP, TCP or gRPC from the node, or a command in the container.
 
 use super::probes::{Failure, Success};
 use bytes::Bytes;
@@ -14,12 +14,12 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
-/// No more of an answer than this is read or shown.
+/// The maximum length of a response that is read or shown.
 const MAX_BODY_BYTES: usize = 10 << 10;
 /// As in upstream, an HTTP probe fails at its tenth redirect.
 const MAX_REQUESTS: usize = 10;
 
-/// Asks, from this node.
+/// Executes checks from this node.
 #[derive(Clone)]
 pub struct Prober {
     runtime: Arc<dyn Runtime>,
@@ -34,7 +34,7 @@ impl Prober {
         Self { runtime, tls: Arc::new(tls.with_no_client_auth()) }
     }
 
-    /// Runs a command in a container; fails if its exit code is not 0 or its time is over.
+    /// Runs a command in a container. Fails if its exit code is not 0 or it times out.
     pub async fn exec(
         &self,
         id: &str,
@@ -126,7 +126,7 @@ impl Prober {
         dial(host, port).await.map(drop)
     }
 
-    /// Asks `grpc.health.v1.Health/Check` whether a service is serving.
+    /// Calls `grpc.health.v1.Health/Check` for a service.
     pub async fn grpc_health(&self, host: &str, port: u16, service: &str) -> Result<(), String> {
         let stream = dial(host, port).await?;
         let answer = grpc_check(stream, &authority(host, port), service).await?;
@@ -221,7 +221,7 @@ where
         Ok(http::Response::from_parts(head, body.map(|body| body.to_bytes()).unwrap_or_default()))
     };
     tokio::pin!(ask);
-    // The connection is driven only as long as the answer is awaited.
+    // The connection is driven only while the response is awaited.
     tokio::select! {
         answer = &mut ask => answer,
         result = connection => match result {
@@ -373,7 +373,7 @@ mod tests {
         assert!(matches!(unanswered, Err(Failure::Unanswered(_))), "{unanswered:?}");
     }
 
-    /// A gRPC server that gives this answer to every call.
+    /// A gRPC server that returns this message for every call.
     async fn grpc_answers(message: &'static [u8]) -> u16 {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();

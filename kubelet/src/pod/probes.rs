@@ -1,9 +1,8 @@
-//! Probes: counting results (pure) and asking (I/O).
+//! Probes: counting results (pure) and running checks (I/O).
 //!
-//! A probe of one container instance lives from its start to its end. A startup probe comes first;
-//! until it has succeeded the others are not asked. The first result of a probe counts against the
-//! thresholds as every later one. A probe that could not be asked has no result: it counts for
-//! neither side.
+//! The probes of a container instance run from its start to its exit. A startup probe comes first; the others do not
+//! run until it has succeeded. A probe's first result counts towards the thresholds like any later one. A probe that
+//! could not be run has no result and counts neither as a success nor as a failure.
 
 use super::prober::Prober;
 use k8s_openapi::api::core::v1::{
@@ -15,19 +14,19 @@ use std::time::Duration;
 /// The time that the runtime has to respond after a command's timeout.
 const RUNTIME_MARGIN: Duration = Duration::from_secs(2);
 
-/// What a probe is for.
+/// The type of a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
-    /// Holds the others back until the application is up; restarts it when that takes too long.
+    /// Delays the other probes until the application is up; restarts the container if that takes too long.
     Startup,
     /// Restarts the container.
     Liveness,
-    /// Takes the pod out of its services.
+    /// Removes the pod from the endpoints of its Services.
     Readiness,
 }
 
 impl Kind {
-    /// The word in events.
+    /// The probe type's name in events and metrics.
     pub fn word(self) -> &'static str {
         match self {
             Kind::Startup => "Startup",
@@ -67,7 +66,7 @@ impl Count {
     }
 }
 
-/// What a probe asks, with everything resolved.
+/// A probe's action, with host and port resolved.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Check {
     /// Run a command in the container.
@@ -78,21 +77,21 @@ pub enum Check {
         host: String,
         /// Port to connect to.
         port: u16,
-        /// With TLS, whatever the certificate.
+        /// Use TLS, without verifying the certificate.
         https: bool,
         /// Path and query.
         path: String,
         /// Headers to send.
         headers: Vec<(String, String)>,
     },
-    /// Connect.
+    /// Open a TCP connection.
     Tcp {
         /// Host to connect to.
         host: String,
         /// Port to connect to.
         port: u16,
     },
-    /// Ask the gRPC health service.
+    /// Call the gRPC health service.
     Grpc {
         /// Host to connect to.
         host: String,
@@ -103,7 +102,7 @@ pub enum Check {
     },
 }
 
-/// What `probe` of `container` asks in a pod with address `ip`; the error says what is wrong with it.
+/// Resolves `probe` of `container` for a pod with address `ip`. The error describes an invalid probe.
 pub fn check(probe: &Probe, container: &Container, ip: &str) -> Result<Check, String> {
     if let Some(ExecAction { command }) = &probe.exec {
         return Ok(Check::Exec(command.clone().unwrap_or_default()));
@@ -123,7 +122,7 @@ pub fn check(probe: &Probe, container: &Container, ip: &str) -> Result<Check, St
     Err("missing probe handler".to_owned())
 }
 
-/// What an httpGet action asks.
+/// Resolves an `httpGet` action.
 pub fn http_check(http: &HTTPGetAction, container: &Container, ip: &str) -> Result<Check, String> {
     let headers = http.http_headers.iter().flatten();
     let path = http.path.clone().unwrap_or_default();
@@ -204,16 +203,16 @@ pub struct Success {
 /// Why a check did not succeed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Failure {
-    /// The application said no, or nothing in time.
+    /// The application reported a failure or timed out.
     Failed(String),
-    /// There is nothing to ask: no such port, no such command.
+    /// The check cannot be run: the port or the command does not exist.
     Unable(String),
-    /// The runtime did not answer: nobody knows whether the command ran.
+    /// The runtime did not respond, so it is unknown whether the command ran.
     Unanswered(String),
 }
 
 impl Failure {
-    /// What was said, or why nothing was.
+    /// The check's output, or why there is none.
     pub fn text(&self) -> &str {
         match self {
             Self::Failed(text) | Self::Unable(text) | Self::Unanswered(text) => text,
@@ -224,11 +223,11 @@ impl Failure {
 /// A probe's timings with the API's defaults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
-    /// Before the first question.
+    /// The delay before the first check.
     pub initial_delay: Duration,
-    /// Between questions.
+    /// The interval between checks.
     pub period: Duration,
-    /// For an answer.
+    /// The timeout of one check.
     pub timeout: Duration,
 }
 

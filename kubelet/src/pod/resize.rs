@@ -1,9 +1,8 @@
-//! Other amounts of CPU and memory for a pod that runs (`pods/resize`).
+//! In-place resize of a running pod's CPU and memory (`pods/resize`).
 //!
-//! Three amounts are told apart for each container: what its spec desires, what the node has
-//! allocated to it, and what its instance was given. A pod works with what is allocated; a desire
-//! becomes an allocation once the node has room for it, and then the instance is given it, in place
-//! or by a restart, as its `resizePolicy` says.
+//! Each container has three sets of resources: desired (its spec), allocated (by the node) and actual (applied to its
+//! instance). A pod runs with the allocated resources. Desired resources are allocated once they fit on the node, and
+//! are then applied in place or by a restart, according to `resizePolicy`.
 
 use super::resources::Amount;
 use crate::pod::containers::specs;
@@ -11,32 +10,32 @@ use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Conditions that are there while a resize waits or is carried out.
+/// The pod conditions that are present while a resize is pending or in progress.
 pub const CONDITIONS: [&str; 2] = [PENDING, IN_PROGRESS];
-/// The node does not give what is desired, for now or ever.
+/// The desired resources are not allocated, temporarily or permanently.
 pub const PENDING: &str = "PodResizePending";
-/// What is allocated is not yet what the containers have.
+/// The allocated resources are not yet applied to the containers.
 pub const IN_PROGRESS: &str = "PodResizeInProgress";
 
-/// By container name.
+/// Resources by container name.
 pub type Amounts = BTreeMap<String, ResourceRequirements>;
 
-/// Why a desire is not an allocation.
+/// Why the desired resources are not allocated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pending {
     /// `Deferred` or `Infeasible`.
     pub reason: &'static str,
-    /// What there is too little of.
+    /// Names the insufficient resource.
     pub message: String,
 }
 
-/// What the pod's spec says.
+/// The resources in the pod's spec.
 pub fn amounts(pod: &Pod) -> Amounts {
     let of = |c: &Container| c.resources.clone().unwrap_or_default();
     specs(pod).map(|(container, _)| (container.name.clone(), of(container))).collect()
 }
 
-/// What a former process of ours has allocated, as far as the pod's status tells.
+/// Recovers from the pod's status what the previous agent process allocated.
 pub fn recall(pod: &Pod) -> Amounts {
     let mut amounts = amounts(pod);
     let Some(status) = &pod.status else { return amounts };
@@ -52,7 +51,7 @@ pub fn recall(pod: &Pod) -> Amounts {
     amounts
 }
 
-/// The pod with other amounts.
+/// A copy of the pod with these resources.
 pub fn with(pod: &Arc<Pod>, amounts: &Amounts) -> Arc<Pod> {
     if self::amounts(pod) == *amounts {
         return pod.clone();
@@ -69,10 +68,10 @@ pub fn with(pod: &Arc<Pod>, amounts: &Amounts) -> Arc<Pod> {
     Arc::new(changed)
 }
 
-/// Whether a node of this size, of which others have taken `taken`, has room for `wanted`.
+/// Checks that `wanted` fits on a node of this capacity, of which other pods use `taken`.
 ///
 /// # Errors
-/// Says what there is too little of.
+/// Names the insufficient resource.
 pub fn admit(wanted: Amount, capacity: Amount, taken: Amount) -> Result<(), Pending> {
     let asked = [
         ("memory", wanted.memory, capacity.memory, taken.memory),
@@ -100,10 +99,10 @@ pub fn admit(wanted: Amount, capacity: Amount, taken: Amount) -> Result<(), Pend
     Ok(())
 }
 
-/// Whether a limit of memory can be set without the kernel killing for it. Both are in bytes.
+/// Checks that a memory limit can be set without causing an OOM kill. Both values are in bytes.
 ///
 /// # Errors
-/// Says who uses more.
+/// `subject` uses more than the limit.
 pub fn fits_memory(who: &str, working_set: u64, limit: i64) -> Result<(), String> {
     match i128::from(working_set) <= i128::from(limit) {
         true => Ok(()),
@@ -113,7 +112,7 @@ pub fn fits_memory(who: &str, working_set: u64, limit: i64) -> Result<(), String
     }
 }
 
-/// Whether going from one amount to another takes a restart of the container.
+/// Whether a change of resources requires a restart of the container.
 pub fn needs_restart(
     container: &Container,
     from: &ResourceRequirements,

@@ -1,4 +1,4 @@
-//! Requests and limits as the kernel takes them: shares, quota, memory, oom_score_adj.
+//! Converts requests and limits to kernel settings: CPU shares and quota, memory limit, `oom_score_adj`.
 
 use super::containers::{Role, specs};
 use k8s_openapi::api::core::v1::{Container, Pod};
@@ -7,13 +7,13 @@ use rkube_api::quantity::Quantity;
 use rkube_cri::config::LinuxContainerResources;
 use std::collections::BTreeMap;
 
-/// The scheduler period of the kernel that quotas are given for, in microseconds.
+/// The CFS period of CPU quotas, in microseconds.
 pub const PERIOD: i64 = 100_000;
 const MIN_SHARES: i64 = 2;
 const MAX_SHARES: i64 = 262_144;
 const MIN_QUOTA: i64 = 1_000;
 
-/// CPU in thousandths of a core and memory in bytes; none where nothing is said.
+/// CPU in millicores and memory in bytes; `None` where unspecified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Amount {
     /// Thousandths of a core.
@@ -32,7 +32,7 @@ impl Amount {
     }
 }
 
-/// A container's requests; where one is missing its limit stands for it.
+/// A container's requests; a missing request defaults to the limit.
 pub fn requests(container: &Container) -> Amount {
     let own = Amount::of(container.resources.as_ref().and_then(|r| r.requests.as_ref()));
     let limits = limits(container);
@@ -80,10 +80,10 @@ pub fn qos_class(pod: &Pod) -> &'static str {
     if amounts.iter().all(is_guaranteed) { "Guaranteed" } else { "Burstable" }
 }
 
-/// Pods that the cluster can't do without begin at this priority.
+/// The lowest priority of a critical pod.
 pub const CRITICAL: i32 = 2_000_000_000;
 
-/// The order in which the kernel kills when the node runs out of memory.
+/// A container's `oom_score_adj`, which orders OOM kills when the node runs out of memory.
 pub fn oom_score_adj(pod: &Pod, container: &Container, node_memory: i64) -> i64 {
     let priority = pod.spec.as_ref().and_then(|s| s.priority).unwrap_or(0);
     if priority >= CRITICAL {
@@ -139,14 +139,14 @@ pub fn linux_resources(
 pub struct PodLimits {
     /// CPU shares.
     pub shares: i64,
-    /// Microseconds a period; none if a container is unlimited.
+    /// Microseconds per period; `None` if a container is unlimited.
     pub quota: Option<i64>,
     /// Bytes; none if a container is unlimited.
     pub memory: Option<i64>,
 }
 
 impl PodLimits {
-    /// What leaves room for both.
+    /// Limits that cover both.
     pub fn or(self, other: Self) -> Self {
         Self {
             shares: self.shares.max(other.shares),
@@ -156,8 +156,8 @@ impl PodLimits {
     }
 }
 
-/// The sum over the pod's containers; init containers run alone, so the largest of them counts. None
-/// if one of them says nothing.
+/// The sum over the pod's containers; init containers run alone, so the largest of them counts. `None` if a container
+/// has no value.
 pub fn total(pod: &Pod, get: fn(&Container) -> Option<i64>) -> Option<i64> {
     let (mut together, mut alone) = (Some(0), Some(0));
     for (container, role) in specs(pod) {
@@ -175,12 +175,12 @@ pub fn total(pod: &Pod, get: fn(&Container) -> Option<i64>) -> Option<i64> {
     together.zip(alone).map(|(t, a)| t.max(a))
 }
 
-/// What running the pod takes beside its containers, as its class says.
+/// The pod overhead from its RuntimeClass.
 fn overhead(pod: &Pod) -> Amount {
     Amount::of(pod.spec.as_ref().and_then(|spec| spec.overhead.as_ref()))
 }
 
-/// What the pod as a whole asks for or is limited to, where it says so.
+/// The pod-level requests and limits, where specified.
 pub fn of_whole(pod: &Pod) -> (Amount, Amount) {
     let own = pod.spec.as_ref().and_then(|spec| spec.resources.as_ref());
     let limits = Amount::of(own.and_then(|own| own.limits.as_ref()));
@@ -210,7 +210,7 @@ fn limited(pod: &Pod) -> Amount {
     }
 }
 
-/// What the pod asks the node for.
+/// The pod's total requests, including overhead.
 pub fn pod_requests(pod: &Pod) -> Amount {
     let (containers, overhead) = (requested(pod), overhead(pod));
     Amount {
@@ -230,7 +230,7 @@ pub fn pod_limits(pod: &Pod) -> PodLimits {
     }
 }
 
-/// The overhead, and what the containers have together, for runtimes that size a machine by them.
+/// The pod overhead and the containers' total, for runtimes that size a VM by them.
 pub fn of_sandbox(pod: &Pod) -> (LinuxContainerResources, LinuxContainerResources) {
     let sized = |requests: Amount, limits: Amount| LinuxContainerResources {
         cpu_period: PERIOD,

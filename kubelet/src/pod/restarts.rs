@@ -1,7 +1,7 @@
-//! Whether a container that has ended is started again: by its own rules, its own policy or its pod's.
+//! Decides whether an exited container is restarted: by its own rules, its own policy or its pod's.
 //!
-//! A `RestartAllContainers` rule begins a new round, in which the pod starts again from its first init
-//! container. Each instance records its round in an annotation, so the round survives an agent restart.
+//! A `RestartAllContainers` rule begins a new round, in which the pod starts again from its first init container. Each
+//! instance records its round in an annotation, so the round survives an agent restart.
 
 use crate::pod::containers::{Role, find, specs};
 use crate::pod::labels::ROUND;

@@ -1,4 +1,4 @@
-//! A pod's sandbox as the runtime takes it: names, DNS, namespaces, cgroup; and the pod's hosts file.
+//! Builds a pod's CRI sandbox config (names, DNS, namespaces, cgroup) and its hosts file.
 
 use super::security::of_sandbox;
 use crate::config::KubeletConfig;
@@ -11,15 +11,15 @@ use rkube_net::{PortMapping, Protocol};
 use std::fmt::Write as _;
 use std::net::IpAddr;
 
-/// A pod's name may be longer; one label of a domain may not.
+/// The maximum length of a DNS label; a pod's name may be longer.
 const MAX_LABEL: usize = 63;
-/// Linux takes no longer host names.
+/// The maximum length of a Linux hostname.
 const MAX_HOSTNAME: usize = 64;
 
-/// The sandbox of a pod.
+/// The sandbox config of a pod.
 ///
 /// # Errors
-/// It wants a host name that Linux does not take.
+/// The pod's FQDN is too long for a Linux hostname.
 pub fn sandbox_config(
     pod: &Pod,
     attempt: u32,
@@ -35,7 +35,7 @@ pub fn sandbox_config(
     let sysctls = spec.security_context.as_ref().and_then(|s| s.sysctls.clone());
     let (overhead, resources) = super::resources::of_sandbox(pod);
     Ok(PodSandboxConfig {
-        // On the node's network the sandbox shares the node's names too; runc refuses to set one.
+        // With host networking the sandbox shares the node's UTS namespace too, and runc rejects a hostname.
         hostname: match spec.host_network {
             Some(true) => String::new(),
             _ => own_hostname(&spec, &name, &namespace, config)?,
@@ -52,12 +52,13 @@ pub fn sandbox_config(
             resources: Some(resources),
         }),
         metadata: Some(PodSandboxMetadata { name, uid, namespace, attempt }),
-        // Host ports are the node's own rules: the portmap plugin costs 40 ms up and 180 ms down.
+        // The node implements host ports with its own rules: the portmap plugin adds 40 ms to setup and 180 ms to
+        // teardown.
         port_mappings: Vec::new(),
     })
 }
 
-/// Labels that tell which pod something belongs to.
+/// Labels that identify the pod of a sandbox or container.
 pub fn pod_labels(pod: &Pod) -> Map {
     let entries = [
         (POD_NAME, pod.name_any()),
@@ -80,14 +81,14 @@ fn hostname(spec: &PodSpec, name: &str, config: &KubeletConfig) -> String {
     hostname.trim_end_matches(['-', '.']).to_owned()
 }
 
-/// What follows a pod's host name in cluster DNS, if it has a name there.
+/// The domain that follows a pod's hostname in cluster DNS, if the pod has a subdomain.
 fn domain(spec: &PodSpec, namespace: &str, config: &KubeletConfig) -> Option<String> {
     let subdomain =
         spec.subdomain.as_ref().filter(|s| !s.is_empty() && spec.hostname_override.is_none())?;
     Some(format!("{subdomain}.{namespace}.svc.{}", config.cluster_domain))
 }
 
-/// What the kernel calls the pod: its host name, or all of its name in DNS if it wants that.
+/// The pod's kernel hostname: its short name, or its FQDN with `setHostnameAsFQDN`.
 fn own_hostname(
     spec: &PodSpec,
     name: &str,
@@ -141,8 +142,8 @@ fn extend<'a>(list: &mut Vec<String>, more: impl Iterator<Item = &'a String>) {
     }
 }
 
-/// A server on the machine's loopback device (systemd-resolved, dnsmasq) is none that a pod reaches: cluster DNS
-/// asks it in its place.
+/// A pod cannot reach a nameserver on the host's loopback interface (systemd-resolved, dnsmasq), so it gets cluster
+/// DNS, which forwards to that server.
 fn reachable(mut dns: DnsConfig, config: &KubeletConfig) -> DnsConfig {
     let is_near = |ip: &String| ip.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
     if dns.servers.iter().any(is_near) && !config.cluster_dns.is_empty() {
@@ -169,7 +170,7 @@ fn parse_resolv_conf(text: &str) -> DnsConfig {
         let mut words = line.split_whitespace();
         match words.next() {
             Some("nameserver") => dns.servers.extend(words.next().map(str::to_owned)),
-            // systemd writes a dot for no domain at all.
+            // systemd writes a dot for an empty search list.
             Some("search") => {
                 dns.searches = words.filter(|w| *w != ".").map(str::to_owned).collect()
             }
@@ -180,7 +181,7 @@ fn parse_resolv_conf(text: &str) -> DnsConfig {
     dns
 }
 
-/// The pod's own `/etc/hosts`; pods on the node's network get the node's with their aliases.
+/// The pod's `/etc/hosts`. A host-network pod gets the node's file plus its aliases.
 pub fn hosts_file(pod: &Pod, ips: &[String], config: &KubeletConfig, node_hosts: &str) -> String {
     let spec = pod.spec.clone().unwrap_or_default();
     let mut text = String::from("# Kubernetes-managed hosts file.\n");
@@ -209,7 +210,7 @@ pub fn hosts_file(pod: &Pod, ips: &[String], config: &KubeletConfig, node_hosts:
     text
 }
 
-/// Ports of the node that lead to the pod.
+/// The pod's host port mappings.
 pub fn host_ports(pod: &Pod) -> Vec<PortMapping> {
     let spec = pod.spec.as_ref();
     if spec.is_none_or(|s| s.host_network == Some(true)) {

@@ -1,4 +1,4 @@
-//! Security contexts: the pod's and the container's, joined into the runtime's terms.
+//! Merges the pod's and the container's security contexts into their CRI form.
 
 use k8s_openapi::api::core::v1::{
     AppArmorProfile, Container, Pod, PodSecurityContext, PodSpec, SELinuxOptions, SeccompProfile,
@@ -28,15 +28,15 @@ const MASKED: [&str; 12] = [
 ];
 const READONLY: [&str; 5] =
     ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
-/// With a container's name: how manifests named its profile before there was a field.
+/// The prefix of the legacy AppArmor annotation, which is followed by a container's name.
 pub const APPARMOR_ANNOTATION: &str = "container.apparmor.security.beta.kubernetes.io/";
 
-/// The node's part in a container's seccomp profile.
+/// The node's seccomp settings.
 #[derive(Debug, Clone, Copy)]
 pub struct Seccomp<'a> {
-    /// Where its profiles lie.
+    /// The directory of `Localhost` profiles.
     pub root: &'a Path,
-    /// Who names none gets the runtime's.
+    /// Containers without a profile get the runtime's default one.
     pub by_default: bool,
 }
 
@@ -58,7 +58,7 @@ pub fn namespaces(spec: &PodSpec) -> NamespaceOption {
     }
 }
 
-/// The sandbox's own security: its pause process needs nothing.
+/// The sandbox's security context; its pause process needs no special permissions.
 pub fn of_sandbox(spec: &PodSpec) -> LinuxSandboxSecurityContext {
     let is_privileged =
         |c: &Container| c.security_context.as_ref().and_then(|s| s.privileged) == Some(true);
@@ -108,10 +108,10 @@ fn apparmor(wanted: &AppArmorProfile) -> SecurityProfile {
     }
 }
 
-/// The profile that an annotation names for a container.
+/// The AppArmor profile that an annotation specifies for a container.
 ///
 /// # Errors
-/// What it says is no profile.
+/// The value is not a valid profile.
 pub fn annotated_apparmor(
     pod: &Pod,
     container: &Container,
@@ -149,7 +149,7 @@ fn seccomp(profiles: [Option<&SeccompProfile>; 2], node: Seccomp) -> SecurityPro
     }
 }
 
-/// A container's security.
+/// A container's security context.
 pub fn of_container(
     pod: &Pod,
     container: &Container,
@@ -200,7 +200,7 @@ pub fn of_container(
     }
 }
 
-/// Puts a container among the processes of another one.
+/// Makes a container join the PID namespace of another one.
 pub fn see_processes_of(security: &mut LinuxContainerSecurityContext, target: String) {
     let namespaces = security.namespace_options.get_or_insert_default();
     namespaces.pid = NamespaceMode::Target as i32;
@@ -211,14 +211,14 @@ fn run_as_user(of_pod: &PodSecurityContext, own: &SecurityContext) -> Option<i64
     own.run_as_user.or(of_pod.run_as_user)
 }
 
-/// Completes the user from the image: a group alone can't be told to the runtime.
+/// Fills in the user from the image, because the runtime does not accept a group without a user.
 pub fn with_image_user(context: &mut LinuxContainerSecurityContext, image: &Image) {
     if context.run_as_user.is_none() && context.run_as_group.is_some() {
         context.run_as_user = Some(Int64Value { value: image.uid.unwrap_or(0) });
     }
 }
 
-/// Refuses a container that must not run as root but would.
+/// Rejects a container that must not run as root but would.
 pub fn verify_non_root(pod: &Pod, container: &Container, image: &Image) -> Result<(), String> {
     let of_pod = pod.spec.as_ref().and_then(|s| s.security_context.clone()).unwrap_or_default();
     let own = container.security_context.clone().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Plans tried out: single plans as tables, and whole lives under random outcomes.
+//! Tests of the planner: single plans, and whole pod lifecycles under random outcomes.
 
 use super::plan::{Action, Plan, plan};
 use super::probes::Kind;
@@ -57,7 +57,7 @@ fn exited(name: &str, attempt: u32, exit_code: i32) -> Container {
     Container { exit_code, finished_at, ..container(name, attempt, ContainerState::Exited) }
 }
 
-/// The API takes a report and gives the object its next revision.
+/// Simulates the API server accepting a status update and assigning the next revision.
 fn accept(state: &mut State, status: &PodStatus, now: Timestamp) {
     let mut answer = (*state.pod).clone();
     answer.status = Some(status.clone());
@@ -67,7 +67,7 @@ fn accept(state: &mut State, status: &PodStatus, now: Timestamp) {
     state.on_pod(Arc::new(answer), now);
 }
 
-/// The report in a plan.
+/// The status update in a plan.
 fn report(state: &State, second: i64) -> Option<PodStatus> {
     let actions = plan(state, &Node::default(), at(second)).actions;
     actions.into_iter().find_map(|action| match action {
@@ -159,7 +159,7 @@ fn a_container_waits_for_sandbox_image_and_volumes() {
     assert_eq!(plan(&state, &Node::default(), at(0)).actions, [start]);
 }
 
-/// Somebody writes a status: the object's next version.
+/// Simulates another writer updating the status, which creates the object's next version.
 fn meddle(state: &mut State, second: i64, change: impl FnOnce(&mut PodStatus)) {
     let mut pod = (*state.pod).clone();
     change(pod.status.as_mut().unwrap());
@@ -178,7 +178,7 @@ fn what_others_made_of_our_status_is_put_right() {
     let first = report(&state, 0).unwrap();
     accept(&mut state, &first, at(0));
     assert_eq!(report(&state, 100), None);
-    // As the node controller does after a silence of ours.
+    // As the node controller does after missed heartbeats.
     meddle(&mut state, 100, |status| {
         let mut conditions = status.conditions.iter_mut().flatten();
         conditions.find(|c| c.type_ == "Ready").unwrap().status = "False".into();
@@ -188,7 +188,7 @@ fn what_others_made_of_our_status_is_put_right() {
     assert_eq!(ready(&again).last_transition_time.as_ref().unwrap().0, at(100));
     accept(&mut state, &again, at(100));
     assert_eq!(report(&state, 101), None);
-    // A quarrel goes on slowly.
+    // Repeated conflicting writes are rate-limited.
     meddle(&mut state, 100, |status| status.phase = Some("Pending".into()));
     assert_eq!(report(&state, 100), None);
     assert_eq!(plan(&state, &Node::default(), at(100)).recheck_after.unwrap().as_secs(), 1);
@@ -201,7 +201,7 @@ fn what_is_not_ours_or_only_written_otherwise_is_left_alone() {
     let said = report(&state, 0).unwrap();
     let mut answer = (*state.pod).clone();
     answer.metadata.resource_version = Some("7".into());
-    // An API with defaults of its own.
+    // An API server that applies its own defaults.
     answer.status = Some(PodStatus { resize: Some("Proposed".into()), ..said.clone() });
     state.on_reported(said, Some(&answer), at(0));
     assert_eq!(report(&state, 9), None, "the watch has not delivered it yet");
@@ -296,7 +296,7 @@ fn an_ephemeral_container_waits_for_its_target_and_runs_once() {
     assert_eq!(added.state.as_ref().unwrap().terminated.as_ref().unwrap().exit_code, 1);
 }
 
-/// A pod whose only container asks for so much CPU.
+/// A pod whose only container requests this much CPU.
 fn asks(cpu: &str) -> Arc<Pod> {
     let resources = json!({"requests": {"cpu": cpu}});
     let policy = json!([{"resourceName": "memory", "restartPolicy": "RestartContainer"}]);
@@ -425,7 +425,7 @@ fn a_deleted_pod_ends_step_by_step() {
     state.on_container(exited("app", 0, 0), at(1));
     assert_eq!(keys(&state, 1), ["sandbox/stop/s0"]);
     state.stopped.insert("s0".into());
-    // The last report goes before the object.
+    // The final status is reported before the object is deleted.
     assert_eq!(keys(&state, 1), ["sandbox/remove/s0"]);
     let last = report(&state, 1).unwrap();
     accept(&mut state, &last, at(1));
@@ -452,12 +452,12 @@ fn a_volume_is_free_for_others_before_its_pod_is_gone() {
     assert_eq!(keys(&state, 1), ["clean", "finalize"]);
 }
 
-// --- whole lives ---
+// --- whole lifecycles ---
 
-/// A pod with an init container, a sidecar and two applications, under outcomes drawn from `dice`.
+/// A pod with an init container, a sidecar and two main containers, under outcomes drawn from `dice`.
 struct Life {
     state: State,
-    /// With the sandbox that they were planned for.
+    /// Actions in flight, each with the sandbox that it was planned for.
     flying: Vec<(Action, String)>,
     second: i64,
     failures_left: u32,
@@ -523,7 +523,7 @@ impl Life {
         }
     }
 
-    /// Lands one of the flying actions.
+    /// Completes one of the actions in flight.
     fn land(&mut self, dice: usize) {
         if self.flying.is_empty() {
             self.second += 1;
@@ -551,7 +551,7 @@ impl Life {
             Action::Start { container, .. } => {
                 self.state.on_start_error(container, "CreateContainerError", "x", now)
             }
-            // Everything else is simply tried again.
+            // All other actions are simply retried.
             _ => {}
         }
     }
@@ -612,7 +612,7 @@ impl Life {
         self.state.on_container(ended, now);
     }
 
-    /// Something of the world: a crash, or the end of the whole sandbox.
+    /// Injects a fault: a container crash, or the death of the whole sandbox.
     fn disturb(&mut self, dice: usize) {
         let ids: Vec<String> = self.state.running().map(|c| c.id.clone()).collect();
         if dice.is_multiple_of(5) {
@@ -643,8 +643,8 @@ impl Life {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
-    /// Whatever fails in between and in whatever order outcomes come: a pod ends up running, or
-    /// ended for good, and a deleted one ends up gone.
+    /// Whatever fails and in whatever order outcomes arrive, a pod ends up running or in a terminal phase, and a
+    /// deleted pod is removed.
     #[test]
     fn every_life_reaches_its_aim(
         policy in prop::sample::select(vec!["Always", "OnFailure", "Never"]),

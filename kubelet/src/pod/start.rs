@@ -1,4 +1,4 @@
-//! A container as the runtime takes it.
+//! Builds a container's CRI config, and reads its termination message.
 
 use super::env::{Env, expand};
 use super::resources::linux_resources;
@@ -19,32 +19,29 @@ use std::path::{Path, PathBuf};
 pub const TERMINATION_LOG: &str = "/dev/termination-log";
 /// A termination message is cut to this.
 const MAX_MESSAGE_BYTES: usize = 4096;
-/// So much of the log becomes the message under `FallbackToLogsOnError`.
+/// At most this much of the log becomes the message under `FallbackToLogsOnError`.
 const MAX_LOG_MESSAGE_BYTES: usize = 2048;
 const MAX_LOG_MESSAGE_LINES: usize = 80;
 
-/// What a container is made from, beside its spec.
+/// The inputs of a container's CRI config.
 #[derive(Debug, Clone)]
 pub struct Parts<'a> {
-    /// The pod.
     pub pod: &'a Pod,
     /// The container's spec.
     pub container: &'a Container,
-    /// Counts the container's instances.
+    /// The container's attempt number.
     pub attempt: u32,
     /// The image by the runtime's reference.
     pub image: &'a str,
-    /// All variables.
     pub env: Env,
-    /// All mounts.
     pub mounts: Vec<Mount>,
     /// Block devices.
     pub devices: Vec<Device>,
-    /// What the status says of its volumes.
+    /// The `volumeMounts` of its status.
     pub mounted: Vec<VolumeMountStatus>,
     /// Memory of the node in bytes.
     pub node_memory: i64,
-    /// The node's part in seccomp.
+    /// The node's seccomp settings.
     pub seccomp: Seccomp<'a>,
 }
 
@@ -104,7 +101,7 @@ fn annotations(pod: &Pod, container: &Container, mounted: &[VolumeMountStatus]) 
     entries.map(|(key, value)| (key.to_owned(), value)).into()
 }
 
-/// What the container is given, for who looks at it later.
+/// The container's resources as JSON, for an annotation that later reads rely on.
 fn resources(container: &Container) -> String {
     let resources = container.resources.clone().unwrap_or_default();
     serde_json::to_string(&resources).unwrap_or_default()
@@ -117,17 +114,17 @@ pub fn hash(container: &Container) -> String {
     digest.iter().take(8).map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// A container's log, relative to the pod's log folder.
+/// A container's log path, relative to the pod's log directory.
 pub fn log_path(container: &str, attempt: u32) -> String {
     format!("{container}/{attempt}.log")
 }
 
-/// The node's file behind a container's last word.
+/// The host file that backs a container's termination message.
 pub fn message_file(pod_dir: &Path, container: &str, attempt: u32) -> PathBuf {
     pod_dir.join("containers").join(container).join(format!("{attempt}.message"))
 }
 
-/// A container's last word: its file, or the end of its log if the spec wants that.
+/// A container's termination message: its file, or the end of its log under `FallbackToLogsOnError`.
 pub fn last_word(
     container: &Container,
     pod_dir: &Path,

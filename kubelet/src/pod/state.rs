@@ -1,9 +1,9 @@
-//! What a worker knows of its pod: what is desired, what was observed, and what is in flight.
+//! A worker's state of its pod: what is desired, what was observed, and what is in flight.
 //!
-//! The state changes only by folding in news ([`State::fold`] and the `on_…` methods); plans and
-//! statuses are pure functions of it. Invariants:
+//! The state changes only by applying events (the `on_…` methods); plans and statuses are pure functions of it.
+//! Invariants:
 //! - instances of a container are ordered by attempt, and the last one is the current one;
-//! - an action that was handed out stays in `in_flight` until its outcome is folded in;
+//! - a dispatched action stays in `in_flight` until its outcome is applied;
 //! - `ending` never goes back to `None`.
 
 use super::admission::Rejection;
@@ -23,35 +23,35 @@ use rkube_cri::{self as cri, ContainerState, Sandbox};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Why the pod's containers have to end.
+/// Why the pod is terminating.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ending {
-    /// Someone deleted the pod; the object waits for us.
+    /// The pod was deleted; the object remains until the kubelet removes it.
     Deleted,
     /// The object is gone already.
     Gone,
     /// It ran longer than `activeDeadlineSeconds`.
     Deadline,
-    /// The node does not take it: [`State::rejection`].
+    /// The node rejected the pod: [`State::rejection`].
     Rejected,
-    /// The node can't keep it: [`State::eviction`].
+    /// The pod was evicted: [`State::eviction`].
     Evicted,
-    /// The machine shuts down. Unlike an evicted pod it has failed only once it has ended.
+    /// The node is shutting down. Unlike an evicted pod, the pod is Failed only once its containers have exited.
     Shutdown,
 }
 
-/// An image that a container is about to be made from.
+/// The state of the image for a container's next start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ImageState {
     /// On the node under this reference.
     Present(String),
-    /// Not to be had.
+    /// The image is unavailable.
     Failed {
-        /// Its name: the container's own, or that of a volume.
+        /// The image's name: the container's own, or that of an image volume.
         image: String,
         /// `ErrImagePull` and the like.
         reason: String,
-        /// The registry's or the runtime's words.
+        /// The message of the registry or the runtime.
         message: String,
         /// Failures in a row.
         failures: u32,
@@ -60,20 +60,20 @@ pub enum ImageState {
     },
 }
 
-/// Seconds until volumes that could not be made are tried again, if nothing they need changes before.
+/// Seconds until a failed volume setup is retried, unless an object that it needs changes first.
 const VOLUMES_RETRY_SECONDS: i64 = 2;
 
-/// The pod's folder, volumes and files.
+/// The state of the pod's directory, volumes and files.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Volumes {
     /// At least one has not been tried yet.
     #[default]
     Unprepared,
-    /// All are there.
+    /// All are set up.
     Ready,
-    /// All are there, but an object behind them has changed since.
+    /// All are set up, but an object that backs them has changed since.
     Outdated,
-    /// Not yet.
+    /// The last attempt failed.
     Failed {
         /// What is missing.
         message: String,
@@ -82,12 +82,11 @@ pub enum Volumes {
     },
 }
 
-/// A container that could not be made or started.
+/// A failure to create or start a container or sandbox, or to resize a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StartError {
     /// `CreateContainerConfigError` and the like.
     pub reason: String,
-    /// What went wrong.
     pub message: String,
     /// Failures in a row.
     pub failures: u32,
@@ -95,7 +94,7 @@ pub struct StartError {
     pub due: Timestamp,
 }
 
-/// What probes say about one container instance.
+/// The probe results of one container instance.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Probed {
     /// The instance.
@@ -104,21 +103,21 @@ pub struct Probed {
     pub started: bool,
     /// The readiness probe's last verdict.
     pub ready: bool,
-    /// A verdict that asks for a restart: which probe.
+    /// The probe whose failure requires a restart.
     pub unhealthy: Option<Kind>,
     counts: BTreeMap<Kind, Count>,
 }
 
-/// What the API was told last, and what it has made of it.
+/// The last status update, and what the API server stored for it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Report {
-    /// The status as we sent it.
+    /// The status as sent.
     pub said: PodStatus,
-    /// The status as the API keeps it, with defaults and roundings of its own.
+    /// The status as stored, with the API server's defaults and rounding.
     pub kept: Option<PodStatus>,
-    /// The object's revision with it.
+    /// The object's revision after the update.
     pub revision: u64,
-    /// When that was.
+    /// The time of the update.
     pub at: Timestamp,
 }
 
@@ -127,23 +126,23 @@ pub struct Report {
 pub struct State {
     /// The newest version of the object, with the resources that are allocated to it.
     pub pod: Arc<Pod>,
-    /// The resources that the newest version of the object asks for.
+    /// The resources that the newest version of the object requests.
     pub desired: Amounts,
     /// The resources that the node has allocated.
     pub allocated: Amounts,
-    /// The resources that containers were given since they were made, by id.
+    /// The resources applied to containers by a resize, by ID.
     pub given: BTreeMap<String, ResourceRequirements>,
-    /// Why what is desired is not allocated.
+    /// Why the desired resources are not allocated.
     pub resize_pending: Option<Pending>,
-    /// Why what is allocated could not be given.
+    /// Why the allocated resources could not be applied.
     pub resize_error: Option<StartError>,
     /// When the worker began; `startTime` of a pod that has none yet.
     pub since: Timestamp,
-    /// Whether everything has to end, and why.
+    /// Whether the pod is terminating, and why.
     pub ending: Option<Ending>,
-    /// Why the node does not take the pod.
+    /// Why the node rejected the pod.
     pub rejection: Option<Rejection>,
-    /// Why the node can't keep the pod.
+    /// Why the pod was evicted.
     pub eviction: Option<Eviction>,
     /// When the grace period is over.
     pub deadline: Option<Timestamp>,
@@ -153,7 +152,7 @@ pub struct State {
     pub stopped: BTreeSet<String>,
     /// Earlier sandboxes that still have to be stopped and removed.
     pub old_sandboxes: BTreeSet<String>,
-    /// Why the last sandbox could not be made.
+    /// Why the last sandbox could not be created.
     pub sandbox_error: Option<StartError>,
     /// Instances by container name.
     pub containers: BTreeMap<String, Vec<cri::Container>>,
@@ -167,7 +166,7 @@ pub struct State {
     pub volumes: Volumes,
     /// Set if the attempt in flight to prepare them works on old data: their state after it succeeds.
     pub volumes_after_attempt: Option<Volumes>,
-    /// Volumes are brought up to date then: tokens among their files end, and drivers want to be asked.
+    /// When volumes are refreshed next: projected tokens expire, and CSI drivers may require republishing.
     pub refresh_due: Option<Timestamp>,
     /// By container name.
     pub start_errors: BTreeMap<String, StartError>,
@@ -175,7 +174,7 @@ pub struct State {
     pub backoff: BTreeMap<String, BackOff>,
     /// By container name.
     pub probes: BTreeMap<String, Probed>,
-    /// Keys of actions that are under way.
+    /// Keys of the actions in flight.
     pub in_flight: BTreeSet<String>,
     /// The last report, once this worker has made one.
     pub reported: Option<Report>,
@@ -185,16 +184,16 @@ pub struct State {
     pub finalized: bool,
     /// Removing the object failed; the next attempt is not before this.
     pub finalize_due: Option<Timestamp>,
-    /// Volumes that others may want are given back.
+    /// Volumes and devices have been released.
     pub released: bool,
-    /// Folders, cgroups and the like are gone.
+    /// The pod's directories, cgroups and other resources are removed.
     pub cleaned: bool,
-    /// It had ended before this worker began: what the API has of it is the last word.
+    /// The pod was already terminal when this worker began, so its stored status is final.
     pub closed: bool,
 }
 
 impl State {
-    /// A worker's first state: the object, and what runs of it already.
+    /// A worker's initial state: the object, and its existing sandboxes and containers.
     pub fn adopt(
         pod: Arc<Pod>,
         sandboxes: Vec<Sandbox>,
@@ -254,12 +253,12 @@ impl State {
         self.containers.values().flatten().filter(|c| may_run(c))
     }
 
-    /// Whether an action whose key begins with `prefix` is under way.
+    /// Whether an action whose key begins with `prefix` is in flight.
     pub fn busy(&self, prefix: &str) -> bool {
         self.in_flight.range(prefix.to_owned()..).next().is_some_and(|key| key.starts_with(prefix))
     }
 
-    /// Whether nothing of it runs, and nothing is under way but calls to the API.
+    /// Whether no container runs and only API calls are in flight.
     pub fn is_at_rest(&self) -> bool {
         let is_for_api = |key: &String| matches!(key.as_str(), "report" | "finalize");
         self.running().next().is_none() && self.in_flight.iter().all(is_for_api)
@@ -279,7 +278,7 @@ impl State {
         if let Some(report) =
             self.reported.as_mut().filter(|_| revision(&pod) < revision(&self.pod))
         {
-            // The API went back to an earlier state, in which our report has not been made.
+            // The API server was restored to an earlier state, which lacks the last update.
             report.revision = 0;
         }
         if mounted::volumes(&pod).count() > mounted::volumes(&self.pod).count() {
@@ -300,7 +299,7 @@ impl State {
         self.deadline = Some(self.deadline.map_or(until, |earlier| earlier.min(until)));
     }
 
-    /// The API has taken a report; `answer` is the object with it, none if the object is gone.
+    /// The API server has accepted a status update. `response` is the updated object, or `None` if the object is gone.
     pub fn on_reported(&mut self, said: PodStatus, answer: Option<&Pod>, now: Timestamp) {
         let kept = match answer {
             Some(pod) => pod.status.clone(),
@@ -311,8 +310,7 @@ impl State {
         self.report_due = None;
     }
 
-    /// The status that the API has: the newer one of what the watch has shown and the answer to our
-    /// last report.
+    /// The stored status: the newer of the watched object's and that of the response to the last update.
     pub fn known_status(&self) -> Option<&PodStatus> {
         match &self.reported {
             Some(report) if revision(&self.pod) < report.revision => report.kept.as_ref(),
@@ -320,7 +318,7 @@ impl State {
         }
     }
 
-    /// The node has room for what is desired.
+    /// Marks the desired resources as allocated.
     pub fn allocate(&mut self) {
         self.pod = resize::with(&self.pod, &self.desired);
         self.allocated.clone_from(&self.desired);
@@ -328,7 +326,7 @@ impl State {
         self.resize_error = None;
     }
 
-    /// What a container was given.
+    /// The resources that are applied to a container.
     pub fn given(&self, instance: &cri::Container) -> ResourceRequirements {
         let noted = || serde_json::from_str(instance.annotations.get(RESOURCES)?).ok();
         let allocated = || self.allocated.get(&instance.name).cloned();
@@ -336,14 +334,14 @@ impl State {
         given.or_else(allocated).unwrap_or_default()
     }
 
-    /// Whether a running container was given something else than is allocated to it.
+    /// Whether a running container's actual resources differ from its allocated ones.
     pub fn is_behind(&self, instance: &cri::Container) -> bool {
         let allocated = self.allocated.get(&instance.name);
         instance.state == ContainerState::Running
             && allocated.is_some_and(|allocated| self.given(instance) != *allocated)
     }
 
-    /// Containers were given what is allocated to them, or could not be.
+    /// Records the result of a resize.
     pub fn on_resized(
         &mut self,
         done: Vec<(String, ResourceRequirements)>,
@@ -355,8 +353,8 @@ impl State {
         self.resize_error = error.map(|why| next_error(before.as_ref(), "Error", why, now));
     }
 
-    /// Something that the volumes are made of has changed. If they are being made just now, that may have
-    /// been read before: they are made once more then.
+    /// An object that backs the volumes has changed. An attempt in flight may have read the old version, so it is
+    /// followed by another one.
     pub fn on_volumes_changed(&mut self, now: Timestamp) {
         if self.busy("prepare") {
             self.volumes_after_attempt.get_or_insert(Volumes::Outdated);
@@ -368,7 +366,7 @@ impl State {
         }
     }
 
-    /// The volumes were made, or it is known why not.
+    /// Records the result of preparing the volumes.
     pub fn on_volumes_made(&mut self, result: Result<(), String>, now: Timestamp) {
         let next = self.volumes_after_attempt.take();
         self.volumes = match result {
@@ -380,14 +378,15 @@ impl State {
         };
     }
 
-    /// The node can't keep the pod.
+    /// The pod is evicted.
     pub fn on_evicted(&mut self, eviction: Eviction, now: Timestamp) {
         self.ending = Some(Ending::Evicted);
         self.deadline = Some(after(now, eviction.grace_seconds));
         self.eviction = Some(eviction);
     }
 
-    /// The machine shuts down. A pod that ends anyway keeps its reason, but has no more time than others.
+    /// The node is shutting down. A pod that is already terminating keeps its reason, but its deadline is capped like
+    /// the others'.
     pub fn on_shutdown(&mut self, grace_seconds: i64, now: Timestamp) {
         let until = after(now, grace_seconds);
         self.deadline = Some(self.deadline.map_or(until, |earlier| earlier.min(until)));
@@ -414,7 +413,7 @@ impl State {
         self.deadline = Some(self.deadline.map_or(until, |earlier| earlier.min(until)));
     }
 
-    /// What a look at a sandbox has found.
+    /// Records an observed sandbox status.
     pub fn on_sandbox(&mut self, sandbox: Sandbox) {
         match &mut self.sandbox {
             Some(known) if known.id == sandbox.id => {
@@ -434,7 +433,7 @@ impl State {
         }
     }
 
-    /// What a look at a container has found.
+    /// Records an observed container status.
     pub fn on_container(&mut self, found: cri::Container, now: Timestamp) {
         let name = found.name.clone();
         self.round = self.round.max(restarts::round(&found));
@@ -453,7 +452,8 @@ impl State {
         }
     }
 
-    /// A container that the runtime does not know any more, as it has ended: we can't say how.
+    /// A synthetic exited status for a container that the runtime no longer knows, so that its real exit status is
+    /// unknown.
     pub fn lost(&self, id: &str, now: Timestamp) -> Option<cri::Container> {
         let known = self.containers.values().flatten().find(|c| c.id == id)?;
         Some(cri::Container {
@@ -466,7 +466,7 @@ impl State {
         })
     }
 
-    /// A sandbox that the runtime does not know any more.
+    /// Records that the runtime no longer knows a sandbox.
     pub fn on_sandbox_gone(&mut self, id: &str) {
         if let Some(sandbox) = self.sandbox.as_mut().filter(|sandbox| sandbox.id == id) {
             sandbox.ready = false;
@@ -478,7 +478,7 @@ impl State {
             return;
         };
         let ended = time(current.finished_at).unwrap_or(now);
-        // One that never started has run for no time.
+        // A container that never started has a run time of zero.
         let started = time(current.started_at).unwrap_or(ended);
         let ran = ended.duration_since(started).as_secs();
         // Sidecars that are stopped because the pod has ended must not start it again.
@@ -489,7 +489,7 @@ impl State {
         let is_outdated = find(&self.pod, name).is_some_and(|(spec, _)| is_outdated(current, spec));
         let next = match self.backoff.get(name) {
             _ if is_outdated => BackOff::nth(0, ended),
-            // Ends that a former process of ours has counted show in the attempt.
+            // Exits that the previous agent process counted are reflected in the attempt number.
             None => BackOff::nth(current.attempt.saturating_add(1).min(8), ended),
             previous => BackOff::after(previous.copied(), ended, ran),
         };
@@ -501,8 +501,8 @@ impl State {
         self.probes.remove(name);
     }
 
-    /// After a restart of the kubelet: what the API knows of a running container stays true until
-    /// a probe says otherwise.
+    /// After a kubelet restart, the stored `started` and `ready` of a running container stay valid until a probe
+    /// changes them.
     fn recall_probes(&mut self) {
         let pod = self.pod.clone();
         let status = pod.status.as_ref();
@@ -520,7 +520,7 @@ impl State {
         }
     }
 
-    /// A probe's result; gives true if it changes what the probes say of the container.
+    /// Records a probe's result. Returns true if the container's probe state changed.
     pub fn on_probe(&mut self, name: &str, id: &str, kind: Kind, success: bool) -> bool {
         if self.current(name).is_none_or(|c| c.id != id || c.state != ContainerState::Running) {
             return false;
@@ -558,7 +558,7 @@ impl State {
         self.probes.get(&instance.name).filter(|probed| probed.id == instance.id)
     }
 
-    /// An image could not be had.
+    /// Records that an image is unavailable.
     pub fn on_image_error(&mut self, name: &str, error: &ImageError, now: Timestamp) {
         let before = match self.images.get(name) {
             Some(ImageState::Failed { failures, .. }) => *failures,
@@ -575,13 +575,13 @@ impl State {
         self.images.insert(name.to_owned(), failed);
     }
 
-    /// A container could not be made or started.
+    /// Records that a container could not be created or started.
     pub fn on_start_error(&mut self, name: &str, reason: &str, message: &str, now: Timestamp) {
         let error = next_error(self.start_errors.get(name), reason, message, now);
         self.start_errors.insert(name.to_owned(), error);
     }
 
-    /// The sandbox could not be made.
+    /// Records that the sandbox could not be created.
     pub fn on_sandbox_error(&mut self, message: &str, now: Timestamp) {
         let error = next_error(self.sandbox_error.as_ref(), "FailedCreatePodSandBox", message, now);
         self.sandbox_error = Some(error);
@@ -594,7 +594,7 @@ fn revision(pod: &Pod) -> u64 {
     version.and_then(|version| version.parse().ok()).unwrap_or(0)
 }
 
-/// Retries soon at first: what is missing is often made a moment later.
+/// Retries soon at first: a missing object is often created a moment later.
 fn next_error(
     before: Option<&StartError>,
     reason: &str,
@@ -610,7 +610,7 @@ fn next_error(
     }
 }
 
-/// Folds a newer look into what is known; true if the container has ended since.
+/// Merges a newer status into the known one. Returns true if the container has exited since.
 fn merge(known: &mut cri::Container, found: cri::Container) -> bool {
     if known.state == ContainerState::Exited {
         return false;

@@ -1,4 +1,4 @@
-//! What the API is told of a pod: a pure function of its [`State`].
+//! Computes the pod status to report, as a pure function of the pod's [`State`].
 
 use super::admission::Rejection;
 use super::mounted::told;
@@ -20,14 +20,14 @@ use kube::ResourceExt;
 use rkube_cri::{self as cri, ContainerState as Cri};
 use std::collections::BTreeMap;
 
-/// What every status says of the node.
+/// The node information in every pod status.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Node {
     /// The node's addresses.
     pub ips: Vec<String>,
 }
 
-/// Conditions that are the kubelet's to write; all others belong to somebody else.
+/// The conditions that the kubelet owns; all others belong to other writers.
 pub const OWN_CONDITIONS: [&str; 8] = [
     "PodScheduled",
     "PodReadyToStartContainers",
@@ -78,7 +78,7 @@ pub fn status(state: &State, node: &Node, now: Timestamp) -> PodStatus {
     }
 }
 
-/// Whether two statuses agree in all that is the kubelet's to say.
+/// Whether two statuses agree in all fields that the kubelet owns.
 pub fn agree(one: Option<&PodStatus>, other: Option<&PodStatus>) -> bool {
     one.map(own) == other.map(own)
 }
@@ -99,7 +99,7 @@ fn own(status: &PodStatus) -> PodStatus {
     own
 }
 
-/// Whether a status only says that everything is on its way.
+/// Whether a status only reports that all containers are being created.
 pub fn is_being_created(status: &PodStatus) -> bool {
     let containers = status.container_statuses.iter().chain(&status.init_container_statuses);
     status.phase.as_deref() == Some("Pending")
@@ -110,7 +110,7 @@ pub fn is_being_created(status: &PodStatus) -> bool {
         })
 }
 
-/// Whether all containers have ended for good.
+/// Whether the pod has completed: its containers have exited and will not restart.
 pub fn is_terminal(state: &State) -> bool {
     let pod = &state.pod;
     if state.closed {
@@ -128,19 +128,19 @@ pub fn is_terminal(state: &State) -> bool {
     mains.peek().is_some() && mains.all(|(spec, role)| ended(spec, role).is_some())
 }
 
-/// Whether the API says that it has ended.
+/// Whether the pod's stored phase is Succeeded or Failed.
 pub fn already_terminal(pod: &Pod) -> bool {
     let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref());
     matches!(phase, Some("Succeeded" | "Failed"))
 }
 
-/// Whether a main container was made in the sandbox in use: init containers are done with.
+/// Whether a main container was created in the current sandbox, so that the init containers are done.
 pub fn has_started_main(state: &State) -> bool {
     let mut mains = specs(&state.pod).filter(|(_, role)| *role == Role::Main);
     mains.any(|(spec, _)| state.current_here(&spec.name).is_some())
 }
 
-/// When a pod with `activeDeadlineSeconds` has to end.
+/// When a pod with `activeDeadlineSeconds` must terminate.
 pub fn active_deadline(state: &State) -> Option<Timestamp> {
     let limit = state.pod.spec.as_ref()?.active_deadline_seconds?;
     let started = state.pod.status.as_ref().and_then(|s| s.start_time.as_ref());
@@ -160,7 +160,7 @@ fn pod_ips(state: &State, node: &Node) -> Vec<String> {
     match &state.sandbox {
         Some(_) if host => node.ips.clone(),
         Some(sandbox) if !sandbox.ips.is_empty() => {
-            // The API accepts one address of each family.
+            // The API server accepts one address per IP family.
             let (first, is_ipv6) = (&sandbox.ips[0], |ip: &String| ip.contains(':'));
             let second = sandbox.ips.iter().find(|ip| is_ipv6(ip) != is_ipv6(first));
             [first].into_iter().chain(second).cloned().collect()
@@ -195,7 +195,7 @@ fn phase(state: &State) -> String {
         return last.to_owned();
     }
     let unfinished = if all_started_once(state) { "Running" } else { "Pending" };
-    // A final phase hands the pod's claimed devices to others.
+    // A terminal phase makes the pod's claimed devices available to other pods.
     if dra::has_claims(&state.pod) && !state.released {
         return unfinished.to_owned();
     }
@@ -271,7 +271,7 @@ fn restarting_all(state: &State, now: Timestamp) -> Option<PodCondition> {
     })
 }
 
-/// Tells a Job that its pod has not failed by itself.
+/// The `DisruptionTarget` condition, from which a Job learns that the pod did not cause its failure.
 fn disrupted(state: &State, now: Timestamp) -> Option<PodCondition> {
     let eviction = state.eviction.as_ref().filter(|eviction| eviction.is_disruption)?;
     Some(PodCondition {
@@ -281,7 +281,7 @@ fn disrupted(state: &State, now: Timestamp) -> Option<PodCondition> {
     })
 }
 
-/// Conditions that are there only while a resize waits or is carried out.
+/// The conditions that are present only while a resize is pending or in progress.
 fn resizing(state: &State, now: Timestamp) -> Vec<PodCondition> {
     if state.ending.is_some() || is_terminal(state) {
         return Vec::new();
@@ -438,13 +438,13 @@ fn container_status(
     }
 }
 
-/// What a container has mounted: as it was noted when it was made, and before that as its spec says.
+/// A container's mount statuses: from the annotation set at its creation, or from its spec before that.
 fn mounted(spec: &Container, current: Option<&cri::Container>) -> Vec<VolumeMountStatus> {
     let noted = current.and_then(|c| serde_json::from_str(c.annotations.get(MOUNTS)?).ok());
     noted.unwrap_or_else(|| told(spec, &BTreeMap::new(), false))
 }
 
-/// The image's name; a runtime that only knows its id is no help to a reader.
+/// The image's name; the spec's if the runtime reports only an ID.
 fn named(container: &cri::Container, spec: &Container) -> String {
     match container.image.starts_with("sha256:") || container.image.is_empty() {
         true => spec.image.clone().unwrap_or_default(),
@@ -452,7 +452,7 @@ fn named(container: &cri::Container, spec: &Container) -> String {
     }
 }
 
-/// The state of a container that waits, unless it runs or has ended for good.
+/// The waiting state of a container; `None` if it runs or will not restart.
 fn waiting(
     state: &State,
     spec: &Container,
@@ -486,7 +486,7 @@ fn waiting(
     Some(wait(if has_init { "PodInitializing" } else { "ContainerCreating" }, ""))
 }
 
-/// After the first report of an error, later ones say that we wait before the next attempt.
+/// The first pull failure is reported as such; later ones as a back-off until the next attempt.
 fn image_wait(state: &ImageState, now: Timestamp) -> Option<ContainerState> {
     let ImageState::Failed { image, reason, message, failures, due } = state else { return None };
     if reason == "ErrImagePull" && (*failures > 1 && *due > now) {

@@ -1,4 +1,4 @@
-//! What a container sees of the node: its volumes as mounts and devices, and the pod's own files.
+//! Builds a container's mounts and block devices from its volumes and the pod's own files.
 
 use super::env::{Env, expand};
 use super::start::{TERMINATION_LOG, message_file};
@@ -8,10 +8,10 @@ use rkube_cri::config::{Device, Mount, MountPropagation};
 use std::fs;
 use std::path::Path;
 
-/// All mounts of a container: its volumes, the pod's hosts file, the file for its last word.
+/// All mounts of a container: its volumes, the pod's hosts file and the termination message file.
 ///
 /// # Errors
-/// Names the volume or path that can't be mounted.
+/// Names the volume or path that cannot be mounted.
 pub fn mounts(
     pod: &Pod,
     container: &Container,
@@ -41,7 +41,7 @@ fn make_message_file(file: &Path) -> std::io::Result<()> {
     use std::os::unix::fs::PermissionsExt;
     fs::create_dir_all(file.parent().unwrap_or(file))?;
     fs::write(file, "")?;
-    // Any user of the container may leave a last word.
+    // Any user in the container may write the termination message.
     fs::set_permissions(file, fs::Permissions::from_mode(0o666))
 }
 
@@ -80,7 +80,8 @@ fn volume_mount(
             mount_sub_path(&source, &path, &place)?
         }
     };
-    // An image's files are read-only anyway; a runtime that is told so lets them be run.
+    // An image volume is read-only already. Requesting a read-only mount would make the runtime remount it and drop
+    // `noexec`.
     let is_image = volume.image.is_some();
     let made_of_files = volume.config_map.is_some()
         || volume.secret.is_some()
@@ -100,8 +101,8 @@ fn volume_mount(
             wanted.recursive_read_only.as_deref(),
             Some("Enabled" | "IfPossible")
         ),
-        // Files of the node keep the labels that its administrator gave them; those of images and of
-        // servers can't be given any.
+        // Host files keep the SELinux labels that the administrator gave them; image and NFS volumes cannot be
+        // relabelled.
         selinux_relabel: volume.host_path.is_none()
             && volume.image.is_none()
             && volume.nfs.is_none(),
@@ -109,7 +110,7 @@ fn volume_mount(
     })
 }
 
-/// Volumes of which a container mounts only a part: they are looked into to find it.
+/// The volumes that a container mounts with a subPath, which the agent must access to resolve it.
 pub fn looked_into<'a>(pod: &'a Pod, container: &'a Container) -> impl Iterator<Item = &'a Volume> {
     let is_some = |path: &Option<String>| path.as_ref().is_some_and(|path| !path.is_empty());
     let mounts = container.volume_mounts.iter().flatten();
@@ -120,7 +121,7 @@ pub fn looked_into<'a>(pod: &'a Pod, container: &'a Container) -> impl Iterator<
 /// The block devices of a container.
 ///
 /// # Errors
-/// Names the volume that is not there or no device.
+/// Names the volume that is missing or is not a block device.
 pub fn devices(pod: &Pod, container: &Container, pod_dir: &Path) -> Result<Vec<Device>, String> {
     let wanted = container.volume_devices.iter().flatten();
     let device = |wanted: &VolumeDevice| {

@@ -1,7 +1,7 @@
-//! One task a pod: it folds news into the pod's [`State`], plans, and starts what the plan says.
+//! The pod worker: one task per pod that applies events to the pod's [`State`], plans, and starts the planned actions.
 //!
-//! The worker never waits for an action: outcomes come back as news. It ends when its pod is gone
-//! from the API and from the node.
+//! The worker never waits for an action: outcomes come back as events. It exits when its pod is gone from the API
+//! server and from the node.
 
 use super::actions::{Job, Outcome, ReportError};
 use super::admission::Rejection;
@@ -31,33 +31,34 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument;
 
-/// News for one pod; the worker takes them in faster than they come, the queue only bridges a plan.
+/// The capacity of a worker's mailbox. A worker consumes events faster than they arrive, so it only has to buffer
+/// during one planning step.
 const MAILBOX: usize = 64;
-/// Added to each retry of something that the node itself failed to do.
+/// The delay before a failed API call is retried.
 const RETRY_SECONDS: i64 = 1;
 
-/// News for a worker.
+/// An event for a pod's worker.
 #[derive(Debug)]
 pub enum News {
     /// A new version of the object.
     Pod(Arc<Pod>),
     /// The object is gone.
     Gone(Option<Arc<Pod>>),
-    /// A process of the pod has ended: the id of its container or sandbox.
+    /// A process of the pod has exited: the ID of its container or sandbox.
     Exited(String),
-    /// Everything of this pod that the runtime has.
+    /// All of this pod's sandboxes and containers, from a relist.
     Seen(Vec<Sandbox>, Vec<cri::Container>),
-    /// An object behind a volume has changed.
+    /// An object that backs a volume has changed.
     VolumesChanged,
-    /// The node can't keep it.
+    /// The pod is evicted.
     Evicted(Eviction),
-    /// The machine shuts down.
+    /// The node is shutting down.
     Shutdown {
-        /// How long its containers have to end.
+        /// The grace period of its containers.
         grace_seconds: i64,
-        /// Dropped once nothing of it runs and its volumes are given back.
+        /// Dropped once nothing of the pod runs and its volumes are released.
         ended: oneshot::Sender<()>,
-        /// Dropped once the API knows that too.
+        /// Dropped once that is also reported to the API server.
         reported: oneshot::Sender<()>,
     },
     /// A probe's result.
@@ -66,52 +67,51 @@ pub enum News {
         container: String,
         /// The instance.
         id: String,
-        /// Which probe.
+        /// The type of the probe.
         kind: Kind,
-        /// What it said.
         result: Result<Success, Failure>,
     },
 }
 
-/// News for the worker of the pod with this uid.
+/// An event for the worker of the pod with this UID.
 pub type Order = (String, News);
 
-/// A way to reach a worker, which ends with it.
+/// A handle to a worker. Dropping it aborts the worker.
 pub struct Handle {
     news: mpsc::Sender<News>,
     _task: AbortOnDropHandle<()>,
 }
 
 impl Handle {
-    /// Tells the worker something; a worker that has ended doesn't care.
+    /// Sends an event to the worker; it is dropped if the worker has exited.
     pub async fn tell(&self, news: News) {
         let _ = self.news.send(news).await;
     }
 }
 
-/// What a new worker is to begin with.
+/// The initial state of a new worker.
 pub struct Begin {
     /// The object.
     pub pod: Arc<Pod>,
-    /// The object is gone already: only cleaning is left.
+    /// The object is already gone; only cleanup remains.
     pub is_orphan: bool,
-    /// The node does not take it.
+    /// Why the node rejected the pod, if it did.
     pub rejection: Option<Rejection>,
-    /// What runs of it.
+    /// The pod's existing sandboxes.
     pub sandboxes: Vec<Sandbox>,
-    /// What runs of it.
+    /// The pod's existing containers.
     pub containers: Vec<cri::Container>,
 }
 
-/// How a pod's worker ended, with the pod's uid.
+/// How a pod's worker exited, with the pod's UID.
 pub enum End {
     /// Nothing is left to do.
     Done(String),
-    /// By a panic.
+    /// The worker panicked.
     Fell(String),
 }
 
-/// Starts a worker; `ended` is told when it ends.
+/// Starts a worker; `ended` is notified when it exits.
 pub fn spawn(context: Arc<Context>, begin: Begin, ended: mpsc::Sender<End>) -> Handle {
     let (sender, mailbox) = mpsc::channel(MAILBOX);
     let node = Node { ips: context.place.host_ips.clone() };
@@ -192,11 +192,11 @@ struct Worker {
     probes: BTreeMap<(String, Kind), Probing>,
     /// When a new pod was first seen, until it is reported as Running.
     pending_since: Option<std::time::Instant>,
-    /// Ends of processes whose start has not come back to us yet.
+    /// IDs of processes that exited before their start action returned.
     early: BTreeSet<String>,
-    /// Tells when another pod gives back some of the node.
+    /// Signals when another pod releases resources.
     room: watch::Receiver<()>,
-    /// Those of [`News::Shutdown`].
+    /// The senders of [`PodEvent::Shutdown`].
     ended: Option<oneshot::Sender<()>>,
     reported: Option<oneshot::Sender<()>>,
 }
@@ -227,7 +227,7 @@ impl Worker {
                     self.release(id);
                     self.fold_outcome(outcome);
                 }
-                // Aborted, or panicked: the next plan makes up for it.
+                // Aborted or panicked: the next plan schedules it again if needed.
                 Err(error) => self.release(error.id()),
             },
             Ok(()) = self.room.changed(), if pending => {}
@@ -249,7 +249,7 @@ impl Worker {
         }
     }
 
-    /// Plans and starts what the plan says.
+    /// Plans and starts the planned actions.
     fn step(&mut self) -> Option<Duration> {
         let now = Timestamp::now();
         self.check_deadline(now);
@@ -281,7 +281,7 @@ impl Worker {
         plan.recheck_after
     }
 
-    /// Books what the pod asks for, and allocates more to it if the node has room.
+    /// Records the pod's allocation, and allocates a pending resize if it fits on the node.
     fn allocate(&mut self) {
         let (state, allocations) = (&mut self.state, &self.context.allocations);
         let uid = state.uid();
@@ -342,7 +342,7 @@ impl Worker {
         }
     }
 
-    // --- news ---
+    // --- events ---
 
     fn fold(&mut self, news: News) {
         let now = Timestamp::now();
@@ -371,7 +371,7 @@ impl Worker {
     fn on_pod(&mut self, pod: Arc<Pod>, now: Timestamp) {
         let before = self.state.pod.clone();
         let spec_changed = before.spec != pod.spec;
-        // Labels and annotations may stand in files of a downward API volume.
+        // Labels and annotations may be projected into a downward API volume.
         let meta_changed =
             before.labels() != pod.labels() || before.annotations() != pod.annotations();
         self.state.on_pod(pod, now);
@@ -398,7 +398,7 @@ impl Worker {
         }
     }
 
-    /// Looks until the runtime has noticed what its event said.
+    /// Polls until the runtime's status reflects its exit event.
     fn inspect(&mut self, id: String) {
         let (job, key) = (self.job(), format!("inspect/{id}"));
         if self.state.sandbox.as_ref().is_some_and(|s| s.id == id) {
@@ -422,8 +422,7 @@ impl Worker {
         });
     }
 
-    /// The slow way to learn what the runtime has, in case an event was lost or a call that made
-    /// something broke off.
+    /// Reconciles with a relist, in case an event was lost or a create call was interrupted.
     fn on_seen(&mut self, sandboxes: Vec<Sandbox>, containers: Vec<cri::Container>) {
         let known = || self.state.containers.values().flatten();
         let is_news = |seen: &cri::Container| match known().find(|c| c.id == seen.id) {
@@ -462,7 +461,7 @@ impl Worker {
         }
     }
 
-    /// Looks once at a container that is listed otherwise than we know it.
+    /// Queries the status of a container whose listed state differs from the known one.
     fn look(&mut self, listed: cri::Container) {
         let job = self.job();
         let has_ended = self.context.own(&listed.id, &self.state.uid());
@@ -539,7 +538,7 @@ impl Worker {
                     }
                     self.state.on_reported(*status, Some(&pod), now);
                 }
-                // The watch says the rest.
+                // The watch delivers the deletion.
                 Err(ReportError::Gone) => self.state.on_reported(*status, None, now),
                 Err(ReportError::Failed(error)) => {
                     tracing::warn!(%error, pod = self.state.pod.name_any(), "failed to update pod status, will retry");
@@ -554,7 +553,7 @@ impl Worker {
             Outcome::Released(result) => self.state.released = result.is_ok(),
             Outcome::Cleaned(result) => {
                 if let Err(error) = result {
-                    // Housekeeping looks for leftovers and tries again.
+                    // Housekeeping finds the leftovers and retries.
                     tracing::warn!(%error, uid = self.state.uid(), "failed to clean up pod");
                 }
                 self.state.cleaned = true;
@@ -670,7 +669,7 @@ impl Worker {
         if let Some(sandbox) = self.state.sandbox.as_mut().filter(|s| s.id == id) {
             sandbox.ready = false;
         }
-        // Nothing in a stopped sandbox runs; what the runtime did not tell yet it tells when asked.
+        // Nothing runs in a stopped sandbox, so query the exits that the runtime has not reported yet.
         let inside: Vec<_> = self
             .state
             .containers
@@ -720,7 +719,7 @@ impl Worker {
                 }
             }
         }
-        // One that ended by itself panicked.
+        // A probe task that has finished has panicked.
         let goes_on = |probing: &Probing| !probing.task.is_finished();
         self.probes.retain(|key, p| wanted.get(key) == Some(&p.id) && goes_on(p));
         for ((name, kind), id) in wanted {

@@ -1,5 +1,5 @@
-//! Who may read what is used here, other than administrators: upstream's way, by which monitors ask
-//! agents directly. The API server says whose token it is and whether it may.
+//! Delegated authentication and authorization for non-administrators, as upstream, so that monitoring can scrape agents
+//! directly. The API server reviews the token and the access.
 
 use super::tls::Caller;
 use super::{Body, text};
@@ -23,10 +23,10 @@ pub fn subresources(path: &str) -> &'static [&'static str] {
     }
 }
 
-/// Lets a caller read a subresource of this node.
+/// Authorizes a caller to read one of these subresources of this node.
 ///
 /// # Errors
-/// The refusal: 401 for a stranger, 403 for who has no role for it, 500 if nobody can say.
+/// The response: 401 if unauthenticated, 403 if unauthorized, 500 if a review fails.
 pub async fn authorize(
     context: &Context,
     caller: &Caller,
@@ -58,7 +58,7 @@ fn bearer(headers: &HeaderMap) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim()).filter(|token| !token.is_empty())
 }
 
-/// Whose token it is; none if it is nobody's.
+/// Authenticates a token with a TokenReview; `None` if it is invalid.
 async fn review(context: &Context, token: &str) -> kube::Result<Option<Caller>> {
     let spec = TokenReviewSpec { token: token.to_owned(), ..TokenReviewSpec::default() };
     let review = TokenReview { spec, ..TokenReview::default() };

@@ -1,4 +1,4 @@
-//! The node's images, for `rkube image`.
+//! Lists, imports and removes the node's images, for `rkube image`.
 
 use super::{Body, Shared, json, text};
 use crate::pod::volumes;
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use tokio_util::io::StreamReader;
 
-/// Their sizes by their names: all of them, while the Node's status has the largest.
+/// The sizes of all images by name; the Node's status lists only the largest.
 pub async fn list(shared: &Shared) -> Response<Body> {
     match shared.context.runtime.list_images().await {
         Ok(images) => {
@@ -30,7 +30,7 @@ pub async fn load(shared: &Shared, request: Request<Incoming>) -> Response<Body>
     let mut archive = StreamReader::new(body);
     let socket = Path::new(&shared.context.config.container_runtime_endpoint);
     let imported = image_archives::import(socket, &mut archive).await;
-    // A client that is still sending would hear a reset instead of the answer.
+    // Drain the body: a client that is still sending would get a reset instead of the response.
     let _ = tokio::io::copy(&mut archive, &mut tokio::io::sink()).await;
     match imported {
         Ok(names) => {

@@ -1,7 +1,7 @@
-//! Container logs: found, filtered and followed.
+//! Serves container logs: selects the file, filters it and follows it.
 //!
-//! A request gets the log as it was when it came. A follower goes on from there, reads a rotated file
-//! to its end and then the newer ones. It sleeps until the kernel tells of a change in the folder.
+//! A request gets the log as it was when the request arrived. With `follow`, reading continues from there, through a
+//! rotated file to its end and then the newer ones, and waits for changes in the directory with inotify.
 
 use super::{Body, Query, Shared, streamed, text, with_type};
 use crate::log_files::{self, Line, Segment};
@@ -22,14 +22,14 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncSeekExt, BufReader, Take};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-/// Pieces of log on their way to a client that reads slowly.
+/// The number of chunks buffered for a slow client.
 const PIECES: usize = 16;
-/// Pieces are sent when they are this large or nothing more is there.
+/// A chunk is sent when it reaches this size or no more data is available.
 const PIECE_BYTES: usize = 32 << 10;
-/// How often a follower looks whether the container still runs: only the end of the stream waits.
+/// How often a follower checks whether the container still runs. This delays only the end of the stream.
 const STILL_RUNNING: Duration = Duration::from_millis(500);
 
-/// What of a log is wanted.
+/// The options of a log request.
 #[derive(Debug, Clone, Default, PartialEq)]
 struct Options {
     follow: bool,
@@ -120,9 +120,9 @@ async fn runs(shared: &Shared, uid: &str, container: &str, attempt: u32) -> bool
     })
 }
 
-/// The newest log in a container's folder, or the one before it.
+/// The newest log in a container's directory, or the one before it.
 fn choose(dir: &Path, previous: bool) -> Option<(u32, PathBuf)> {
-    // A link in its place leads somewhere else.
+    // A symbolic link in its place could point outside the log directory.
     if !fs::symlink_metadata(dir).ok()?.is_dir() {
         return None;
     }
@@ -176,7 +176,7 @@ impl Filter {
 
 type Sender = mpsc::Sender<io::Result<Bytes>>;
 
-/// False if nobody reads any more.
+/// Sends the buffered output. Returns false if the client has disconnected.
 async fn flush(filter: &mut Filter, to: &Sender) -> bool {
     if filter.out.is_empty() {
         return !to.is_closed();
@@ -189,7 +189,7 @@ where
     F: Fn() -> R,
     R: Future<Output = bool>,
 {
-    // Before the first read, so that nothing falls between reading and waiting.
+    // Watch before the first read, so that no change between reading and waiting is missed.
     let notices =
         if options.follow { Some(Notices::of(log.parent().unwrap_or(log))?) } else { None };
     let mut segments = open(log, options.tail).await?;
@@ -234,8 +234,8 @@ async fn open(log: &Path, tail: Option<usize>) -> io::Result<VecDeque<Segment>> 
     Ok(opened.map_err(io::Error::other)??.into())
 }
 
-/// Reads whole lines to the end of the file; `partial` keeps the beginning of one that is still
-/// being written. False if the client has enough.
+/// Reads full lines to the end of the file; `partial` keeps the beginning of a line that is still being written.
+/// Returns false if the byte limit is reached or the client has disconnected.
 async fn copy(
     reader: &mut BufReader<Take<tokio::fs::File>>,
     partial: &mut Vec<u8>,
@@ -320,7 +320,7 @@ mod tests {
         }
     }
 
-    /// A reader of more than the channel takes, so that the sender waits in the middle of the file.
+    /// A reader of a log that exceeds the channel's capacity, so that the sender blocks in the middle of the file.
     struct SlowReader {
         receiver: mpsc::Receiver<io::Result<Bytes>>,
         read: Vec<u8>,

@@ -1,4 +1,4 @@
-//! What monitors ask: the agent's own counts, the list of pods, and what is used.
+//! The monitoring endpoints: the agent's metrics, the pod lists and resource usage.
 
 use super::{Body, Shared, full, json, text, with_type};
 use crate::pod::labels::{POD_NAME, POD_NAMESPACE, POD_UID};

@@ -1,9 +1,8 @@
-//! The kubelet's server: logs, exec, attach, port-forward, metrics, stats, images and folders for claims,
-//! over HTTPS.
+//! The kubelet's HTTPS server: logs, exec, attach, port-forward, metrics, stats, images and local volumes.
 //!
-//! Who has a certificate of the cluster's CA for the organization `system:masters` may ask everything: the
-//! API server does, on behalf of users it has authorized. What is used here others may read too, if
-//! they have a role for it.
+//! A client with a certificate of the cluster's CA for the organization `system:masters` may access everything; the API
+//! server does so on behalf of users that it has authorized. Other clients may read the monitoring endpoints if a role
+//! allows it.
 
 mod access;
 mod images;
@@ -40,15 +39,15 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-/// A client that does not finish its greeting gives up its place.
+/// A connection that does not complete the TLS handshake in this time is closed.
 const HANDSHAKE: Duration = Duration::from_secs(10);
 
-/// More are of no use to one node.
+/// The maximum number of connections; one node has no use for more.
 const CONNECTIONS: usize = 4096;
 
 type Body = UnsyncBoxBody<Bytes, io::Error>;
 
-/// A server that ends when dropped.
+/// A running server, which stops when dropped.
 pub struct Served {
     /// Where it listens.
     pub address: SocketAddr,
@@ -103,7 +102,7 @@ async fn accept(
             }
         });
     }
-    // Whoever started this ends it at shutdown.
+    // The task's owner aborts it at shutdown.
     connections.shutdown().await;
     std::future::pending().await
 }

@@ -1,8 +1,8 @@
-//! exec, attach and port-forward: the runtime serves the streams, we pass the bytes.
+//! exec, attach and port-forward: the runtime serves the streams and the kubelet proxies them.
 //!
-//! The runtime is asked for a URL that is good for one use; the client's upgrade request is sent
-//! there as it came, with only the address changed, and once both sides have switched protocols
-//! bytes are copied both ways. So SPDY and WebSocket need no code here.
+//! The runtime returns a single-use URL. The client's upgrade request is forwarded there with only the address changed,
+//! and once both sides have switched protocols, bytes are copied both ways. SPDY and WebSocket therefore need no code
+//! here.
 
 use super::{Body, Query, Shared, full, text};
 use crate::pod::labels::{CONTAINER_NAME, POD_UID};
@@ -21,7 +21,7 @@ use tokio::net::TcpStream;
 
 type Refusal = Response<Body>;
 
-/// The protocol of a connection that carries bytes as they are.
+/// The upgrade protocol of a connection that carries raw bytes.
 const RAW: &str = "rkube-raw";
 /// How long a pod may take to accept a connection.
 const DIAL: Duration = Duration::from_secs(5);
@@ -95,8 +95,8 @@ pub async fn port_forward(
     }
 }
 
-/// Connects to a port of a pod of this node and passes bytes: how the API server reaches webhooks and
-/// aggregated servers whose addresses are of no use on its own machine.
+/// Proxies a connection to a port of a pod on this node. The API server uses it to reach webhooks and aggregated
+/// servers whose IPs are not routable from its own host.
 pub async fn dial(
     shared: &Shared,
     namespace: &str,
@@ -142,12 +142,12 @@ async fn connect_to_pod(
         .await
         .map_err(|_| failed("i/o timeout".into()))?
         .map_err(|error| failed(error.to_string()))?;
-    // Small messages go back and forth; a refusal only costs time.
+    // The traffic is small messages; failing to set this only adds latency.
     let _ = stream.set_nodelay(true);
     Ok(stream)
 }
 
-/// Names as the kubelet's clients use them, and as the API's users do.
+/// The requested streams, under the kubelet API's parameter names or the API server's.
 fn streams(query: &Query) -> (bool, bool, bool, bool) {
     let either = |one, other| query.flag(one) || query.flag(other);
     let tty = query.flag("tty");
@@ -224,7 +224,7 @@ async fn ask(url: &str, request: &Request<Incoming>) -> Result<Response<Incoming
     sender.send_request(replayed).await.map_err(|error| error.to_string())
 }
 
-/// Passes the runtime's answer on; if it has switched protocols, the bytes after it too.
+/// Forwards the runtime's response and, if it has switched protocols, the bytes that follow.
 fn switch(mut answer: Response<Incoming>, client: hyper::upgrade::OnUpgrade) -> Response<Body> {
     let status = answer.status();
     let headers: HeaderMap = answer.headers().clone();

@@ -1,4 +1,4 @@
-//! TLS of the kubelet's server.
+//! TLS configuration of the kubelet's server, and the identity of its clients.
 
 use crate::KubeletError;
 use crate::config::KubeletConfig;
@@ -15,20 +15,20 @@ use x509_parser::prelude::{AttributeTypeAndValue, FromDer, X509Certificate};
 
 const MASTERS: &str = "system:masters";
 
-/// Goes by what the files hold at each handshake, so that neither a renewal nor a new CA needs a restart.
+/// Rereads the certificate files at each handshake, so that neither a renewal nor a new CA needs a restart.
 pub struct FromFiles {
-    /// Certificate, key and the CAs of clients.
+    /// The certificate, the key and the client CA bundle.
     paths: [PathBuf; 3],
-    /// What they held, and what was made of it.
+    /// The files' last contents, and the configuration built from them.
     last: Mutex<(Contents, Trust)>,
 }
 
-/// Whom the server believes, for a time.
+/// One version of the server's TLS configuration and trusted CAs.
 #[derive(Clone)]
 pub struct Trust {
-    /// Greets a client.
+    /// Performs the handshake.
     pub acceptor: TlsAcceptor,
-    /// Cancelled once one of the CAs is no longer believed.
+    /// Cancelled once one of the CAs is no longer trusted.
     pub distrusted: CancellationToken,
     cas: Vec<CertificateDer<'static>>,
 }
@@ -48,7 +48,7 @@ impl FromFiles {
         Ok(Some(Arc::new(FromFiles { paths, last })))
     }
 
-    /// What holds for the next client; the last one that could be made.
+    /// The configuration for the next client; the last valid one if the files are invalid.
     pub fn current(&self) -> Trust {
         let now = contents(&self.paths);
         let mut last = self.last.lock();
@@ -61,7 +61,7 @@ impl FromFiles {
         last.1.clone()
     }
 
-    /// Notices a CA that goes while no client comes.
+    /// Watches the CA file, so that a removed CA is noticed even when no client connects.
     pub async fn follow(&self) {
         let [.., ca] = &self.paths;
         match Notices::of(ca.parent().unwrap_or(ca)) {
@@ -75,7 +75,8 @@ impl FromFiles {
 }
 
 impl Trust {
-    /// Connections go on under the next one if it believes all whom this one did.
+    /// Replaces this configuration with `next`. Existing connections are kept only if `next` trusts all of the current
+    /// CAs.
     fn pass_on(&self, next: Trust) -> Trust {
         if self.cas.iter().all(|ca| next.cas.contains(ca)) {
             return Trust { distrusted: self.distrusted.clone(), ..next };
@@ -105,7 +106,7 @@ fn failed(what: &Path, error: String) -> KubeletError {
     KubeletError::Tls(format!("{}: {error}", what.display()))
 }
 
-/// Who is at the other end of a connection; nobody in particular without a certificate.
+/// The client's identity; empty if it presented no certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Caller {
     pub user: String,
@@ -113,7 +114,7 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// The one that the client's certificate names.
+    /// The identity in the client's certificate.
     pub fn of(connection: &ServerConnection) -> Self {
         let certificate = connection.peer_certificates().and_then(|list| list.first());
         let parsed = certificate.and_then(|der| X509Certificate::from_der(der).ok());
@@ -126,12 +127,12 @@ impl Caller {
         }
     }
 
-    /// Whether somebody has signed who it is.
+    /// Whether the caller is authenticated.
     pub fn is_known(&self) -> bool {
         !self.user.is_empty()
     }
 
-    /// Whether it is of the organization that may do everything.
+    /// Whether the caller is in `system:masters`, which may do everything.
     pub fn is_master(&self) -> bool {
         self.groups.iter().any(|group| group == MASTERS)
     }

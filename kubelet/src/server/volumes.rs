@@ -1,4 +1,4 @@
-//! Folders for claims, which a provisioner asks for.
+//! `/volumes/NAME`: creates, expands and removes local volumes for the provisioner.
 
 use super::{Body, Shared, json, text};
 use crate::local::VolumeError;
@@ -8,10 +8,10 @@ use hyper::body::Incoming;
 use kube::ResourceExt;
 use serde::Deserialize;
 
-/// A question is a number in braces.
+/// The request body is a small JSON object.
 const LONGEST: usize = 4096;
 
-/// How large a volume is to be.
+/// The body of a `PUT` request.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Wanted {
@@ -21,7 +21,7 @@ struct Wanted {
     block: bool,
 }
 
-/// `PUT` makes a volume or lets it grow, `DELETE` removes it.
+/// `PUT` creates or expands a volume, `DELETE` removes it.
 pub async fn serve(shared: &Shared, name: &str, request: Request<Incoming>) -> Response<Body> {
     let (shared, name) = (shared.clone(), name.to_owned());
     let done = match *request.method() {

@@ -1,9 +1,9 @@
-//! Pods end in good order when their machine shuts down.
+//! Graceful node shutdown: terminates pods in order when the host shuts down.
 //!
-//! The init system stops the agent before it takes network and disks away, and waits for it. So an agent that
-//! is told to stop asks why. If the machine goes on, so do the containers. If not, the node says NotReady,
-//! takes no more pods, and ends those that it has. Unlike an inhibitor of logind this needs no bus, is not
-//! bounded by logind's own limit, and holds for shutdowns that go past logind.
+//! The init system stops the agent before it removes the network and disks, and waits for it. So on a stop request the
+//! agent checks the reason. If the host keeps running, so do the containers. Otherwise the node reports NotReady,
+//! rejects new pods and terminates the existing ones. Unlike a logind inhibitor, this needs no D-Bus, is not bounded by
+//! logind's own limit, and works for shutdowns that bypass logind.
 
 mod stages;
 
@@ -23,14 +23,14 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 const ASK_SYSTEMD: &str = r#"test "$(systemctl is-system-running)" = stopping"#;
-/// For the init system's answer.
+/// The timeout of the shutdown check.
 const CHECK: Duration = Duration::from_secs(5);
-/// For the API to hear of something. It may be shutting down too.
+/// The timeout of a report to the API server, which may be shutting down too.
 const TELL: Duration = Duration::from_secs(3);
-/// Beyond a stage's grace, for the kill and for giving volumes back.
+/// Added to a stage's grace period, for SIGKILL and for releasing volumes.
 const CLEAR: Duration = Duration::from_secs(4);
 
-/// The longest that a kubelet takes over its pods if it is stopped now: nothing unless the machine shuts down.
+/// The maximum time that the kubelet needs for its pods if it is stopped now; zero unless the host is shutting down.
 pub async fn time_needed(config: &KubeletConfig) -> Duration {
     if !is_under_way(config).await {
         return Duration::ZERO;
@@ -39,7 +39,7 @@ pub async fn time_needed(config: &KubeletConfig) -> Duration {
     CHECK + TELL + stages.sum::<Duration>() + TELL
 }
 
-/// Cancels `done` after `stop`: at once, or when the pods have ended if the machine shuts down.
+/// Cancels `done` after `stop`: at once, or after the pods have terminated if the host is shutting down.
 pub(crate) async fn between(
     (stop, done): (CancellationToken, CancellationToken),
     context: Arc<Context>,
@@ -54,7 +54,7 @@ pub(crate) async fn between(
     }
 }
 
-/// In doubt it is not: pods that were ended don't come back.
+/// Whether the host is shutting down. False if in doubt, because terminated pods do not come back.
 async fn is_under_way(config: &KubeletConfig) -> bool {
     let is_service =
         std::os::unix::process::parent_id() == 1 && Path::new("/run/systemd/system").exists();
@@ -67,11 +67,11 @@ async fn is_under_way(config: &KubeletConfig) -> bool {
     let ended = ended.inspect_err(
         |error| tracing::warn!(%error, check, "failed to check whether the host is shutting down"),
     );
-    // A shell succeeds at doing nothing.
+    // An empty shell command succeeds.
     ended.is_ok_and(|status| status.success()) && !check.trim().is_empty()
 }
 
-/// Before any pod ends, so that its replacement goes elsewhere.
+/// Reports NotReady before any pod terminates, so that replacements are scheduled elsewhere.
 async fn announce(context: &Context) {
     tracing::info!("the node is shutting down; terminating its pods");
     let message = "The node is shutting down; terminating its pods.";
@@ -90,20 +90,20 @@ async fn end_pods(context: &Context, known: &Known, orders: &mpsc::Sender<Order>
             let mut ends = Vec::new();
             for (uid, grace_seconds) in stage.pods {
                 let ((ended, end), (reported, report)) = (oneshot::channel(), oneshot::channel());
-                // Of a pod without a worker nothing runs; the order is dropped, and says just that.
+                // A pod without a worker has nothing running. The message is dropped, which signals completion.
                 let _ = orders.send((uid, News::Shutdown { grace_seconds, ended, reported })).await;
                 ends.push(end);
                 reports.push(report);
             }
             join_all(ends).await;
-            // Their drivers may be the next to end.
+            // Their CSI drivers may terminate in the next stage.
             context.csi.unstage_all().await;
         };
         if timeout(stage_limit(stage.seconds), all_ended).await.is_err() {
             tracing::warn!(priority, "not all pods terminated within the shutdown grace period");
         }
     }
-    // A volume that is said to be in use here is attached nowhere else.
+    // A volume that is reported as in use here cannot be attached to another node.
     if timeout(TELL, join(join_all(reports), context.csi.until_told())).await.is_err() {
         tracing::warn!(
             "timed out reporting terminated pods and released volumes to the API server"

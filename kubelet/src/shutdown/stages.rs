@@ -1,20 +1,20 @@
-//! In which order pods end, and how long each may take: pure.
+//! Groups pods into shutdown stages by priority, each with its grace period. Pure.
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Pods that end side by side.
+/// Pods that terminate concurrently.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Stage {
-    /// The longest grace in it.
+    /// The stage's maximum grace period.
     pub seconds: u32,
-    /// Each one's uid and grace in seconds.
+    /// Each pod's UID and grace period in seconds.
     pub pods: Vec<(String, i64)>,
 }
 
-/// The stages by the priority at which each begins. The first also has the pods below it.
+/// The stages by their lowest priority. The first stage also includes pods below its priority.
 pub fn of(grace: &[(i32, u32)], pods: &[Arc<Pod>]) -> BTreeMap<i32, Stage> {
     let empty = |&(priority, seconds)| (priority, Stage { seconds, pods: Vec::new() });
     let mut stages: BTreeMap<i32, Stage> = grace.iter().map(empty).collect();

@@ -7,7 +7,7 @@ use crate::node::machine::meminfo;
 use jiff::Timestamp;
 use std::collections::BTreeMap;
 
-/// The text.
+/// Renders the response.
 pub fn cadvisor(measured: &Measured, cgroups: &Cgroups) -> String {
     let mut out = Exposition::default();
     let groups = groups(measured, cgroups);
@@ -31,7 +31,7 @@ pub fn cadvisor(measured: &Measured, cgroups: &Cgroups) -> String {
     out.0
 }
 
-/// A family's name (its end), its help, and where its value stands.
+/// A metric family: the suffix of its name, its help text, and an accessor for its value.
 type Family<From, Number> = (&'static str, &'static str, fn(&From) -> Number);
 
 /// One cgroup: the node's, a pod's or a container's.
@@ -123,7 +123,7 @@ fn usage(out: &mut Exposition, groups: &[Group<'_>]) {
 }
 
 fn limits(out: &mut Exposition, groups: &[Group<'_>]) {
-    // No limit of memory is 0 here, no quota of the CPU no sample at all: as upstream.
+    // As upstream, an unlimited memory limit is 0, and an unlimited CPU quota has no sample.
     let limits: [Family<Limits, Option<u64>>; 4] = [
         ("cpu_period", "Period of the CPU quota in microseconds.", |l| Some(l.period)),
         ("cpu_quota", "CPU quota per period, in microseconds.", |l| l.quota),
@@ -201,7 +201,7 @@ fn device_path(number: &str) -> String {
         .map_or(format!("/dev/block/{number}"), |name| format!("/dev/{}", name.display()))
 }
 
-/// What goes through a device one way, in each of its units.
+/// The counters of one direction of an interface, by name.
 fn units(traffic: &Traffic) -> [(&'static str, u64); 4] {
     [
         ("bytes", traffic.bytes),

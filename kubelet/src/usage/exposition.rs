@@ -1,13 +1,13 @@
-//! Figures in the text form that Prometheus reads, each with the time at which it was true: the crate
-//! that encodes our own metrics writes no times.
+//! Writes metrics in the Prometheus text format with timestamps, which the crate that encodes the kubelet's own metrics
+//! does not support.
 
 use jiff::Timestamp;
 use std::fmt::Write as _;
 
-/// One value of a family: its labels (with braces, or nothing), the value and when it was so.
+/// One sample of a family: its labels (in braces, or empty), its value and its timestamp.
 pub type Sample<'a> = (&'a str, f64, Option<Timestamp>);
 
-/// A text in the making.
+/// A response under construction.
 #[derive(Default)]
 pub struct Exposition(pub String);
 
@@ -62,7 +62,7 @@ pub fn seconds(nanoseconds: u64) -> f64 {
     number(nanoseconds) / 1e9
 }
 
-/// What Prometheus keeps is a float.
+/// Prometheus stores values as floats.
 #[expect(clippy::cast_precision_loss)]
 pub fn number(value: u64) -> f64 {
     value as f64

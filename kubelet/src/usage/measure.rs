@@ -1,7 +1,6 @@
-//! What the node, its pods and their containers use at this moment. Looked at when somebody asks,
-//! never otherwise.
+//! Measures the current usage of the node, its pods and their containers, on demand only.
 //!
-//! Of containers the runtime says it; of pods their cgroups do, which hold the sandbox too.
+//! Container usage comes from the runtime. Pod usage comes from the pod's cgroup, which includes the sandbox.
 
 use crate::cgroup::{Usage, names};
 use crate::context::Context;
@@ -25,7 +24,7 @@ pub struct Measured {
     pub pods: Vec<Pod>,
 }
 
-/// A pod of which something runs.
+/// A pod with a running container.
 pub struct Pod {
     pub namespace: String,
     pub name: String,
@@ -49,7 +48,7 @@ pub struct Container {
     pub writable_bytes: u64,
 }
 
-/// What went through a network device of a pod.
+/// The traffic counters of a pod's network interface.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Interface {
     pub name: String,
@@ -57,7 +56,7 @@ pub struct Interface {
     pub sent: Traffic,
 }
 
-/// One direction.
+/// The counters of one direction.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Traffic {
     pub bytes: u64,
@@ -66,10 +65,10 @@ pub struct Traffic {
     pub dropped: u64,
 }
 
-/// Looks at everything.
+/// Measures the node and all pods.
 ///
 /// # Errors
-/// When the runtime does not answer.
+/// The runtime does not respond.
 pub async fn measure(context: &Arc<Context>, known: &Known) -> Result<Measured, String> {
     let runtime = &context.runtime;
     let (stats, running) = tokio::join!(runtime.stats(), runtime.list_containers());
@@ -86,7 +85,7 @@ fn look(
     stats: &[Stats],
     running: Vec<Running>,
 ) -> Measured {
-    // Of a container that has ended some runtimes still tell, with zeros.
+    // Some runtimes still report stats for an exited container, with zeros.
     let running = running.into_iter().filter(|one| one.state == ContainerState::Running);
     let running: BTreeMap<String, Running> = running.map(|one| (one.id.clone(), one)).collect();
     let mut of_pods: BTreeMap<&str, Vec<&Stats>> = BTreeMap::new();
@@ -157,7 +156,7 @@ fn label<'a>(stats: &'a Stats, key: &str) -> &'a str {
     stats.labels.get(key).map(String::as_str).unwrap_or_default()
 }
 
-/// Of the whole machine, whose size is the node's too.
+/// The usage of the whole host, whose capacity is also the node's.
 fn node_usage() -> Usage {
     let memory = meminfo("MemTotal").saturating_sub(meminfo("MemFree"));
     Usage {
@@ -178,7 +177,7 @@ fn cpu_nanoseconds(stat: &str) -> u64 {
     busy.map(|(_, ticks)| ticks * 10_000_000).sum()
 }
 
-/// The devices of a pod with a network of its own, as one of its processes sees them.
+/// The interfaces of a pod with its own network namespace, read through one of its processes.
 fn network(processes: &[i32]) -> Vec<Interface> {
     let namespace = |process: &str| fs::read_link(format!("/proc/{process}/ns/net"));
     let look = |pid: &i32| -> io::Result<Vec<Interface>> {
@@ -186,7 +185,7 @@ fn network(processes: &[i32]) -> Vec<Interface> {
         let text = fs::read_to_string(format!("/proc/{pid}/net/dev"))?;
         Ok(if is_the_nodes { Vec::new() } else { interfaces(&text) })
     };
-    // One may end while it is looked at.
+    // A process may exit while it is read.
     processes.iter().find_map(|pid| look(pid).ok()).unwrap_or_default()
 }
 

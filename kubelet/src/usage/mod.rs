@@ -1,5 +1,5 @@
-//! What the node, its pods and their containers use: measured when somebody asks, and told in the forms
-//! that clients of a kubelet read.
+//! Resource usage of the node, its pods and their containers: measured on demand, and served in the formats that
+//! kubelet clients read.
 
 mod cadvisor;
 mod exposition;

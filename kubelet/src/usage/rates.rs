@@ -1,22 +1,22 @@
-//! CPU in use as a rate: since an earlier question, for there is no loop that looks by itself.
+//! Computes CPU usage rates relative to an earlier request, because there is no background sampling loop.
 
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
-/// What lies further apart is compared, so that many who ask don't make each other's spans short.
+/// The minimum time between stored samples, so that frequent requests do not shorten the interval that rates cover.
 const SPAN_NANOSECONDS: i128 = 10_000_000_000;
 
 /// CPU times in core-nanoseconds, by cgroup.
 type Times = BTreeMap<String, u64>;
 
-/// The times of two earlier questions, the older one first.
+/// The samples of two earlier requests, the older one first.
 #[derive(Default)]
 pub struct Rates(Mutex<[Option<(Timestamp, Times)>; 2]>);
 
 impl Rates {
-    /// Notes the times of now and gives the nanocores since an earlier question; of what was not
-    /// there then, none.
+    /// Records the current CPU times and returns the nanocores since an earlier request. Cgroups that did not exist
+    /// then are omitted.
     pub fn since_earlier(&self, now: Timestamp, times: Times) -> Times {
         let mut kept = self.0.lock();
         let age = |entry: &Option<(Timestamp, Times)>| {

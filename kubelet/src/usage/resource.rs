@@ -1,9 +1,9 @@
-//! `/metrics/resource`: the few figures that a metrics server reads.
+//! `/metrics/resource`: the metrics that metrics-server reads.
 
 use super::exposition::{Exposition, labels, number, seconds};
 use super::measure::Measured;
 
-/// The text; without figures it says so.
+/// Renders the response; without a measurement, only the scrape error.
 pub fn resource(measured: Option<&Measured>) -> String {
     let mut out = Exposition::default();
     if let Some(measured) = measured {

@@ -1,4 +1,4 @@
-//! `/stats/summary`: all figures as JSON.
+//! `/stats/summary`: all usage statistics as JSON.
 
 use super::measure::{Container, Interface, Measured, Pod};
 use super::rates::Rates;
@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// The figures of this node and its pods.
+/// The summary of this node and its pods.
 pub fn summary(
     measured: &Measured,
     volumes: &[Volume],
@@ -52,7 +52,7 @@ fn time(at: Timestamp) -> String {
     at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
-/// Writes figures, with the rates and the pressure that belong to them.
+/// Renders usage statistics with their CPU rates and PSI.
 struct Figures<'a> {
     cgroups: &'a Cgroups,
     rates: BTreeMap<String, u64>,
@@ -98,7 +98,7 @@ impl Figures<'_> {
     }
 }
 
-/// The first device's figures stand beside the list too.
+/// The first interface's counters are repeated at the top level.
 fn network(at: Timestamp, devices: &[Interface]) -> Value {
     let device = |one: &Interface| {
         json!({"name": one.name, "rxBytes": one.received.bytes, "rxErrors": one.received.errors,

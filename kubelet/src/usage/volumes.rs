@@ -1,5 +1,5 @@
-//! What is in use of the volumes that claims stand for. Those of storage drivers the drivers tell of; what
-//! lies on a server is not looked at, since it may not answer.
+//! Usage statistics of claim volumes. CSI drivers report their own. Network filesystems are skipped, because their
+//! server may not respond.
 
 use crate::context::Context;
 use crate::mounts::kind_of;
@@ -19,10 +19,10 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-/// File systems that answer for themselves.
+/// Local filesystems, on which `statvfs` does not depend on a server.
 const LOCAL: [&str; 4] = ["btrfs", "ext4", "tmpfs", "xfs"];
 
-/// How much there is of something.
+/// Total, free and used bytes or inodes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Amount {
     pub total: u64,
@@ -30,17 +30,17 @@ pub struct Amount {
     pub used: u64,
 }
 
-/// What is in use of a volume.
+/// The usage of a volume.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct VolumeUsage {
     pub bytes: Option<Amount>,
     pub inodes: Option<Amount>,
-    /// Whether something is wrong with it, and what; none if nobody says.
+    /// The volume's abnormal condition, if any; the outer `None` if health is not reported.
     pub trouble: Option<Option<String>>,
 }
 
 impl VolumeUsage {
-    /// Of a file system on this machine.
+    /// Measures a local filesystem.
     fn look(path: &Path) -> Option<Self> {
         let kind = kind_of(path).ok()??;
         let stat = LOCAL.contains(&&*kind).then(|| statvfs(path).ok())??;
@@ -64,19 +64,19 @@ pub struct Volume {
     pub pod: String,
     pub namespace: String,
     pub name: String,
-    /// None for one that the pod's spec describes.
+    /// The claim's name; `None` for an inline volume.
     pub claim: Option<String>,
     pub usage: VolumeUsage,
 }
 
-/// Looks at the volumes of all pods.
+/// Measures the volumes of all pods.
 pub async fn volumes(context: &Context, known: &Known) -> Vec<Volume> {
     let look = async |pod: Arc<Pod>| {
         let uid = pod.uid().unwrap_or_default();
         let told = context.csi.usage(&uid).await.into_iter().collect();
         of_pod(&pod, &context.config.pod_dir(&uid), told)
     };
-    // Side by side: a driver that does not answer keeps nobody waiting once for each pod.
+    // Concurrently, so that an unresponsive driver costs one timeout instead of one per pod.
     join_all(known.all().into_iter().map(look)).await.into_iter().flatten().collect()
 }
 
@@ -117,7 +117,7 @@ pub fn summarized(volume: &Volume, at: Timestamp) -> Value {
     all
 }
 
-/// Shows the figures of claims as upstream's kubelet names them. Several pods may have the same one.
+/// Registers the metrics of claims under upstream's names. Several pods may use the same claim.
 pub fn register(volumes: &[Volume], registry: &mut Registry) {
     let mut family = |name: &str, help: &str, value: fn(&VolumeUsage) -> Option<u64>| {
         let family = Family::<Vec<(String, String)>, Gauge>::default();

@@ -1,5 +1,5 @@
-//! A whole kubelet on a containerd of its own, for what only a kernel can say. The image that the demo serves
-//! with is the sandboxes' too.
+//! Tests of a whole kubelet with a dedicated containerd, for behaviour that needs a real kernel. The demo's web image
+//! is also the sandbox image.
 
 use crate::phase;
 use crate::support::{Api, PATIENCE};
@@ -27,7 +27,7 @@ struct Machine {
     task: Option<JoinHandle<()>>,
 }
 
-/// Runs a script that has to succeed; gives what it printed.
+/// Runs a script that must succeed and returns its output.
 fn sh(script: &str) -> String {
     let ended = Command::new("sh").args(["-ec", script]).output().unwrap();
     assert!(ended.status.success(), "{script}: {}", String::from_utf8_lossy(&ended.stderr));
@@ -115,7 +115,7 @@ impl Machine {
         self.api.until(pod, "running", |pod| phase(pod) == "Running").await
     }
 
-    /// How the pod's container has ended.
+    /// Waits for the pod's container to exit and returns its terminated state.
     async fn end(&self, pod: &str) -> Value {
         let is_over = |pod: Option<&Value>| ["Succeeded", "Failed"].contains(&phase(pod));
         let pod = self.api.until(pod, "over", is_over).await;
@@ -210,7 +210,7 @@ async fn memory(machine: &Machine) {
     machine.remove(&path).await;
 }
 
-/// A pod writes to a server that goes: it can be removed all the same.
+/// A pod that writes to an NFS server can be removed after the server becomes unreachable.
 async fn server(machine: &Machine) {
     let folder = machine.dir.path().join("export");
     fs::create_dir(&folder).unwrap();
@@ -229,12 +229,12 @@ async fn server(machine: &Machine) {
     let uid = pod["metadata"]["uid"].as_str().unwrap();
     let home = machine.dir.path().join("agent/pods").join(uid);
     eventually("the pod's directory is removed", || !home.exists()).await;
-    // Else the machine would wait for it at its end.
+    // Otherwise the VM's shutdown would wait for the server.
     sh("nft delete table ip gone");
 }
 
 async fn eviction(machine: &mut Machine) {
-    // What nobody reads stays in the memory of `tail`.
+    // `tail` keeps the unread data in memory.
     let hoard = "head -c 64m /dev/zero | tail | sleep 1000";
     let modest = machine.pod("modest", "sleep 1000", json!({}), json!([]));
     let large = machine.pod("large", hoard, json!({}), json!([]));

@@ -1,4 +1,4 @@
-//! Volumes of a storage driver: the driver is real, its controller's part is played here.
+//! Tests of CSI volumes with a real driver; the test plays the controllers.
 
 use crate::support::{Api, with_own_mounts};
 use crate::{Node, condition, phase};
@@ -24,7 +24,7 @@ const PV: &str = "/api/v1/persistentvolumes/pv-1";
 const NODE: &str = "/api/v1/nodes/n1";
 const CSI_NODE: &str = "/apis/storage.k8s.io/v1/csinodes/n1";
 
-/// A node with a driver, and the cluster's half of what belongs to it.
+/// A node with a driver, and the cluster objects that belong to it.
 struct Scene {
     node: Node,
     driver: Driver,
@@ -42,7 +42,7 @@ impl Scene {
         scene
     }
 
-    /// With a claim's volume, of a driver that needs no attachment.
+    /// A fixture with a provisioned claim, for a driver that needs no attachment.
     async fn without_attaching(mode: &str) -> Self {
         let scene = Self::start(Options::default()).await;
         let rules = json!({"spec": {"attachRequired": false}});
@@ -66,7 +66,7 @@ impl Scene {
         &self.node.api
     }
 
-    /// A volume with its claim, as a provisioner leaves them.
+    /// Creates a volume and its bound claim, as a provisioner would.
     async fn provision(&self, mode: &str) {
         let access = match mode {
             "Block" => AccessType::Block(BlockVolume {}),
@@ -90,7 +90,7 @@ impl Scene {
         self.api().put(CLAIM, json!({"spec": spec, "status": {"phase": "Bound"}}));
     }
 
-    /// Attaches the volume once the node says that it is going to be used.
+    /// Attaches the volume once the node reports it as in use.
     async fn attach(&self) {
         let unique = unique_name(NAME, VOLUME);
         let is_in_use = |node: Option<&Value>| {
@@ -131,7 +131,7 @@ impl Scene {
         self.node.pod(name, json!({"containers": [container], "volumes": [volume]}))
     }
 
-    /// Has the pod's volumes looked at, as happens now and then.
+    /// Triggers a refresh of the pod's volumes, which otherwise happens periodically.
     fn touch(&self, pod: &str) {
         let mut changed = self.api().get(pod).unwrap();
         let before = changed["metadata"]["annotations"]["touched"]
@@ -142,7 +142,7 @@ impl Scene {
         self.api().put(pod, changed);
     }
 
-    /// What the pod's container sees of its volume.
+    /// The host path that the pod's container mounts for its volume.
     fn seen(&self, pod: &Value) -> PathBuf {
         let id = pod["status"]["containerStatuses"][0]["containerID"].as_str().unwrap();
         let config = self.node.runtime.config_of(id.trim_start_matches("containerd://")).unwrap();
@@ -161,14 +161,14 @@ impl Scene {
         in_time.unwrap_or_else(|_| panic!("not {what}: {:#?}", journal()));
     }
 
-    /// An event has these words.
+    /// Waits for an event whose message contains this text.
     async fn until_told(&self, words: &str) {
         let has = |event: &Value| event["message"].as_str().is_some_and(|m| m.contains(words));
         self.until(&format!("reported {words:?}"), || self.api().writes("/events").iter().any(has))
             .await;
     }
 
-    /// Nothing is mounted, staged or written down any more.
+    /// Waits until nothing is mounted, staged or checkpointed any more.
     async fn until_let_go(&self) {
         let notes = self.node.dir.join("csi/volumes");
         let is_gone = || fs::read_dir(&notes).is_ok_and(|mut files| files.next().is_none());
@@ -234,7 +234,7 @@ async fn a_driver_is_known_while_it_is_there() {
     let ids = "csi.volume.kubernetes.io/nodeid";
     assert_eq!(node["metadata"]["annotations"][ids], "{\"folders.test.rkube.io\":\"id-of-n1\"}");
 
-    // Another limit than before is another entry.
+    // A changed volume limit replaces the CSINode entry.
     drop(scene.serving.take());
     scene.driver.options.max_volumes = 5;
     scene.start_driver();
@@ -253,7 +253,7 @@ async fn a_driver_is_known_while_it_is_there() {
 
 #[tokio::test]
 async fn a_claims_volume_comes_to_a_pod_and_leaves_no_trace() {
-    // Each refresh asks for stats, and one follows if the claim's watch begins while the volume is being made.
+    // Each refresh requests stats, and a refresh follows if the claim's watch starts while the volume is being set up.
     let scene = Scene::start(Options { attach: true, no_stats: true, ..Options::default() }).await;
     scene.provision("Filesystem").await;
     let pod = scene.pod(claimed());
@@ -294,7 +294,7 @@ async fn an_agent_or_a_driver_that_dies_in_a_call_does_it_again() {
     orders.release("NodePublishVolume").unwrap();
     scene.api().until(&pod, "running", |pod| phase(pod) == "Running").await;
 
-    // The pod goes while no agent runs, and the next one's driver fails at first.
+    // The pod is deleted while no agent runs, and the driver fails the next agent's first call.
     scene.node.stop().await;
     scene.api().delete(&pod, 0);
     orders.give("NodeUnpublishVolume", &Order::Fail(13)).unwrap();
@@ -369,7 +369,7 @@ async fn no_pod_begins_with_a_claim_that_is_being_deleted() {
 #[tokio::test]
 async fn an_empty_folder_never_takes_a_volumes_place() {
     let mut scene = Scene::without_attaching("Filesystem").await;
-    // A driver whose mounts nobody else sees, as without `mountPropagation: Bidirectional`.
+    // A driver whose mounts are not propagated, as without `mountPropagation: Bidirectional`.
     drop(scene.serving.take());
     std::thread::scope(|threads| {
         let alone = || {
@@ -418,7 +418,7 @@ async fn an_inline_volume_lives_with_its_pod() {
     let context = published()[0].context.clone();
     assert_eq!(context["csi.storage.k8s.io/pod.name"], "web");
     assert_eq!((&*context["csi.storage.k8s.io/ephemeral"], &*context["size"]), ("true", "1"));
-    // It is asked again when the pod's volumes are looked at.
+    // The driver is called again when the pod's volumes are refreshed.
     scene.touch(&pod);
     scene.until("published again", || published().len() > 1).await;
     assert!(scene.seen(&running).join("file").exists());

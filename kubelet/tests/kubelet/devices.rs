@@ -1,4 +1,4 @@
-//! Devices of a plugin that comes and goes, under an agent that does too.
+//! Tests of device plugins, including restarts of the plugin and the agent.
 
 use crate::support::eventually;
 use crate::{Node, container, phase};
@@ -131,7 +131,7 @@ async fn a_plugin_is_told_what_is_wrong_with_it() {
     }
 }
 
-/// As plugins written in Go do. No client of ours can, so the bytes are put together here.
+/// Plugins written in Go do this. The Rust client cannot, so the frames are built by hand.
 #[tokio::test]
 async fn a_plugin_may_name_the_sockets_path_as_authority() {
     let node = Node::start().await;

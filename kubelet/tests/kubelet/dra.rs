@@ -1,4 +1,4 @@
-//! Claims for devices, while driver and agent come and go. The test plays the scheduler.
+//! Tests of ResourceClaims, including restarts of the driver and the agent. The test plays the scheduler.
 
 use crate::devices::{is_told, waits};
 use crate::eviction::pairs;

@@ -1,4 +1,4 @@
-//! A node that runs short of something, and pods that write too much.
+//! Tests of node-pressure eviction and ephemeral storage limits.
 
 use crate::support::Api;
 use crate::{Node, condition, phase};
@@ -54,7 +54,7 @@ async fn the_least_important_pod_goes_when_memory_is_short() {
 
 #[tokio::test]
 async fn a_pod_that_writes_more_than_it_may_goes() {
-    // Looks are frequent while something is short; it never is for long enough.
+    // Checks are frequent under pressure; the soft threshold's grace period never expires.
     let soft = |config: KubeletConfig| KubeletConfig {
         eviction_soft: pairs("memory.available", "1Ei"),
         eviction_soft_grace_period: pairs("memory.available", "1h"),

@@ -1,4 +1,4 @@
-//! Images as volumes.
+//! Tests of image volumes.
 
 use crate::support::PATIENCE;
 use crate::{Node, container, phase};

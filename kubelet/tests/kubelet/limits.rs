@@ -1,4 +1,4 @@
-//! What confines a container, and a resize that would confine it too much.
+//! Tests of the default seccomp profile, and of a resize below the current memory usage.
 
 use crate::Node;
 use rkube_cri::Call;

@@ -1,4 +1,4 @@
-//! A whole kubelet against an API in memory and a fake runtime.
+//! Tests of a whole kubelet against an in-memory API server and a fake runtime.
 
 mod containers;
 mod csi;
@@ -60,7 +60,7 @@ impl Node {
             node_ip: Some(IpAddr::from([192, 0, 2, 1]).into()),
             data_dir: self.dir.clone(),
             kubelet_root_dir: self.dir.join("kubelet"),
-            // The machine's cgroups are none of this test's business.
+            // This test must not touch the host's cgroups.
             cgroup_root: String::new(),
             cluster_id: "c1".into(),
             ..KubeletConfig::default()
@@ -100,7 +100,7 @@ impl Node {
         container(Some(&pod), 0)["containerID"].as_str().unwrap().replace("containerd://", "")
     }
 
-    /// What a pod's first container was made with, once that runs.
+    /// The config with which a pod's first container was created, once it runs.
     async fn made(&self, pod: &str) -> ContainerConfig {
         self.runtime.config_of(&self.running(pod).await).unwrap()
     }

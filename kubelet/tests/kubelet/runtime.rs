@@ -1,4 +1,4 @@
-//! What a kubelet believes while its runtime is away, slow, or says no.
+//! Tests of the kubelet while its runtime is unavailable, slow, or returns errors.
 
 use super::*;
 use crate::support::eventually;
@@ -8,7 +8,7 @@ use std::time::Instant;
 
 const APP: &str = "/api/v1/namespaces/default/pods/web";
 
-/// A node with a running pod of one container; gives the container's id.
+/// A node with a running pod of one container, and the container's ID.
 async fn running(app: Value) -> (Node, String) {
     let node = Node::start().await;
     node.runtime.add_image("web:1");
@@ -24,7 +24,7 @@ fn restarts(pod: Option<&Value>) -> i64 {
     container(pod, 0)["restartCount"].as_i64().unwrap_or_default()
 }
 
-/// What was done with containers, in order.
+/// The create, start and stop calls for containers, in order.
 fn changes(node: &Node) -> Vec<&'static str> {
     let word = |call: &Call| match call {
         Call::Create(..) => Some("create"),
@@ -118,7 +118,7 @@ async fn a_probe_that_could_not_be_run_restarts_nothing() {
         !left
     })
     .await;
-    // The next answers come a second later, so that all refusals are folded in.
+    // The next probes run a second later, by when all errors have been processed.
     let execs = node.runtime.asked("ExecSync");
     eventually("the probes run again", || node.runtime.asked("ExecSync") > execs).await;
     assert_eq!(condition(node.api.get(APP).as_ref(), "Ready"), "True");
@@ -146,8 +146,7 @@ async fn a_container_made_by_a_call_without_an_answer_is_used() {
     assert_eq!(changes(&node), ["create", "start", "start"]);
 }
 
-/// A containerd that dies while it makes a sandbox may come back with one that nobody asked for any
-/// more.
+/// A containerd that crashes while it creates a sandbox may come back with one whose pod is gone.
 #[tokio::test]
 async fn a_sandbox_that_comes_back_after_its_pod_is_ended() {
     let (node, _) = running(json!({})).await;
@@ -168,7 +167,7 @@ async fn a_sandbox_that_comes_back_after_its_pod_is_ended() {
     node.runtime.run_sandbox(&late, "").await.unwrap();
     tokio::time::timeout(Duration::from_secs(20), async {
         while !node.runtime.list_sandboxes().await.unwrap_or_default().is_empty() {
-            // It looks at everything whenever the runtime is back.
+            // The kubelet relists whenever the runtime reconnects.
             node.runtime.leave();
             node.runtime.come_back();
             tokio::time::sleep(Duration::from_millis(200)).await;

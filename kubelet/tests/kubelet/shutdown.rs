@@ -1,4 +1,4 @@
-//! An agent that is stopped, with its machine or alone.
+//! Tests of stopping the agent, with and without a host shutdown.
 
 use crate::support::eventually;
 use crate::{Node, condition, phase};
@@ -6,7 +6,7 @@ use rkube_cri::Call;
 use rkube_kubelet::KubeletConfig;
 use serde_json::json;
 
-/// The machine shuts down once there is a file `down`.
+/// The host counts as shutting down once the file `down` exists.
 fn settings(config: KubeletConfig) -> KubeletConfig {
     KubeletConfig {
         shutdown_check: Some(format!("test -e {}/down", config.data_dir.display())),
@@ -20,7 +20,7 @@ fn pod(node: &Node, name: &str, priority: i32) -> String {
     node.pod(name, json!({"priority": priority, "terminationGracePeriodSeconds": 300, "containers": containers}))
 }
 
-/// Containers that were told to end, with the grace that was left of a round number.
+/// The stopped containers, each with its remaining grace period rounded up to hundreds of seconds.
 fn stops(node: &Node) -> Vec<String> {
     let stop = |call| match call {
         Call::Stop(name, left) => Some(format!("{name} {}", (left + 99) / 100 * 100)),
@@ -69,7 +69,7 @@ async fn pods_outlive_the_agent_and_end_with_the_machine_by_priority() {
     }
 }
 
-/// systemd waits for 90 seconds unless it is told otherwise.
+/// systemd's default stop timeout is 90 seconds.
 #[tokio::test]
 async fn only_a_shutdown_takes_time() {
     for (check, seconds) in [("true", 79), ("false", 0), ("", 0)] {

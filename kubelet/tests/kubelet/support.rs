@@ -21,10 +21,10 @@ use std::time::Duration;
 use tokio::sync::{broadcast, watch};
 use tokio_stream::wrappers::BroadcastStream;
 
-/// Longer than anything takes, on an emulated machine too.
+/// Longer than any operation takes, even on an emulated machine.
 pub const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Waits for something that nobody tells of.
+/// Polls for a condition that no event signals.
 pub async fn eventually(what: &str, condition: impl Fn() -> bool) {
     let wait = async {
         while !condition() {
@@ -34,7 +34,7 @@ pub async fn eventually(what: &str, condition: impl Fn() -> bool) {
     tokio::time::timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("{what}"));
 }
 
-/// Lets what this thread and those that it starts mount end with them.
+/// Gives this thread, and the threads that it starts, a private mount namespace.
 pub fn with_own_mounts() {
     unshare(CloneFlags::CLONE_NEWNS).expect("this needs root");
     let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
@@ -76,9 +76,9 @@ struct State {
 pub struct Api {
     state: Arc<Mutex<State>>,
     events: broadcast::Sender<Event>,
-    /// Whether lists of pods are answered.
+    /// Whether pod lists are served.
     lists: watch::Sender<bool>,
-    /// Whether watches end with a deletion, without a word of it.
+    /// Whether a deletion ends watches instead of being delivered.
     loses_deletions: Arc<AtomicBool>,
 }
 
@@ -93,12 +93,12 @@ impl Api {
         }
     }
 
-    /// Lets lists of pods wait for their answer, or go on.
+    /// Blocks or resumes responses to pod lists.
     pub fn answer_lists(&self, answer: bool) {
         self.lists.send_replace(answer);
     }
 
-    /// Ends all watches at every deletion from now on: what was deleted is to be found out by a list.
+    /// From now on, each deletion ends all watches, so that only a list reveals it.
     pub fn lose_deletions(&self) {
         self.loses_deletions.store(true, Ordering::SeqCst);
     }
@@ -368,7 +368,7 @@ fn failure(status: StatusCode, path: &str) -> Answer {
     )
 }
 
-/// Everybody but `nobody` is who its token says; a monitor may read metrics.
+/// Every token except `nobody` authenticates as the user of that name; `monitor` may read metrics.
 fn review(mut review: Value) -> Value {
     let spec = review["spec"].take();
     review["status"] = match spec["token"].as_str() {

@@ -1,4 +1,4 @@
-//! The kubelet's server: who may ask, and logs from the node's files.
+//! Tests of the kubelet's server: authentication, authorization, metrics and logs.
 
 use crate::support::{Api, node_dir, with_own_mounts};
 use rcgen::{
@@ -58,7 +58,7 @@ async fn get_with(
     ask(port, pki, client, &request, "").await
 }
 
-/// Sends a request that begins so.
+/// Sends a request that starts with `head`.
 pub async fn ask(
     port: u16,
     pki: &Pki,
@@ -105,7 +105,7 @@ fn write(dir: &Path, name: &str, text: &str) -> std::path::PathBuf {
     path
 }
 
-/// Settings of a node with a server on a free port, and with mounts of its own.
+/// Settings for a node with a server on a free port. Also enters a private mount namespace.
 pub async fn served(dir: &Path, pki: &Pki) -> KubeletConfig {
     with_own_mounts();
     let (certificate, key) = pki.issue("system:nodes");
@@ -203,7 +203,7 @@ async fn only_masters_of_the_own_ca_may_ask() {
         );
     }
 
-    // Bytes are passed on an upgraded connection only.
+    // Bytes are proxied only on an upgraded connection.
     let dial = get(port, &pki, masters.clone(), "/dial/default/web/80").await;
     assert!(dial.contains(" 400 ") && dial.contains("Upgrade request required"), "{dial}");
 

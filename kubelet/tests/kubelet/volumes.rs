@@ -1,4 +1,4 @@
-//! Folders for claims, asked for as a provisioner does.
+//! Tests of the local volume endpoint, called as the provisioner does.
 
 use crate::support::{Api, node_dir};
 use crate::tls::{Pki, ask, served};

@@ -1,10 +1,10 @@
-//! The fuzz target for what a container runtime or a node sends over SPDY.
+//! The fuzz target for SPDY frames received from a container runtime or a node.
 
 use crate::spdy::{self, Wanted};
 use std::io::Cursor;
 use tokio::io::{copy, join, sink};
 
-/// The process ends with its connection, and prints no more than was received.
+/// Checks that the process ends when its connection does, and that it outputs no more bytes than were received.
 pub fn spdy(bytes: &[u8]) {
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
     runtime.block_on(async {

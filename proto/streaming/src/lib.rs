@@ -1,10 +1,10 @@
-//! Upgraded connections: a client's exec, attach or port-forward through the API server and the
-//! kubelet to the container runtime. [`join`] hands one on byte for byte; [`websocket`] serves clients
-//! of the newest protocols, which runtimes do not know yet, over [`spdy`], which all of them know.
+//! Upgraded connections for exec, attach and port-forward, from a client through the API server and the kubelet to the
+//! container runtime. [`join`] proxies a connection byte for byte. [`websocket`] translates the newest protocols, which
+//! runtimes do not support yet, to [`spdy`], which all of them support.
 //!
-//! The runtime says how a process ended and closes at once, often while the client still talks.
-//! What it said last must arrive all the same, so the way to the runtime may break without ending
-//! the way back; `tokio::io::copy_bidirectional` would give both up.
+//! The runtime sends a process's exit status and closes immediately, often while the client is still sending. That
+//! status must still reach the client, so a write error towards the runtime must not end the opposite direction.
+//! `tokio::io::copy_bidirectional` would abort both.
 
 pub mod fuzzing;
 pub mod spdy;
@@ -15,16 +15,16 @@ use std::pin::pin;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy, sink};
 
-/// How long a client may take to hang up after it was told all there is. Closing while bytes of
-/// its own wait unread would reset the connection and throw away what it has not read yet.
+/// How long to wait for the client to close after all output was sent. Closing with unread input would reset the
+/// connection and discard output that the client has not read yet.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// Passes bytes on in both directions until the server has ended its side. The client's end, or a
-/// break of its connection, is passed on as the end of the server's input.
+/// Copies bytes in both directions until the server closes its side. EOF or an error from the client is forwarded as
+/// EOF to the server.
 pub async fn join(client: impl AsyncRead + AsyncWrite, server: impl AsyncRead + AsyncWrite) {
     let (mut from_client, mut to_client) = tokio::io::split(client);
     let (mut from_server, mut to_server) = tokio::io::split(server);
-    // A side that is gone can't be told that the other has ended, nor does it need to be.
+    // Errors are ignored: a closed side does not need to learn that the other side has closed.
     let up = pin!(async {
         let passed = copy(&mut from_client, &mut to_server).await;
         let _ = to_server.shutdown().await;
@@ -51,7 +51,7 @@ mod tests {
     use std::task::{Context, Poll};
     use tokio::io::{AsyncReadExt, DuplexStream, duplex};
 
-    /// Takes no more bytes, as a socket whose peer has closed.
+    /// Rejects all writes, like a socket whose peer has closed.
     struct Closed;
 
     impl AsyncWrite for Closed {
@@ -73,7 +73,7 @@ mod tests {
         }
     }
 
-    /// A client's end and, as a task, what joins it with a server.
+    /// Spawns [`join`] with `server` and returns the client's end.
     fn joined(server: impl AsyncRead + AsyncWrite + Send + 'static) -> DuplexStream {
         let (ours, theirs) = duplex(64);
         tokio::spawn(join(theirs, server));
@@ -113,7 +113,7 @@ mod tests {
         let (server, mut process) = duplex(64);
         drop(joined(server));
         assert_eq!(process.read(&mut [0; 8]).await.unwrap(), 0);
-        // Nobody hears this, and the connection goes with it.
+        // This write cannot be delivered, which closes the connection.
         let _ = process.write_all(b"output").await;
         assert!(process.write_all(&[0; 1000]).await.is_err());
     }

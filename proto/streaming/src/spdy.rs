@@ -1,13 +1,13 @@
-//! Remote processes over SPDY/3.1, the one protocol that every container runtime's streaming
-//! server speaks and that can end stdin alone (over WebSocket only the newest can).
+//! A client for remote processes over SPDY/3.1. It is the only protocol that every container runtime's streaming server
+//! supports and that can close stdin separately (over WebSocket, only v5 can).
 //!
-//! Of SPDY only what the protocol `v4.channel.k8s.io` needs is here: streams that we open, data,
-//! pings. Our headers go out in stored zlib blocks, which every peer reads; what the peer says in
-//! its reply headers nobody needs, so they are not unpacked.
+//! Only the subset needed by `v4.channel.k8s.io` is implemented: client-initiated streams, data and pings. Headers are
+//! sent as stored (uncompressed) zlib blocks, which every peer can read. Reply headers are not needed and are not
+//! decompressed.
 //!
-//! One task reads frames and hands each stream's data on; one writes what the queue holds. The
-//! process is over when the connection ends, or when the error stream and all output streams have
-//! ended; its status is what the error stream said.
+//! One task reads frames and dispatches their data by stream, and another writes queued frames. The process has ended
+//! when the connection closes, or when the error stream and all output streams have closed. The error stream carries
+//! its status.
 
 use serde_json::Value;
 use std::collections::HashMap;
@@ -16,49 +16,44 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
-/// What HTTP's `Upgrade` says.
+/// The value of the `Upgrade` header.
 pub const UPGRADE: &str = "SPDY/3.1";
-/// What `X-Stream-Protocol-Version` says.
+/// The value of the `X-Stream-Protocol-Version` header.
 pub const PROTOCOL: &str = "v4.channel.k8s.io";
 
-/// Bytes that may wait between a stream and who reads it.
+/// The buffer size of each stream, in bytes.
 const BUFFER: usize = 256 << 10;
-/// Frames that may wait to be written: enough to keep the socket busy, few enough to feel its
-/// back-pressure on stdin.
+/// The capacity of the write queue: large enough to keep the socket busy, and small enough to apply back-pressure to
+/// stdin.
 const QUEUE: usize = 16;
-/// A larger frame is refused: peers send at most some tens of KiB.
+/// Larger frames are rejected. Peers send at most a few tens of KiB.
 const MAX_FRAME: usize = 16 << 20;
 const FIN: u8 = 1;
 
-/// Which streams a process has; the runtime was asked for the same ones.
+/// The streams to open. They must match those requested from the runtime.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Wanted {
-    /// We write to it.
     pub stdin: bool,
-    /// We read what it prints.
     pub stdout: bool,
-    /// We read what it complains.
     pub stderr: bool,
-    /// A terminal: no stderr of its own, but sizes.
+    /// A terminal has a resize stream and no separate stderr.
     pub tty: bool,
 }
 
-/// A remote process. Dropping it ends the connection.
+/// A remote process. Dropping it closes the connection.
 pub struct Process {
-    /// Where it reads from; shutting it down is its end of input.
+    /// Shutting this down sends EOF to the process.
     pub stdin: Option<DuplexStream>,
-    /// What it prints.
     pub stdout: Option<DuplexStream>,
-    /// What it complains.
     pub stderr: Option<DuplexStream>,
-    /// Columns and rows of our terminal.
+    /// Accepts terminal sizes as columns and rows.
     pub sizes: Option<mpsc::Sender<(u16, u16)>>,
     status: oneshot::Receiver<Value>,
     tasks: Vec<JoinHandle<()>>,
 }
 
 impl Process {
-    /// Waits for the process's end; the `Status` that it ended with, null if nobody said.
+    /// Waits for the process to exit and returns its `Status`, or null if the peer sent none.
     pub async fn status(&mut self) -> Value {
         (&mut self.status).await.unwrap_or(Value::Null)
     }
@@ -70,7 +65,7 @@ impl Drop for Process {
     }
 }
 
-/// Opens the streams of a process over a connection that was upgraded.
+/// Opens the streams of a process on an upgraded connection.
 pub fn open(connection: impl AsyncRead + AsyncWrite + Send + 'static, wanted: Wanted) -> Process {
     let (reader, writer) = tokio::io::split(connection);
     let (frames, queue) = mpsc::channel(QUEUE);
@@ -97,10 +92,10 @@ pub fn open(connection: impl AsyncRead + AsyncWrite + Send + 'static, wanted: Wa
         ours
     };
     let stdout = wanted.stdout.then(|| output("stdout", &mut opening));
-    // A terminal has one stream of output.
+    // A terminal has a single output stream.
     let stderr = (wanted.stderr && !wanted.tty).then(|| output("stderr", &mut opening));
     let sizes = wanted.tty.then(|| {
-        // A size that is not sent yet is only replaced by the next one.
+        // Only the latest size matters, so the queue is minimal.
         let (sender, receiver) = mpsc::channel(1);
         let id = next("resize", &mut opening);
         tasks.push(tokio::spawn(send_sizes(receiver, id, frames.clone())));
@@ -112,7 +107,7 @@ pub fn open(connection: impl AsyncRead + AsyncWrite + Send + 'static, wanted: Wa
     Process { stdin, stdout, stderr, sizes, status, tasks }
 }
 
-/// A frame that opens a stream of a kind.
+/// Builds the SYN_STREAM frame that opens a stream of the given type.
 fn syn_stream(id: u32, kind: &str, first: bool) -> Vec<u8> {
     let mut headers = 1u32.to_be_bytes().to_vec();
     for text in ["streamtype", kind] {
@@ -126,8 +121,8 @@ fn syn_stream(id: u32, kind: &str, first: bool) -> Vec<u8> {
     control(1, 0, &body)
 }
 
-/// A zlib block that stores bytes as they are, and an empty one that makes the reader hand them
-/// on. All header blocks of a connection are one zlib stream: its head comes first.
+/// Encodes `bytes` as a stored zlib block, followed by an empty block that flushes it. All header blocks of a
+/// connection form one zlib stream, so the first one starts with the zlib header.
 fn stored(bytes: &[u8], first: bool) -> Vec<u8> {
     let mut out = if first { vec![0x78, 0x01] } else { Vec::new() };
     let length = bytes.len() as u16;
@@ -159,7 +154,7 @@ fn flags_and_length(flags: u8, length: usize) -> [u8; 4] {
     [flags, a, b, c]
 }
 
-/// Sends what is written to stdin, and its end.
+/// Forwards stdin, then sends FIN.
 async fn pump(mut from: DuplexStream, id: u32, frames: mpsc::Sender<Vec<u8>>) {
     let mut buffer = vec![0; 16 << 10];
     while let Ok(n @ 1..) = from.read(&mut buffer).await {
@@ -167,7 +162,7 @@ async fn pump(mut from: DuplexStream, id: u32, frames: mpsc::Sender<Vec<u8>>) {
             return;
         }
     }
-    // The connection may be over already; then so is the process.
+    // If the connection has already closed, the process has ended too.
     let _ = frames.send(data(id, FIN, &[])).await;
 }
 
@@ -194,7 +189,7 @@ async fn write_frames(
         }
         io::Result::Ok(())
     };
-    // A connection that breaks is seen by the reader, which ends the process.
+    // The reader detects a broken connection and ends the process.
     let _ = work.await;
 }
 
@@ -214,7 +209,7 @@ impl Streams {
         } else if let Some(output) = self.outputs.get_mut(&id)
             && output.write_all(bytes).await.is_err()
         {
-            // Nobody reads it any more.
+            // The reader was dropped.
             self.outputs.remove(&id);
         }
     }
@@ -235,7 +230,7 @@ async fn read_frames(
     frames: mpsc::Sender<Vec<u8>>,
     tell: oneshot::Sender<Value>,
 ) {
-    // A broken connection ends the process like a proper end: what was said until then counts.
+    // A broken connection is treated like a clean close: the data received so far is used.
     while !streams.over() {
         match read_frame(&mut from, &mut streams, &frames).await {
             Ok(true) => {}
@@ -250,11 +245,11 @@ async fn read_frames(
         }
         Err(_) => Value::Null,
     };
-    // Who does not wait for the status has gone.
+    // The receiver may have been dropped.
     let _ = tell.send(status);
 }
 
-/// Reads one frame; false at the end of the connection.
+/// Reads one frame. Returns false when the peer ends the session.
 async fn read_frame(
     from: &mut (impl AsyncRead + Unpin),
     streams: &mut Streams,
@@ -284,7 +279,7 @@ async fn read_frame(
         // SYN_REPLY and HEADERS may end a stream too, RST_STREAM always does.
         2 | 8 if flags & FIN != 0 => streams.end(number(0)),
         3 => streams.end(number(0)),
-        // A ping with an even id is the peer's: it wants it back.
+        // A ping with an even ID comes from the peer and must be echoed.
         6 if number(0).is_multiple_of(2) => {
             let _ = frames.send(control(6, 0, &body)).await;
         }
@@ -349,7 +344,7 @@ mod tests {
 
     #[test]
     fn header_blocks_are_zlib() {
-        // Head, a stored block of 3 bytes, an empty block.
+        // The zlib header, a stored block of 3 bytes, and an empty block.
         assert_eq!(
             stored(b"abc", true),
             [0x78, 1, 0, 3, 0, 0xfc, 0xff, b'a', b'b', b'c', 0, 0, 0, 0xff, 0xff]

@@ -1,10 +1,10 @@
-//! The server's side of Kubernetes' streaming protocols over WebSocket.
+//! The server side of Kubernetes' streaming protocols over WebSocket.
 //!
-//! - `v5.channel.k8s.io` (KEP-4006): a message's first byte is its channel; channel 255 closes another
-//!   one, which is how a client ends stdin alone. Spoken on here over [`spdy`](crate::spdy) with the
-//!   runtime, since no runtime of today's speaks it.
-//! - `SPDY/3.1+portforward.k8s.io` (KEP-4006): SPDY's bytes in binary messages.
-//! - What is only read (logs, watches): a message for each piece of it.
+//! - `v5.channel.k8s.io` (KEP-4006): a message's first byte is its channel. Channel 255 closes another channel, which
+//!   lets a client close stdin separately. It is translated to [`spdy`](crate::spdy), because no current runtime
+//!   supports it.
+//! - `SPDY/3.1+portforward.k8s.io` (KEP-4006): SPDY tunnelled in binary messages.
+//! - Read-only streams (logs, watches): one message per chunk.
 
 use crate::spdy::Process;
 use futures::stream::{SplitSink, SplitStream};
@@ -32,13 +32,12 @@ const ERROR: u8 = 3;
 const RESIZE: u8 = 4;
 const CLOSE: u8 = 255;
 
-/// Bytes of one message that we send.
+/// The maximum payload of an outgoing message, in bytes.
 const CHUNK: usize = 16 << 10;
-/// A larger message is refused; clients send at most some tens of KiB.
+/// Larger messages are rejected. Clients send at most a few tens of KiB.
 const MAX_MESSAGE: usize = 16 << 20;
-/// A client that says nothing is asked for a sign of life so often.
 const PING_EVERY: Duration = Duration::from_secs(30);
-/// How long a client may take to hang up after it was told all there is.
+/// How long to wait for the client to close after all output was sent.
 const LINGER: Duration = Duration::from_secs(1);
 
 type Socket<S> = WebSocketStream<S>;
@@ -50,8 +49,7 @@ async fn accept<S: AsyncRead + AsyncWrite + Unpin>(connection: S) -> Socket<S> {
     WebSocketStream::from_raw_socket(connection, Role::Server, Some(config)).await
 }
 
-/// Joins a client that speaks [`V5`] with a process, until the process ends and its status is told, or
-/// the client goes.
+/// Connects a [`V5`] client to a process, until the process's exit status has been sent or the client disconnects.
 pub async fn serve_process<S>(client: S, mut process: Process)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -62,7 +60,7 @@ where
     let (stdin, sizes) = (process.stdin.take(), process.sizes.take());
     let (stdout, stderr) = (process.stdout.take(), process.stderr.take());
     let output = async {
-        // An empty message tells the client that the streams are there.
+        // An empty message tells the client that the streams are ready.
         let first = if stdout.is_some() { STDOUT } else { ERROR };
         let _ = messages.send(Message::binary(vec![first])).await;
         tokio::join!(
@@ -74,19 +72,19 @@ where
         let _ = messages.send(normal_end()).await;
     };
     tokio::select! {
-        // The client has gone: so does the process's connection.
+        // The client disconnected. Returning closes the connection to the process.
         () = read_channels(stream, stdin, sizes) => {}
         () = writer => {}
         never = async { tokio::join!(output, ping(&messages)).1 } => match never {},
     }
 }
 
-/// Clients take a close without a code for a broken connection.
+/// A close frame with a code. Clients treat a close without a code as a broken connection.
 fn normal_end() -> Message {
     Message::Close(Some(CloseFrame { code: CloseCode::Normal, reason: Default::default() }))
 }
 
-/// What the client is told when nobody said how the process ended.
+/// Replaces a missing exit status with an internal error.
 fn told(status: Value) -> Value {
     if !status.is_null() {
         return status;
@@ -114,7 +112,7 @@ async fn copy_out(channel: u8, from: Option<DuplexStream>, to: mpsc::Sender<Mess
     }
 }
 
-/// Writes what the queue holds until a `Close` is written or the client is gone.
+/// Writes queued messages until a `Close` has been written or the client disconnects.
 async fn send_all<S>(mut sink: SplitSink<Socket<S>, Message>, mut queue: mpsc::Receiver<Message>)
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -122,13 +120,13 @@ where
     while let Some(message) = queue.recv().await {
         let last = message.is_close();
         if sink.send(message).await.is_err() || last {
-            // It answers a Close by hanging up, which ends the reading.
+            // The client responds to a `Close` by disconnecting, which ends the reader.
             return tokio::time::sleep(LINGER).await;
         }
     }
 }
 
-/// Whoever writes the messages notices a client that is gone.
+/// Queues periodic pings, so that the writer detects a disconnected client.
 async fn ping(to: &mpsc::Sender<Message>) -> Infallible {
     loop {
         tokio::time::sleep(PING_EVERY).await;
@@ -136,7 +134,7 @@ async fn ping(to: &mpsc::Sender<Message>) -> Infallible {
     }
 }
 
-/// Hands on what the client sends until it hangs up.
+/// Dispatches the client's messages by channel until it disconnects.
 async fn read_channels<S>(
     mut stream: SplitStream<Socket<S>>,
     mut stdin: Option<DuplexStream>,
@@ -156,7 +154,7 @@ async fn read_channels<S>(
                 if let Some(to) = &mut stdin
                     && to.write_all(typed).await.is_err()
                 {
-                    // The process reads no more.
+                    // The process closed its stdin.
                     stdin = None;
                 }
             }
@@ -175,15 +173,14 @@ async fn read_channels<S>(
     }
 }
 
-/// Columns and rows.
+/// Parses a resize message into columns and rows.
 fn size(text: &[u8]) -> Option<(u16, u16)> {
     let value: Value = serde_json::from_slice(text).ok()?;
     let number = |name: &str| u16::try_from(value[name].as_u64()?).ok();
     Some((number("Width")?, number("Height")?))
 }
 
-/// Passes the bytes in a client's binary messages on to `server` and back ([`PORT_FORWARD`]), until one
-/// of them ends.
+/// Tunnels bytes between a client's binary messages and `server` ([`PORT_FORWARD`]) until either side closes.
 pub async fn tunnel<S>(client: S, server: impl AsyncRead + AsyncWrite)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -216,15 +213,14 @@ where
     }
 }
 
-/// Sends the client a text or a message of bytes for each piece, until there is no more or the client
-/// goes.
+/// Sends each piece as one text or binary message, until the stream ends or the client disconnects.
 pub async fn serve_pieces<S>(client: S, mut pieces: impl Stream<Item = Piece> + Unpin)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let (sink, mut stream) = accept(client).await.split();
     let (messages, queue) = mpsc::channel(1);
-    // Whatever the client says, only its end means anything; reading answers its pings as well.
+    // Client messages other than `Close` are ignored. Reading also responds to pings.
     let hung_up = async {
         while let Some(Ok(message)) = stream.next().await
             && !message.is_close()
@@ -249,7 +245,7 @@ where
     }
 }
 
-/// A message of something that is only read.
+/// A message of a read-only stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Piece {
     Text(String),

@@ -1,4 +1,4 @@
-//! What plugins are told (`pluginConfig`).
+//! Parses plugin arguments (`pluginConfig`).
 
 use super::field::Field;
 use super::plugins;
@@ -18,7 +18,7 @@ const SHAPE_SCORE: i64 = 10;
 
 type Read<T> = Result<T, FieldError>;
 
-/// Reads one entry of `pluginConfig` into the profile; notes what has no effect.
+/// Reads one entry of `pluginConfig` into the profile, and records the fields that have no effect.
 pub(super) fn read(
     entry: &Field<'_>,
     profile: &mut Profile,
@@ -130,7 +130,7 @@ fn resources(
         item.only(&["name", "weight"])?;
         let name = item.required("name")?;
         let resource = Resource::of(name.text()?);
-        // 0 stands for no weight, as upstream.
+        // 0 means unset, as upstream.
         let weight = match item.value.get("weight").and_then(Value::as_i64) {
             Some(0) => None,
             _ => item.number("weight", weights.clone())?,
@@ -181,7 +181,7 @@ fn added_affinity(added: &Field<'_>, profile: &mut Profile) -> Read<()> {
     Ok(())
 }
 
-/// `System` leaves what is the default here too; with `List` the constraints of the list take its place.
+/// `System` keeps the built-in default; `List` replaces it with `defaultConstraints`.
 fn spread(args: &Field<'_>, profile: &mut Profile) -> Read<()> {
     let constraints = args.items("defaultConstraints")?;
     let kind = args.get("defaultingType");
@@ -210,7 +210,7 @@ fn spread(args: &Field<'_>, profile: &mut Profile) -> Read<()> {
     Ok(())
 }
 
-/// Reads a structure of the API, with upstream's strictness.
+/// Decodes an API type, as strictly as upstream.
 fn typed<T: DeserializeOwned>(field: &Field<'_>, name: &str) -> Read<T> {
     let schema = schema::builtin();
     let strict = schema::FieldValidation::Strict;
@@ -225,7 +225,7 @@ fn typed<T: DeserializeOwned>(field: &Field<'_>, name: &str) -> Read<T> {
     serde_json::from_value(value).map_err(|error| field.forbidden(error.to_string()))
 }
 
-/// Refuses what a pod with the same under `there` would be refused for.
+/// Validates a value as if it were at the path `there` in a pod, and reports errors at `here`.
 fn as_in_a_pod(pod: &Value, there: &str, here: &str) -> Read<()> {
     let Some(kind) = registry::builtin().kind("", "v1", "Pod") else { return Ok(()) };
     let faults = kind.strategy.validate(pod).into_iter();

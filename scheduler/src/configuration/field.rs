@@ -1,9 +1,9 @@
-//! A field of a configuration with its path, so that each refusal names one.
+//! A configuration value with its field path, so that every error names its field.
 
 use rkube_api::error::FieldError;
 use serde_json::{Map, Value};
 
-/// A value and where it stands.
+/// A value and its path.
 #[derive(Clone, Debug)]
 pub(super) struct Field<'v> {
     pub value: &'v Value,
@@ -18,18 +18,18 @@ impl<'v> Field<'v> {
         Field { value, path: String::new() }
     }
 
-    /// What is wrong with the value.
+    /// An `Invalid` error for this field.
     pub fn invalid(&self, detail: impl Into<String>) -> FieldError {
         let (path, value) = (self.path.clone(), self.value.clone());
         FieldError::Invalid { path, value, detail: detail.into() }
     }
 
-    /// Why the field may not be there.
+    /// A `Forbidden` error for this field.
     pub fn forbidden(&self, detail: impl Into<String>) -> FieldError {
         FieldError::Forbidden { path: self.path.clone(), detail: detail.into() }
     }
 
-    /// Refuses fields that are none of these.
+    /// Rejects unknown fields.
     pub fn only(&self, known: &[&str]) -> Read<()> {
         match self.map()?.keys().find(|name| !known.contains(&name.as_str())) {
             Some(name) => {
@@ -40,13 +40,13 @@ impl<'v> Field<'v> {
         }
     }
 
-    /// The field of that name, if it says anything.
+    /// The field of that name, unless it is missing or null.
     pub fn get(&self, name: &str) -> Option<Field<'v>> {
         let value = self.value.get(name).filter(|value| !value.is_null())?;
         Some(Field { value, path: self.path_of(name) })
     }
 
-    /// The same where it must be there.
+    /// Like `get`, but a missing field is an error.
     pub fn required(&self, name: &str) -> Read<Field<'v>> {
         let missing = || FieldError::Required { path: self.path_of(name), detail: String::new() };
         self.get(name).ok_or_else(missing)
@@ -60,13 +60,13 @@ impl<'v> Field<'v> {
         Ok(items.iter().enumerate().map(item).collect())
     }
 
-    /// A text that says something.
+    /// The value as a non-empty string.
     pub fn text(&self) -> Read<&'v str> {
         let text = self.value.as_str().filter(|text| !text.is_empty());
         text.ok_or_else(|| self.invalid("must be a non-empty string"))
     }
 
-    /// The whole number of that name, if it is there.
+    /// The integer field of that name, if it is set.
     pub fn number(&self, name: &str, range: std::ops::RangeInclusive<i64>) -> Read<Option<i64>> {
         let Some(field) = self.get(name) else { return Ok(None) };
         let number = field.value.as_i64().filter(|number| range.contains(number));

@@ -1,7 +1,7 @@
-//! A `KubeSchedulerConfiguration`, as kube-scheduler reads it from a file.
+//! Parses a `KubeSchedulerConfiguration` file, as kube-scheduler does.
 //!
-//! What can't be carried out is refused with its path and line; what has no meaning for a scheduler that
-//! lives in the control plane's process is accepted and named, so that a file may come as it is.
+//! Unsupported settings are rejected with their path and line. Settings that have no meaning for a scheduler inside the
+//! control plane process are accepted and listed, so that an existing file can be used unchanged.
 
 mod args;
 mod field;
@@ -24,7 +24,7 @@ const KIND: &str = "KubeSchedulerConfiguration";
 
 const BALANCE: &str = "NodeResourcesBalancedAllocation";
 
-/// Fields for which there is nothing to set here. The last two are from before v1.
+/// Fields that are accepted but ignored. The last two are from before v1.
 const WITHOUT_EFFECT: [&str; 8] = [
     "clientConnection",
     "delayCacheUntilActive",
@@ -36,16 +36,16 @@ const WITHOUT_EFFECT: [&str; 8] = [
     "metricsBindAddress",
 ];
 
-/// What a file says.
+/// A parsed configuration file.
 #[derive(Clone, Debug)]
 pub struct Configuration {
-    /// How the scheduler is to work; its profiles have different names.
+    /// The scheduler's settings; its profiles have distinct names.
     pub config: SchedulerConfig,
-    /// Paths of what is accepted and changes nothing.
+    /// The paths of the fields that are accepted but ignored.
     pub without_effect: Vec<String>,
 }
 
-/// Why a file is refused.
+/// An error in a configuration file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refused {
     line: usize,
@@ -69,7 +69,7 @@ impl From<YamlError> for Refused {
 /// Reads a configuration from YAML or JSON.
 ///
 /// # Errors
-/// If it is no configuration, or asks for what is not there.
+/// If the file is invalid or uses an unsupported feature.
 pub fn read(text: &str) -> Result<Configuration, Refused> {
     let documents = yaml::parse_documents(text)?;
     let document = match documents.as_slice() {
@@ -136,7 +136,7 @@ fn whole(root: &Field<'_>) -> Result<Configuration, FieldError> {
     Ok(Configuration { config, without_effect })
 }
 
-/// 0 stands for the default.
+/// 0 means the default.
 fn percentage(field: &Field<'_>) -> Result<Option<u8>, FieldError> {
     let percentage = field.number("percentageOfNodesToScore", 0..=100)?;
     Ok(percentage.filter(|percentage| *percentage > 0).and_then(|p| u8::try_from(p).ok()))
@@ -159,7 +159,7 @@ fn backoff(root: &Field<'_>) -> Result<Backoff, FieldError> {
     }
 }
 
-/// A single profile needs no name: it is the default scheduler's then.
+/// A single profile needs no name: it defaults to `default-scheduler`.
 fn profile(
     field: &Field<'_>,
     alone: bool,
@@ -190,8 +190,8 @@ fn profile(
     Ok(profile)
 }
 
-/// Turns off what would undo packing, unless the profile names it: with upstream's weights the spreading
-/// of a controller's pods hides it altogether, and balance does so where pods ask for cpu alone.
+/// Disables the plugins that would undo bin packing, unless the profile names them. With upstream's weights, spreading
+/// a controller's pods outweighs packing entirely, and balanced allocation does so for pods that request only CPU.
 fn pack(field: &Field<'_>, profile: &mut Profile, configured: &[&str]) -> Result<(), FieldError> {
     let mut named = configured.to_vec();
     for point in ["multiPoint", "score"] {

@@ -1,7 +1,7 @@
-//! Which plugins a profile asks, and what their scores count (`plugins`).
+//! Parses which plugins a profile enables, and their weights (`plugins`).
 //!
-//! As upstream: what is said at a point comes before `multiPoint`, that before the defaults, and enabled
-//! before disabled. A plugin that is enabled without a weight counts 1, whatever its default.
+//! As upstream, a specific extension point overrides `multiPoint`, which overrides the defaults, and `enabled`
+//! overrides `disabled`. A plugin that is enabled without a weight has weight 1, whatever its default.
 
 use super::field::Field;
 use crate::plugin::{self, Listed};
@@ -9,12 +9,12 @@ use crate::profile::Profile;
 use rkube_api::error::FieldError;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Plugins of upstream that always do their work here, or whose work is part of another's.
+/// Upstream plugins that are always active here, or whose work is part of another plugin.
 const FIXED: [&str; 4] = ["DefaultBinder", "NodeName", "PrioritySort", "SchedulingGates"];
-/// Limits of clouds that drivers tell by themselves now.
+/// Cloud volume limit plugins, obsolete since CSI drivers report their own limits.
 const IDLE: [&str; 3] = ["AzureDiskLimits", "EBSLimits", "GCEPDLimits"];
 const PREEMPTION: &str = "DefaultPreemption";
-/// Points where a plugin does for its filter or score what it must; nothing is chosen there.
+/// Extension points that follow from a plugin's filter or score and cannot be configured here.
 const OTHER_POINTS: [&str; 11] = [
     "preEnqueue",
     "queueSort",
@@ -61,14 +61,14 @@ impl Set {
         self.disabled.contains(name) || self.disabled.contains("*")
     }
 
-    /// What is said here of a plugin: its weight, or that it is off (0). None if nothing is.
+    /// A plugin's weight at this point, 0 if it is disabled, or `None` if it is not mentioned.
     fn says(&self, name: &str) -> Option<i64> {
         let enabled = self.weights.get(name).copied();
         enabled.or_else(|| self.disables(name).then_some(0))
     }
 }
 
-/// Refuses to enable what is not there, or does nothing at the point.
+/// Rejects a plugin that is unknown or does not implement the extension point.
 fn check(name: &Field<'_>, point: &str) -> Result<(), FieldError> {
     let wanted = name.text()?;
     let ours = plugin::listed();
@@ -103,7 +103,7 @@ pub(super) fn is_known(name: &str) -> bool {
     name == PREEMPTION || FIXED.contains(&name) || IDLE.contains(&name)
 }
 
-/// Reads `plugins` into the profile; notes what has no effect.
+/// Reads `plugins` into the profile, and records the fields that have no effect.
 pub(super) fn read(
     plugins: &Field<'_>,
     profile: &mut Profile,

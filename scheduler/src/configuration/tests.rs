@@ -1,4 +1,4 @@
-//! Tests of what a file means.
+//! Tests of parsing a `KubeSchedulerConfiguration`.
 
 use super::*;
 use crate::scoring::{Resource, ScoringStrategy, Shape};

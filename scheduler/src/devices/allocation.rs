@@ -1,4 +1,4 @@
-//! The devices that were picked, as a claim's `status.allocation`.
+//! Builds a claim's `status.allocation` from the picked devices.
 
 use super::pools::Reach;
 use super::request::{Alternative, Unallocated};
@@ -10,7 +10,7 @@ use k8s_openapi::api::resource::v1::{
     DeviceRequestAllocationResult,
 };
 
-/// What one claim gets of all that was picked for its pod on the node.
+/// One claim's allocation, from all devices picked for its pod on the node.
 pub(super) fn of(claim: &Unallocated, all: &[Pick<'_>], node: &NodeState) -> AllocationResult {
     let picks: Vec<_> = all.iter().filter(|(o, _)| std::ptr::eq(o.claim, claim)).copied().collect();
     let results = picks.iter().map(|(offer, device)| DeviceRequestAllocationResult {
@@ -34,7 +34,7 @@ pub(super) fn of(claim: &Unallocated, all: &[Pick<'_>], node: &NodeState) -> All
     }
 }
 
-/// That of the classes first: for drivers the later entry wins.
+/// The device configuration. Class entries come first, because drivers let later entries win.
 fn config(claim: &Unallocated, picks: &[Pick<'_>]) -> Vec<DeviceAllocationConfiguration> {
     let mut chosen: Vec<&Alternative> = picks.iter().map(|(offer, _)| offer.alternative).collect();
     chosen.dedup_by(|a, b| a.name == b.name);

@@ -1,4 +1,4 @@
-//! Which resource claims a pod means, and what a claim says of itself.
+//! Resolves a pod's `resourceClaims`, and checks whether a claim can be reserved.
 
 use k8s_openapi::api::core::v1::PodResourceClaim;
 use k8s_openapi::api::resource::v1::{AllocationResult, ResourceClaim};
@@ -11,14 +11,14 @@ use std::sync::Arc;
 pub enum ClaimRef {
     /// A claim that it names, and may share.
     Named(ObjectKey),
-    /// One that was made for it from a template.
+    /// A claim that was generated for it from a template.
     Generated(ObjectKey),
-    /// The entry of this name, whose claim is still to be made.
+    /// The entry of this name, whose claim has not been created yet.
     Pending(String),
 }
 
 impl ClaimRef {
-    /// All of a pod, but those of which its status says that no claim is needed.
+    /// All entries of a pod, except those that need no claim according to its status.
     pub(crate) fn all(pod: &Pod, namespace: &str) -> Box<[ClaimRef]> {
         let resolve = |entry: &PodResourceClaim| match claim_name(pod.status.as_ref(), entry)
             .map(|name| ObjectKey::new(namespace, name))
@@ -46,7 +46,7 @@ impl ClaimRef {
 #[derive(Clone, Debug)]
 pub(crate) struct Reservation {
     pub claim: ObjectKey,
-    /// What tells it from an earlier claim of that name.
+    /// Distinguishes it from an earlier claim of the same name.
     pub uid: String,
     pub allocation: Arc<AllocationResult>,
 }

@@ -1,4 +1,4 @@
-//! Follows resource claims, slices, device classes and taint rules.
+//! Watches ResourceClaims, ResourceSlices, DeviceClasses and DeviceTaintRules.
 
 use super::Devices;
 use k8s_openapi::api::resource::v1::{DeviceClass, DeviceTaintRule, ResourceClaim, ResourceSlice};
@@ -21,7 +21,7 @@ pub(crate) enum Change {
 }
 
 impl Feed {
-    /// Starts with all that is there, once all of it is known.
+    /// Waits until the caches are synced, then starts with all existing objects.
     pub async fn open(caches: &Caches) -> Self {
         let (claims, slices) = (caches.store(), caches.store());
         let (classes, rules) = (caches.store(), caches.store());
@@ -48,7 +48,7 @@ impl Feed {
             .or_else(|| self.rules.try_next().map(Change::Rule))
     }
 
-    /// Waits for the next change. Dropping the future loses nothing.
+    /// Waits for the next change. Cancellation safe.
     pub async fn next(&mut self) -> Change {
         tokio::select! {
             delta = self.claims.next() => Change::Claim(delta),
@@ -60,7 +60,7 @@ impl Feed {
 }
 
 impl Change {
-    /// Takes it in.
+    /// Applies the change to `devices`.
     pub fn apply(self, devices: &mut Devices) {
         match self {
             Change::Claim(delta) => devices.set_claim(&delta.key, delta.new),

@@ -1,9 +1,9 @@
-//! Dynamic resource allocation: the devices that drivers publish, the claims that have them, and what
-//! the scheduler has promised of them.
+//! Dynamic resource allocation: the devices that drivers publish, the claims that have them, and the allocations that
+//! the scheduler has assumed.
 //!
-//! A device is taken while the status of a claim or a promise names it. A promise is made with the decision
-//! and outlives its pod if need be: it ends when the claims here show what was written, or when it is certain
-//! that nothing will be ([`writer`]). So there is no moment at which a device that is given looks free.
+//! A device is taken while a claim's status or a promise (an assumed allocation) names it. A promise is made with the
+//! scheduling decision and may outlive its pod: it ends when the cached claims show the write, or when it is certain
+//! that no write will happen ([`writer`]). So an allocated device never looks free.
 
 mod allocation;
 pub mod claim;
@@ -26,14 +26,14 @@ use rkube_runtime::{ObjectKey, resource_claim};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-/// All that is known of devices.
+/// The scheduler's view of devices, classes and claims.
 #[derive(Clone, Debug, Default)]
 pub struct Devices {
     claims: HashMap<ObjectKey, Arc<ResourceClaim>>,
     classes: HashMap<String, Arc<Class>>,
     pools: Pools,
     taint_rules: BTreeMap<String, Arc<DeviceTaintRule>>,
-    /// What pods on their way were promised, by their uids.
+    /// The allocations promised to pods that are being bound, by pod uid.
     promises: HashMap<Arc<str>, Vec<Reservation>>,
     /// The same by the uids of claims, once for each pod that shares the claim.
     assumed: HashMap<String, Vec<Arc<AllocationResult>>>,
@@ -41,9 +41,9 @@ pub struct Devices {
     taken: HashMap<DeviceId, isize>,
 }
 
-/// What the API server says.
+/// Updates from the API server.
 impl Devices {
-    /// A claim as it is; None if it is gone.
+    /// Sets a claim, or removes it with `None`.
     pub fn set_claim(&mut self, key: &ObjectKey, claim: Option<Arc<ResourceClaim>>) {
         if let Some(old) = self.claims.remove(key).as_deref().and_then(resource_claim::allocation) {
             self.count(old, -1);
@@ -54,7 +54,7 @@ impl Devices {
         self.claims.extend(claim.map(|claim| (key.clone(), claim)));
     }
 
-    /// A class as it is; None if it is gone.
+    /// Sets a class, or removes it with `None`.
     pub fn set_class(&mut self, name: &str, class: Option<&DeviceClass>) {
         match class {
             Some(class) => self.classes.insert(name.into(), Class::of(class).into()),
@@ -62,12 +62,12 @@ impl Devices {
         };
     }
 
-    /// A slice as it is; None if it is gone.
+    /// Sets a slice, or removes it with `None`.
     pub fn set_slice(&mut self, name: &str, slice: Option<&ResourceSlice>) {
         self.pools.set(name, slice);
     }
 
-    /// A rule that taints devices as it is; None if it is gone.
+    /// Sets a taint rule, or removes it with `None`.
     pub fn set_taint_rule(&mut self, name: &str, rule: Option<Arc<DeviceTaintRule>>) {
         match rule {
             Some(rule) => self.taint_rules.insert(name.into(), rule),
@@ -88,9 +88,9 @@ impl Devices {
     }
 }
 
-/// What pods were promised.
+/// Assumed allocations.
 impl Devices {
-    /// The pod of this uid gets these.
+    /// Promises these reservations to the pod with this uid.
     pub(crate) fn promise(&mut self, pod: &Arc<str>, reservations: Vec<Reservation>) {
         self.end_promise(pod);
         for Reservation { uid, allocation, .. } in &reservations {
@@ -105,7 +105,7 @@ impl Devices {
         self.promises.get(pod).map_or(&[], Vec::as_slice)
     }
 
-    /// From now on the claims alone say what the pod has.
+    /// Drops the pod's promise; from now on only the claims' statuses count.
     pub(crate) fn end_promise(&mut self, pod: &str) {
         for Reservation { uid, allocation, .. } in self.promises.remove(pod).unwrap_or_default() {
             self.count(&allocation, -1);
@@ -126,7 +126,7 @@ impl Devices {
         Some(Reservation::of(claim, self.allocation(claim)?))
     }
 
-    /// What a claim has, or is about to get.
+    /// A claim's allocation, actual or assumed.
     fn allocation(&self, claim: &ResourceClaim) -> Option<Arc<AllocationResult>> {
         let assumed = || self.assumed.get(claim.metadata.uid.as_ref()?)?.first().cloned();
         resource_claim::allocation(claim).cloned().map(Arc::new).or_else(assumed)
@@ -136,7 +136,7 @@ impl Devices {
         self.taken.contains_key(&device.id)
     }
 
-    /// Administrative access takes a device from nobody.
+    /// Admin access does not count as taking a device.
     fn count(&mut self, allocation: &AllocationResult, by: isize) {
         for result in resource_claim::results(allocation).filter(|r| r.admin_access != Some(true)) {
             let id = DeviceId::of(result);

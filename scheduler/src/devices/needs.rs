@@ -1,4 +1,4 @@
-//! What the resource claims of one pod need, and what a node has for them.
+//! Checks whether a node can satisfy the resource claims of one pod.
 
 use super::claim::{ClaimRef, Reservation, admits};
 use super::pools::{Counters, Device, Reach};
@@ -15,42 +15,43 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ptr;
 use std::sync::Arc;
 
-/// Steps of the search on one node, …
+/// The search budget on one node, …
 const STEPS_PER_NODE: usize = 100_000;
-/// … until a pod has had so many on all nodes together, since other pods wait meanwhile; …
+/// … until a pod has used this many steps on all nodes together, since other pods are waiting; …
 const STEPS_PER_POD: usize = 1_000_000;
-/// … and from then on, so that hard nodes don't hide an easy one.
+/// … and the budget per node after that, so that hard nodes don't hide an easy one.
 const FEWEST_STEPS: usize = 1_000;
 
 type Answer = Result<Vec<Reservation>, NoDevices>;
 
-/// The claims of a pod that is being decided.
+/// The claims of the pod that is being scheduled.
 #[derive(Debug)]
 pub(crate) struct Needs {
     devices: Arc<Devices>,
     allocated: Vec<(Reservation, Reach)>,
     unallocated: Vec<Unallocated>,
-    /// What is left for searches and for selectors.
+    /// The remaining budgets for searches and for selectors.
     steps: Cell<usize>,
     cost: Cell<u64>,
     /// The first error of a selector, other than an exhausted budget. It keeps the pod off every node.
     selector_error: OnceCell<NoDevices>,
-    /// A node that is asked again answers the same, whatever is left by then.
+    /// Results by node, so that a repeated check gives the same result whatever budget is left.
     answers: RefCell<HashMap<Arc<str>, Answer>>,
-    /// A device that thousands of nodes reach is looked at once. Neither moves while this lives.
+    /// Selector results, so that a device shared by thousands of nodes is evaluated once. The pointers stay valid while
+    /// `self` lives.
     selected: RefCell<HashMap<(*const Alternative, *const Device), bool>>,
 }
 
-/// What a node has.
+/// The devices available on a node.
 struct Supply<'a> {
     devices: Vec<&'a Device>,
-    /// What is wrong with a pool that is left out.
+    /// Why a pool was left out.
     fault: Option<&'a str>,
     left: Counters<'a>,
 }
 
 impl Needs {
-    /// Looks the pod's claims up, or says why it fits no node.
+    /// Looks up the pod's claims, or returns why it fits no node.
     pub fn of(pod: &PodInfo, devices: Arc<Devices>) -> Result<Self, NoDevices> {
         let mut needs = Needs {
             devices,
@@ -185,7 +186,7 @@ impl Needs {
         Ok(selected)
     }
 
-    /// Those of the selected devices that can be had, or why they are fewer than `count`.
+    /// The selected devices that are available, or why they are fewer than `count`.
     fn available<'a>(
         &self,
         alternative: &Alternative,

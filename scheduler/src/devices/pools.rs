@@ -28,7 +28,7 @@ pub(crate) struct DeviceId {
     pub name: Arc<str>,
 }
 
-/// Something of which the partitions of a device share a fixed amount.
+/// A counter that the partitions of a device share.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct CounterId {
     pool: PoolId,
@@ -53,7 +53,7 @@ pub(crate) struct Device {
     pub spec: api::Device,
     pub reach: Arc<Reach>,
     pub consumes: Vec<(CounterId, Quantity)>,
-    /// A field that it has and this scheduler does not carry out.
+    /// A field that it sets and this scheduler does not support.
     pub unsupported: Option<&'static str>,
     input: OnceLock<Input>,
 }
@@ -64,7 +64,7 @@ struct Slice {
     generation: i64,
     /// How many slices the pool has in this generation.
     count: i64,
-    /// Empty if its devices are not all of one node.
+    /// Empty unless all its devices belong to one node.
     node: String,
     devices: Vec<Device>,
     counters: Vec<(CounterId, Quantity)>,
@@ -247,7 +247,7 @@ impl Pool {
 }
 
 impl Pools {
-    /// A slice as it is; None if it is gone.
+    /// Sets a slice, or removes it with `None`.
     pub fn set(&mut self, name: &str, slice: Option<&ResourceSlice>) {
         self.remove(name);
         let Some(slice) = slice.map(|slice| Arc::new(Slice::of(&slice.spec))) else { return };
@@ -275,7 +275,7 @@ impl Pools {
         }
     }
 
-    /// The devices that a node can use, its own first, and what is wrong with a pool that is left out.
+    /// The devices that a node can use, node-local ones first, and the error of a pool that was left out.
     pub fn on(&self, node: &NodeState) -> (Vec<&Device>, Option<&str>) {
         let (mut devices, mut fault) = (Vec::new(), None);
         let slices = [&*node.name, ""].into_iter().filter_map(|name| self.by_node.get(name));
@@ -291,7 +291,7 @@ impl Pools {
         (devices, fault)
     }
 
-    /// What is left in the pools of these devices, beside all that are taken on any node.
+    /// The remaining counters of these devices' pools, after subtracting the devices taken on any node.
     pub fn left(&self, of: &[&Device], is_taken: impl Fn(&Device) -> bool) -> Counters<'_> {
         let consuming = of.iter().filter(|device| !device.consumes.is_empty());
         let pools: HashSet<&PoolId> = consuming.map(|device| &device.id.pool).collect();

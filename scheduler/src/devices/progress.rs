@@ -1,7 +1,7 @@
-//! What is to be written next to a claim, so that it is reserved for a pod or no longer.
+//! Computes the next write that reserves a claim for a pod, or releases it.
 //!
-//! Each write names the version that it was decided on. So it happens at most once, never after somebody
-//! else's, and once the claim shows another version no copy of it can happen any more.
+//! Each write has a resource version precondition. So it is applied at most once and never after another client's
+//! write, and once the claim has a new version no copy of it can succeed.
 
 use super::claim::{Reservation, admits};
 use crate::pod::PodInfo;
@@ -20,11 +20,11 @@ pub(crate) enum Step {
     Patch(Value),
     /// This merge patch of its status.
     PatchStatus(Value),
-    /// It can't become what it should, and why.
+    /// The goal cannot be reached, for this reason.
     Broken(String),
 }
 
-/// Towards a claim that is protected, allocated as promised, and reserved for the pod.
+/// The next step towards a claim that is protected, allocated as promised, and reserved for the pod.
 pub(crate) fn reserve(pod: &PodInfo, promised: &Reservation, claim: &ResourceClaim) -> Step {
     if let Err(why) = admits(claim, &pod.uid) {
         return Step::Broken(why);
@@ -53,8 +53,8 @@ pub(crate) fn reserve(pod: &PodInfo, promised: &Reservation, claim: &ResourceCla
     Step::PatchStatus(patch)
 }
 
-/// Towards a claim that is not reserved for the pod. With its last consumer go the devices that a scheduler
-/// gave it.
+/// The next step towards a claim that is not reserved for the pod. Removing the last consumer also removes an
+/// allocation made by a scheduler.
 pub(crate) fn release(pod: &PodInfo, claim: &ResourceClaim) -> Step {
     if !is_reserved_for(claim, &pod.uid) {
         return Step::Done;

@@ -32,7 +32,7 @@ impl Explain for NoDevices {
         });
     }
 
-    /// The end of a pod is not among them, so nobody is preempted for a device: it is its claim's.
+    /// Pod removal is not among them, so no pod is preempted for a device: a device belongs to its claim.
     fn helped_by(&self) -> ClusterEvents {
         match self {
             NoDevices::Claim(_) => ClusterEvents::DEVICES_CHANGED,

@@ -1,4 +1,4 @@
-//! What a claim asks for, with its classes looked up and its selectors compiled.
+//! A claim's requests, with their classes resolved and their selectors compiled.
 
 use k8s_openapi::api::core::v1::{Taint, Toleration};
 use k8s_openapi::api::resource::v1::{
@@ -32,15 +32,15 @@ pub(super) struct Alternative {
     /// `REQUEST` or `REQUEST/SUBREQUEST`
     pub name: String,
     pub class: Arc<Class>,
-    /// Those of the class first: the claim's own may rely on what they have established.
+    /// The class's selectors come first, because the claim's own may rely on them.
     pub selectors: Vec<Arc<Selector>>,
-    /// None for all that are selected.
+    /// `None` for all selected devices.
     pub count: Option<usize>,
     pub admin_access: bool,
     pub tolerations: Option<Vec<DeviceToleration>>,
 }
 
-/// The devices of some requests all have an attribute, with one value or each with another.
+/// The devices of some requests must all have an attribute, with the same value or with distinct values.
 #[derive(Debug)]
 pub(super) struct Constraint {
     pub requests: Option<Vec<String>>,
@@ -66,7 +66,7 @@ fn compile(selectors: &Option<Vec<DeviceSelector>>) -> Result<Vec<Arc<Selector>>
 }
 
 impl Unallocated {
-    /// Reads a claim, or says why no node can satisfy it.
+    /// Reads a claim, or returns why no node can satisfy it.
     pub fn of(object: &Arc<ResourceClaim>, classes: &Classes) -> Result<Self, String> {
         let spec = object.spec.iter().flat_map(|spec| &spec.devices);
         let requests = spec.clone().flat_map(|spec| &spec.requests).flatten().map(|request| {
@@ -135,7 +135,7 @@ impl Alternative {
         })
     }
 
-    /// Whether the `requests` of a constraint or a configuration mean it; an empty list means all.
+    /// Whether the `requests` of a constraint or a configuration include it; an empty list includes all.
     pub fn is_among(&self, requests: &Option<Vec<String>>) -> bool {
         let requests = requests.as_deref().unwrap_or_default();
         let parent = self.name.split_once('/').map(|(parent, _)| parent);

@@ -7,9 +7,9 @@ use std::collections::{BTreeSet, HashSet};
 use std::ops::{Add, Sub};
 use std::ptr;
 
-/// The API takes no more results in a claim.
+/// The API's limit on results per claim.
 pub(super) const MAX_PER_CLAIM: usize = 32;
-/// It bounds the depth of the recursion.
+/// Bounds the depth of the recursion.
 const MAX_PER_POD: usize = 256;
 
 /// An alternative of a request with the devices that it could have if it were alone.
@@ -41,8 +41,8 @@ struct Search<'a, 's> {
     met: BTreeSet<Obstacle<'a>>,
 }
 
-/// Satisfies each request by one of its offers, earlier ones preferred, or says why not. Each device that is
-/// tried takes one of `steps`.
+/// Satisfies each request with one of its offers, preferring earlier ones, or returns why it cannot. Each device that
+/// is tried uses one of `steps`.
 pub(super) fn search<'a>(
     requests: &'a [Vec<Offer<'a>>],
     left: Counters<'a>,
@@ -65,7 +65,7 @@ pub(super) fn search<'a>(
     Err(format!("{outcome} ({})", met.collect::<Vec<_>>().join(", ")))
 }
 
-/// Nine requests for one of eight devices each: the search would try every order to find that out.
+/// Rejects early a case such as nine requests for eight devices, for which the search would try every order.
 fn enough_in_all(requests: &[Vec<Offer<'_>>]) -> Result<(), String> {
     let exclusive = requests.iter().filter(|all| all.iter().all(|o| !o.alternative.admin_access));
     let wanted: usize = exclusive.clone().filter_map(|all| all.iter().map(|o| o.count).min()).sum();
@@ -90,7 +90,7 @@ impl<'a> Search<'a, '_> {
         Ok(false)
     }
 
-    /// Picks so many of these devices, in their order so that each set is tried once, and goes on.
+    /// Picks `count` of these devices, in order so that each set is tried once, then continues with `later`.
     fn pick(
         &mut self,
         offer: &'a Offer<'a>,

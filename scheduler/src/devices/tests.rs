@@ -1,4 +1,4 @@
-//! Whole cycles with resource claims.
+//! Tests of scheduling cycles with resource claims.
 
 use super::progress::{self, Step};
 use super::*;
@@ -89,7 +89,7 @@ impl Cluster {
         self.0.devices_mut().set_claim(&ObjectKey::of(&claim.metadata), Some(claim.into()));
     }
 
-    /// The node and the devices, or the refusal.
+    /// The node and the devices, or the unschedulable message.
     fn decide(&mut self, pod: Value) -> String {
         match Planner::default().cycle(&mut self.0, &[info(pod)]).remove(0) {
             Decision::Refuse { refusal, .. } => refusal.message(),
@@ -101,7 +101,7 @@ impl Cluster {
         }
     }
 
-    /// The same for a pod and a claim that are both called so.
+    /// Like `decide`, for a pod and a claim that both have this name.
     fn ask(&mut self, name: &str, devices: Value) -> String {
         self.show(claim(name, devices));
         self.decide(using(name, &[name]))
@@ -309,7 +309,7 @@ fn a_claim_from_a_template_must_be_there_and_the_pods_own() {
     }
 }
 
-/// Claims as the API server has them, a scheduler that sees them late, and writes that come late or never.
+/// The API server's claims, a scheduler with a stale cache, and writes that arrive late or never.
 struct Model {
     cluster: Cluster,
     live: BTreeMap<String, Value>,
@@ -328,7 +328,8 @@ impl Model {
         }
     }
 
-    /// The next write of a pod; `fate` says whether it is refused, delayed, unanswered or answered.
+    /// Performs a pod's next write; `fate` selects whether it is rejected, delayed, applied without a response, or
+    /// applied.
     fn proceed(&mut self, index: usize, fate: usize) {
         let (pod, devices) = (self.on_their_way[index].clone(), self.cluster.0.devices());
         let step = |r: &Reservation| {

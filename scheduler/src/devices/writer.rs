@@ -1,8 +1,8 @@
-//! Writes to resource claims until it is certain what came of it.
+//! Writes to resource claims until the outcome is certain.
 //!
-//! A write whose answer is lost may be applied later ([`binding`](crate::binding) tells how). So it is sent
-//! again until the claim shows another version, and whoever awaits it finds the outcome in the cache of
-//! claims. Left open, as with bindings: a scheduler that starts anew alone while an old copy is under way.
+//! A write whose response is lost may be applied later (see [`binding`](crate::binding)). So it is resent until the
+//! claim has a new version, and the caller finds the outcome in the claim cache. Known gap, as with bindings: a
+//! scheduler that restarts alone while an old copy is in flight.
 
 use super::claim::Reservation;
 use super::progress::Step;
@@ -14,10 +14,9 @@ use rkube_runtime::{Caches, Client, ClientError, Store};
 use std::hash::{BuildHasher, RandomState};
 use tokio::sync::Mutex;
 
-/// Requests at once. A claim always takes the same lane, so pods that share it don't conflict.
+/// The number of concurrent requests. A claim always uses the same lane, so pods that share it don't conflict.
 const LANES: usize = 64;
 
-/// See the module.
 pub(crate) struct Writer {
     client: Client,
     claims: Store<ResourceClaim>,
@@ -32,8 +31,8 @@ impl Writer {
         Writer { client, claims: caches.store(), lanes, hasher: RandomState::new() }
     }
 
-    /// Takes the steps that `next` gives for a claim until it is done, or says why it never will be.
-    /// `delayed` hears of each failure that leaves this open.
+    /// Executes the steps that `next` returns for a claim until it is done, or returns why it never will be. `delayed`
+    /// is called for each failure with an unknown outcome.
     pub async fn drive(
         &self,
         Reservation { claim: key, uid, .. }: &Reservation,
@@ -42,7 +41,7 @@ impl Writer {
     ) -> Result<(), String> {
         let broken = |why: &str| format!("resourceclaim {:?} {why}", key.name);
         let lane = &self.lanes[self.hasher.hash_one(key) as usize % LANES];
-        // The version that a write without an answer has named.
+        // The resource version of a write whose outcome is unknown.
         let mut in_doubt = None;
         let mut failures = 0u32;
         loop {
@@ -60,7 +59,7 @@ impl Writer {
             let version = &claim.metadata.resource_version;
             let error = match written {
                 Ok(new) if next(&new) == Step::Done => return Ok(()),
-                // Admission may take out what was put in.
+                // Admission may have removed the change.
                 Ok(new)
                     if new.status == claim.status
                         && new.metadata.finalizers == claim.metadata.finalizers =>
@@ -78,7 +77,7 @@ impl Writer {
                     delayed(&error);
                 }
             }
-            // If this fails the watch tells, only later.
+            // If this read fails, the watch delivers the claim later.
             if let Ok(Some(live)) = self.client.get_live(key).await {
                 self.claims.apply(live);
             }

@@ -1,4 +1,4 @@
-//! Tests of whole cycles.
+//! Tests of complete scheduling cycles.
 
 use super::*;
 use crate::pod::info;

@@ -1,4 +1,4 @@
-//! Cpu and memory of a node run out together.
+//! The NodeResourcesBalancedAllocation plugin: prefers nodes whose CPU and memory are used evenly.
 
 use super::interface::Plugin;
 use crate::node::NodeState;
@@ -6,8 +6,8 @@ use crate::pod::PodInfo;
 use crate::scoring::Resource;
 use std::convert::Infallible;
 
-/// Prefers nodes of which, with the pod, similar shares of cpu and memory would be taken. A pod that
-/// requests neither leaves them as they are (`NodeResourcesBalancedAllocation` in Kubernetes).
+/// Prefers nodes whose CPU and memory utilization would be similar with the pod. A pod that requests neither scores 0
+/// everywhere (`NodeResourcesBalancedAllocation` in Kubernetes).
 #[derive(Clone, Debug, Default)]
 pub struct BalancedAllocation;
 
@@ -30,12 +30,12 @@ impl Plugin for BalancedAllocation {
         };
         let cpu = percent(asked.cpu_milli, used.cpu_milli, has.cpu_milli);
         let memory = percent(asked.memory, used.memory, has.memory);
-        // Of two shares the standard deviation is half of what lies between them.
+        // The standard deviation of two values is half their difference.
         100 - (cpu - memory).abs() / 2
     }
 }
 
-/// 100 less the standard deviation of the taken shares, in percent.
+/// 100 minus the standard deviation of the utilizations, in percent.
 fn evenness(resources: &[Resource], pod: &PodInfo, node: &NodeState) -> i64 {
     if resources.iter().all(|resource| resource.asked(pod) == 0) {
         return 0;

@@ -1,4 +1,4 @@
-//! Pods of one controller are spread over the nodes.
+//! Spreads the pods of one controller over the nodes.
 
 use super::interface::Plugin;
 use crate::node::NodeState;
@@ -8,8 +8,8 @@ use crate::snapshot::Snapshot;
 use std::convert::Infallible;
 use std::sync::Arc;
 
-/// Prefers nodes with few pods of the same controller, such as a ReplicaSet. It does what default
-/// topology spread constraints do in Kubernetes, so a profile may replace it by some of its own.
+/// Prefers nodes with few pods of the same controller, such as a ReplicaSet. It replaces Kubernetes' default topology
+/// spread constraints, so a profile's `defaultConstraints` disable it.
 #[derive(Clone, Debug, Default)]
 pub struct ControllerSpread(Option<Arc<PerNode>>);
 

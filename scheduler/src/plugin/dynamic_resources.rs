@@ -1,5 +1,5 @@
-//! Devices for the pod's resource claims: those that they have must reach the node, those that they lack must
-//! be free there.
+//! The DynamicResources plugin: allocated claims must be usable from the node, and unallocated ones must find free
+//! devices there.
 
 use super::interface::Plugin;
 use crate::devices::claim::Reservation;
@@ -10,7 +10,7 @@ use crate::pod::PodInfo;
 use crate::snapshot::Snapshot;
 use std::rc::Rc;
 
-/// Refuses a node where a resource claim of the pod has or gets no devices. None for a pod without any.
+/// Rejects a node that cannot satisfy the pod's resource claims. `None` for a pod without any.
 #[derive(Clone, Debug, Default)]
 pub struct DynamicResources(Option<Rc<Result<Needs, NoDevices>>>);
 

@@ -1,4 +1,4 @@
-//! Host ports: two pods on a node can't have the same one.
+//! The NodePorts plugin: two pods on a node cannot use the same host port.
 
 use super::interface::Plugin;
 use crate::node::NodeState;
@@ -6,8 +6,8 @@ use crate::pod::PodInfo;
 use crate::reason::{ClusterEvents, Explain, Summary};
 use std::fmt;
 
-/// Refuses a node on which another pod has one of the pod's host ports (`NodePorts` in Kubernetes;
-/// it has nothing to do with Services).
+/// Rejects a node on which another pod uses one of the pod's host ports (`NodePorts` in Kubernetes; it has nothing to
+/// do with Services).
 #[derive(Clone, Debug, Default)]
 pub struct HostPorts;
 

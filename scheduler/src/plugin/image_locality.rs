@@ -1,4 +1,4 @@
-//! Nodes that have the pod's images need not pull them.
+//! The ImageLocality plugin: prefers nodes that already have the pod's images.
 
 use super::interface::Plugin;
 use crate::images::Name;
@@ -7,12 +7,12 @@ use crate::pod::PodInfo;
 use crate::snapshot::Snapshot;
 use std::convert::Infallible;
 
-/// Fewer bytes are pulled in no time.
+/// Below this size, pulling is so fast that the score is 0.
 const LEAST: i64 = 23 << 20;
-/// More bytes, for each image of the pod, make no difference.
+/// The size per image at which the score saturates.
 const MOST: i64 = 1000 << 20;
 
-/// Prefers nodes that have large images of the pod. None are kept here where no node could score.
+/// Prefers nodes that have the pod's large images. Empty if no node could score.
 #[derive(Clone, Debug, Default)]
 pub struct ImageLocality {
     /// Each image with what it is worth on a node that has it.

@@ -1,9 +1,8 @@
-//! Pod affinity and pod anti-affinity.
+//! The InterPodAffinity plugin: pod affinity and anti-affinity.
 //!
-//! [`Plugin::prepare`] asks the snapshot how many pods the terms select in each domain; filter and score only
-//! look these counts up. The terms of running pods count as well: where their required
-//! anti-affinity selects the pod, it can't go; what they prefer adds to the score, and so does their
-//! required affinity, with the weight that the profile gives it.
+//! [`Plugin::prepare`] gets from the snapshot how many pods the terms select in each domain; filter and score only look
+//! these counts up. The terms of running pods count as well: their required anti-affinity excludes domains, and their
+//! preferred terms add to the score, as does their required affinity, with the profile's `hardPodAffinityWeight`.
 
 use super::interface::{Change, Plugin};
 use crate::carried::Effect;
@@ -17,8 +16,7 @@ use crate::topology::TopologyKey;
 use std::fmt;
 use std::sync::Arc;
 
-/// Refuses a node where required terms do not hold, be they the pod's own or the anti-affinity of pods
-/// that run there.
+/// Rejects a node that violates the pod's required terms, or the required anti-affinity of existing pods.
 #[derive(Clone, Debug, Default)]
 pub struct InterPodAffinity {
     affinity: Vec<Sum>,
@@ -33,33 +31,24 @@ pub struct InterPodAffinity {
     preferred: Vec<Sum>,
 }
 
-/// A term that does not hold, with the label that it goes by.
+/// A violated term, with its topology key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Unmet {
     /// Required affinity: no pod that it selects is in the node's domain.
-    Affinity {
-        /// The label.
-        topology_key: TopologyKey,
-    },
+    Affinity { topology_key: TopologyKey },
     /// Required anti-affinity: a pod that it selects is in the node's domain.
-    AntiAffinity {
-        /// The label.
-        topology_key: TopologyKey,
-    },
+    AntiAffinity { topology_key: TopologyKey },
     /// Required anti-affinity of a pod that is in the node's domain.
-    ExistingAntiAffinity {
-        /// The label.
-        topology_key: TopologyKey,
-    },
+    ExistingAntiAffinity { topology_key: TopologyKey },
 }
 
-/// What terms that go by one label come to in each domain.
+/// The weighted pod counts of the terms with one topology key.
 #[derive(Clone, Debug)]
 struct Sum {
     topology_key: TopologyKey,
-    /// Pods, each of which counts with the weight beside them.
+    /// Pod counts, each with its weight.
     parts: Vec<(i64, Arc<Domains>)>,
-    /// What the domain of the node in question has more than counted, once adjusted.
+    /// The correction from `adjust` for the current node's domain.
     here: i64,
 }
 
@@ -191,7 +180,7 @@ impl InterPodAffinity {
             };
             Sum::by(sums, &term.topology_key).parts.push((weight, domains.clone()));
         }
-        // A pod that is tried again gets the same message.
+        // Sorted, so that a retried pod gets the same message.
         self.existing_anti_affinity.sort_by(|a, b| a.topology_key.cmp(&b.topology_key));
     }
 
@@ -220,7 +209,7 @@ impl Sum {
         Sum { topology_key: topology_key.clone(), parts, here: 0 }
     }
 
-    /// The sum that goes by this label, made if there is none.
+    /// The sum for this topology key, created if needed.
     fn by<'s>(sums: &'s mut Vec<Sum>, topology_key: &TopologyKey) -> &'s mut Sum {
         let at = sums.iter().position(|sum| sum.topology_key == *topology_key);
         let at = at.unwrap_or_else(|| {
@@ -230,7 +219,7 @@ impl Sum {
         &mut sums[at]
     }
 
-    /// What it comes to in the node's domain; None if the node is in none.
+    /// The sum in the node's domain; `None` if the node lacks the topology key.
     fn at(&self, node: &NodeState) -> Option<i64> {
         let domain = node.topology.domain(&self.topology_key)?;
         let parts = self.parts.iter().map(|(weight, domains)| weight * domains.at(domain));

@@ -1,11 +1,11 @@
-//! What a plugin is.
+//! The trait that scheduler plugins implement.
 
 use crate::node::NodeState;
 use crate::pod::PodInfo;
 use crate::reason::Explain;
 use crate::snapshot::Snapshot;
 
-/// A scheduler plugin. A value of it serves one pod and is asked about many nodes.
+/// A scheduler plugin. An instance is prepared for one pod and then evaluated on many nodes.
 pub trait Plugin: Clone + Default {
     /// Why a node does not fit. A plugin without a filter has [`Infallible`](std::convert::Infallible).
     type Reason: Explain;
@@ -23,18 +23,18 @@ pub trait Plugin: Clone + Default {
     /// The filter reads the node, but not which pods run on it.
     const IGNORES_RUNNING_PODS: bool = false;
 
-    /// Works out once for a pod what does not depend on the node (`PreFilter` in Kubernetes).
+    /// Precomputes what does not depend on the node, once per pod (`PreFilter` in Kubernetes).
     fn prepare(_pod: &PodInfo, _snapshot: &Snapshot) -> Self {
         Self::default()
     }
 
-    /// Why the pod fits no node at all, whatever becomes of nodes and running pods.
+    /// Why the pod fits no node at all, regardless of nodes and running pods.
     fn refuses(&self) -> Option<Self::Reason> {
         None
     }
 
-    /// Corrects what [`prepare`](Self::prepare) has counted, for a node with one pod more or less than in
-    /// the snapshot (`PreFilterExtensions` in Kubernetes). From then on it is asked about that node only.
+    /// Corrects the counts of [`prepare`](Self::prepare) for a node with one pod more or less than in the snapshot
+    /// (`PreFilterExtensions` in Kubernetes). Afterwards the instance is only used for that node.
     fn adjust(&mut self, _pod: &PodInfo, _change: Change<'_>, _snapshot: &Snapshot) {}
 
     /// Whether the pod fits the node.
@@ -42,7 +42,7 @@ pub trait Plugin: Clone + Default {
         Ok(())
     }
 
-    /// The filter reads nothing but the pod and the node, so its answer holds until the node changes.
+    /// Whether the filter reads only the pod and the node, so that its result is valid until the node changes.
     fn is_local(&self) -> bool {
         true
     }
@@ -53,13 +53,13 @@ pub trait Plugin: Clone + Default {
     }
 }
 
-/// Another pod that is thought to come to a node, or to go.
+/// The hypothetical addition of another pod to a node, or its removal.
 #[derive(Clone, Copy, Debug)]
 pub struct Change<'a> {
     /// The other pod.
     pub other: &'a PodInfo,
     /// Its node.
     pub node: &'a NodeState,
-    /// 1 if it comes, -1 if it goes.
+    /// 1 to add it, -1 to remove it.
     pub by: i64,
 }

@@ -1,8 +1,8 @@
-//! The scheduler's plugins. Each is one type: its filter, its score, its weight, and the reason that
-//! people read when a pod does not fit.
+//! The scheduler's plugins. Each is one type with its filter, its score, its weight, and the reason shown to users when
+//! a pod does not fit.
 //!
-//! To add one, write a file with a type that implements [`Plugin`], and name it twice here: under
-//! `mod`, and in the list at the end.
+//! To add one, write a file with a type that implements [`Plugin`], and name it twice here: under `mod`, and in the
+//! list at the end.
 
 pub mod balanced_allocation;
 pub mod controller_spread;
@@ -34,8 +34,7 @@ use std::fmt;
 
 pub use interface::{Change, Plugin};
 
-/// Makes [`Plugins`] and [`Reason`] from the list. All calls are static: they run for each pod and
-/// node.
+/// Generates [`Plugins`] and [`Reason`] from the list. All calls are static, because they run for each pod and node.
 macro_rules! plugins {
     ($($module:ident::$Plugin:ident = $name:literal,)+) => {
         /// All plugins, prepared for one pod.
@@ -44,7 +43,7 @@ macro_rules! plugins {
             $($module: $module::$Plugin,)+
         }
 
-        /// Why a pod does not fit a node: the reason of the first plugin that refuses it.
+        /// Why a pod does not fit a node: the reason of the first plugin that rejects it.
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub enum Reason {
             $(
@@ -53,7 +52,7 @@ macro_rules! plugins {
             )+
         }
 
-        /// The place of each plugin in the list.
+        /// The index of each plugin in the list.
         #[derive(Clone, Copy)]
         enum Place {
             $($Plugin,)+
@@ -79,7 +78,7 @@ macro_rules! plugins {
         pub const NORMALIZED: &[bool] =
             &[$($module::$Plugin::NORMALIZE && $module::$Plugin::WEIGHT != 0,)+];
 
-        /// What makes the scores of each plugin go to [`scoring::BEST`].
+        /// The factor that scales each plugin's scores to [`scoring::BEST`].
         pub const SCALES: &[i64] = &[$(scoring::BEST / $module::$Plugin::BEST,)+];
 
         impl Plugins {
@@ -165,7 +164,7 @@ macro_rules! plugins {
     };
 }
 
-/// Plugins from this place on have no score.
+/// Plugins from this index on have no score.
 const SCORED: usize = {
     let mut end = WEIGHTS.len();
     while end > 0 && WEIGHTS[end - 1] == 0 {
@@ -174,24 +173,24 @@ const SCORED: usize = {
     end
 };
 
-/// What a profile can say of a plugin.
+/// The properties of a plugin that a profile can configure.
 #[derive(Clone, Copy, Debug)]
 pub struct Listed {
-    /// Its name in Kubernetes; two that do together what one does there share it.
+    /// Its name in Kubernetes. Two plugins that together implement one upstream plugin share it.
     pub name: &'static str,
-    /// It may refuse nodes.
+    /// Whether it has a filter.
     pub filters: bool,
     /// [`Plugin::WEIGHT`]
     pub weight: i64,
 }
 
-/// Whether the pod's profile lets the plugin refuse nodes.
+/// Whether the pod's profile enables the plugin's filter.
 fn is_on(pod: &PodInfo, plugin: Place) -> bool {
     pod.profile.filters_off & (1 << plugin as u32) == 0
 }
 
-// Each with its name in Kubernetes. The first filter that refuses a node gives the reason, so cheap and
-// lasting ones come first.
+// Each with its name in Kubernetes. The first filter that rejects a node gives the reason, so cheap and long-lived ones
+// come first.
 plugins! {
     node_unschedulable::NodeUnschedulable = "NodeUnschedulable",
     taint_toleration::TaintToleration = "TaintToleration",

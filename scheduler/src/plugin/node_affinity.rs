@@ -6,15 +6,15 @@ use crate::pod::PodInfo;
 use crate::reason::{ClusterEvents, Explain, Summary};
 use std::fmt;
 
-/// Refuses a node that the pod's `nodeSelector` or required node affinity does not match, or what its
-/// profile adds to that. The score is the sum of the weights of the preferred terms that match.
+/// Rejects a node that does not match the pod's `nodeSelector`, its required node affinity, or its profile's
+/// `addedAffinity`. The score is the sum of the weights of the preferred terms that match.
 #[derive(Clone, Debug, Default)]
 pub struct NodeAffinity;
 
 /// Selector or affinity does not match.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NoMatch {
-    /// Those of the pod.
+    /// The pod's selector or affinity.
     Pod,
     /// The affinity that its profile adds.
     Profile,

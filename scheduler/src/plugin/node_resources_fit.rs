@@ -1,4 +1,4 @@
-//! Room for what the pod requests.
+//! The NodeResourcesFit plugin: checks that a node has enough resources for the pod's requests.
 
 use super::interface::Plugin;
 use crate::node::NodeState;
@@ -10,8 +10,8 @@ use rkube_api::quantity::Quantity;
 use std::fmt;
 use std::sync::Arc;
 
-/// Refuses a node without room for the pod. The score is the share of cpu and memory that would be
-/// left, on average (`LeastAllocated` in Kubernetes), unless the pod's profile has another strategy.
+/// Rejects a node with insufficient resources. The score is the average share of CPU and memory that would be left
+/// (`LeastAllocated` in Kubernetes), unless the pod's profile has another strategy.
 #[derive(Clone, Debug, Default)]
 pub struct NodeResourcesFit;
 
@@ -20,13 +20,10 @@ pub struct NodeResourcesFit;
 pub enum NoRoom {
     /// Every resource of which too little is left, with how much is missing.
     Insufficient(Vec<(Arc<str>, Quantity)>),
-    /// The same where the pod asks for more than the node has for all of its pods.
+    /// Like `Insufficient`, but the pod would not fit even on the empty node.
     TooSmall(Vec<(Arc<str>, Quantity)>),
-    /// The node runs as many pods as it may.
-    TooManyPods {
-        /// As many.
-        max: i64,
-    },
+    /// The node is at its pod limit.
+    TooManyPods { max: i64 },
 }
 
 impl Plugin for NodeResourcesFit {
@@ -99,7 +96,7 @@ fn short(asked: i64, used: i64, has: i64) -> i64 {
     if asked > 0 { asked.saturating_add(used).saturating_sub(has) } else { 0 }
 }
 
-/// Whether there is room for what the pod asks beside what is used.
+/// Whether the pod's requests fit beside what is used.
 fn covers(pod: &PodInfo, used: &Resources, has: &Resources) -> bool {
     let asked = &pod.requests;
     short(asked.cpu_milli, used.cpu_milli, has.cpu_milli) <= 0

@@ -1,4 +1,4 @@
-//! Cordoned nodes take no new pods.
+//! The NodeUnschedulable plugin: keeps new pods off cordoned nodes.
 
 use super::interface::Plugin;
 use crate::node::NodeState;
@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::Taint;
 use rkube_api::toleration::tolerates;
 use std::fmt;
 
-/// Refuses a cordoned node, unless the pod tolerates the taint that stands for it.
+/// Rejects a cordoned node, unless the pod tolerates the `unschedulable` taint.
 #[derive(Clone, Debug, Default)]
 pub struct NodeUnschedulable;
 

@@ -1,4 +1,4 @@
-//! How many volumes of a driver a node can have attached.
+//! The NodeVolumeLimits plugin: enforces the limit on attached volumes per CSI driver.
 
 use super::interface::Plugin;
 use crate::node::NodeState;
@@ -10,19 +10,17 @@ use std::collections::HashSet;
 use std::fmt;
 use std::sync::Arc;
 
-/// Refuses a node where the pod's volumes would be more than one of its drivers allows (the `CSINode`'s
-/// `allocatable.count`). None for a pod without volumes of drivers.
+/// Rejects a node on which the pod's volumes would exceed a driver's limit (the `CSINode`'s `allocatable.count`).
+/// `None` for a pod without CSI volumes.
 #[derive(Clone, Debug, Default)]
 pub struct NodeVolumeLimits(Option<Arc<Volumes>>);
 
 /// The node would have too many volumes of a driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TooMany {
-    /// The driver.
     pub driver: Arc<str>,
     /// How many there would be.
     pub would_be: usize,
-    /// How many there may be.
     pub limit: usize,
 }
 
@@ -52,7 +50,7 @@ impl Plugin for NodeVolumeLimits {
 #[cold]
 fn check(volumes: &Volumes, pod: &PodInfo, node: &NodeState) -> Result<(), TooMany> {
     let Some(csi) = volumes.csi_node(&node.name) else { return Ok(()) };
-    // Most nodes are far from any limit, which a sum tells that may count a volume twice.
+    // Fast path: most nodes are far from any limit, as this upper bound shows (it may count a volume twice).
     let at_most: usize = node.pods.values().map(|other| other.claims.len()).sum();
     let at_most = at_most + pod.claims.len();
     for driver in &csi.spec.drivers {
@@ -65,7 +63,7 @@ fn check(volumes: &Volumes, pod: &PodInfo, node: &NodeState) -> Result<(), TooMa
         let mut all: HashSet<&str> = others.collect();
         let before = all.len();
         all.extend(attached(volumes, pod, &driver.name));
-        // A node that has too many already takes a pod that brings no further one.
+        // A node that is already over the limit still accepts a pod that adds no new volume.
         if all.len() > before && all.len() > limit {
             let driver = driver.name.as_str().into();
             return Err(TooMany { driver, would_be: all.len(), limit });
@@ -74,7 +72,7 @@ fn check(volumes: &Volumes, pod: &PodInfo, node: &NodeState) -> Result<(), TooMa
     Ok(())
 }
 
-/// What the pod has of a driver.
+/// The pod's volumes of a driver.
 fn attached<'v>(
     volumes: &'v Volumes,
     pod: &PodInfo,

@@ -9,28 +9,23 @@ use crate::snapshot::Snapshot;
 use crate::topology::TopologyKey;
 use std::fmt;
 
-/// Refuses a node whose domain would have too many pods more than the emptiest; prefers nodes in domains
-/// with few of them.
+/// Rejects a node whose domain would exceed `maxSkew`; prefers nodes in domains with few matching pods.
 #[derive(Clone, Debug, Default)]
 pub struct PodTopologySpread(Vec<SpreadCounts>);
 
-/// A constraint that does not hold, with the label that it goes by.
+/// A violated constraint, with its topology key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Uneven {
     /// The domain would have too many more pods than the emptiest.
     Skew {
-        /// The label.
         topology_key: TopologyKey,
-        /// How many more, with the pod.
+        /// The skew with the pod added.
         skew: i64,
         /// `maxSkew`
         max: i64,
     },
     /// The node lacks the label.
-    MissingTopologyKey {
-        /// The label.
-        topology_key: TopologyKey,
-    },
+    MissingTopologyKey { topology_key: TopologyKey },
 }
 
 /// The pods that a constraint selects in each domain.
@@ -40,11 +35,11 @@ struct SpreadCounts {
     required: bool,
     max_skew: i64,
     census: Census,
-    /// What the domain of the node in question has more than counted, once adjusted.
+    /// The correction from `adjust` for the current node's domain.
     here: i64,
     /// The count of the emptiest domain, 0 if there are too few.
     emptiest: i64,
-    /// There are fewer domains than the constraint wants.
+    /// There are fewer domains than `minDomains`.
     few: bool,
     /// 1 if the constraint selects the pod itself, else 0.
     itself: i64,

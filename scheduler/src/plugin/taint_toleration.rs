@@ -6,15 +6,14 @@ use crate::pod::PodInfo;
 use crate::reason::{ClusterEvents, Explain, Summary};
 use std::fmt;
 
-/// Refuses a node with a taint `NoSchedule` or `NoExecute` that the pod does not tolerate. Taints
-/// `PreferNoSchedule` make the score worse.
+/// Rejects a node with a `NoSchedule` or `NoExecute` taint that the pod does not tolerate. `PreferNoSchedule` taints
+/// lower the score.
 #[derive(Clone, Debug, Default)]
 pub struct TaintToleration;
 
 /// A taint that the pod does not tolerate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Untolerated {
-    /// Its key.
     pub key: String,
     /// Its value, maybe empty.
     pub value: String,

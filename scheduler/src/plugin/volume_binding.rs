@@ -1,5 +1,5 @@
-//! Volumes for the pod's claims: those that they have must reach the node, those that they lack must be there
-//! or possible there.
+//! The VolumeBinding plugin: bound volumes must be accessible from the node, and unbound claims must be bindable or
+//! provisionable there.
 
 use super::interface::Plugin;
 use crate::node::NodeState;
@@ -10,7 +10,7 @@ use crate::volumes::needs::Needs;
 use crate::volumes::refusal::NoVolume;
 use std::sync::Arc;
 
-/// Refuses a node where a claim of the pod has or gets no volume. None for a pod without claims.
+/// Rejects a node that cannot satisfy the pod's claims. `None` for a pod without claims.
 #[derive(Clone, Debug, Default)]
 pub struct VolumeBinding(Option<Arc<Result<Needs, NoVolume>>>);
 

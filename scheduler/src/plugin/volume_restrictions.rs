@@ -1,4 +1,4 @@
-//! Claims that one pod at a time may use (`ReadWriteOncePod`).
+//! The VolumeRestrictions plugin: enforces `ReadWriteOncePod`.
 
 use super::interface::{Change, Plugin};
 use crate::node::NodeState;
@@ -9,7 +9,8 @@ use rkube_runtime::ObjectKey;
 use std::fmt;
 use std::sync::Arc;
 
-/// Refuses all nodes while another pod uses such a claim of this one. On its node that pod can be preempted.
+/// Rejects all nodes while another pod uses one of this pod's `ReadWriteOncePod` claims. That pod can be preempted on
+/// its node.
 #[derive(Clone, Debug, Default)]
 pub struct VolumeRestrictions {
     claims: Vec<Exclusive>,
@@ -24,10 +25,9 @@ struct Exclusive {
     user: Arc<str>,
 }
 
-/// Another pod uses the claim, which is for one alone.
+/// Another pod uses a `ReadWriteOncePod` claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InUse {
-    /// The claim.
     pub claim: Arc<ObjectKey>,
     /// A pod that uses it.
     pub by: Arc<str>,

@@ -1,4 +1,4 @@
-//! Volumes that bear the labels of a zone or region, as those of cloud disks do.
+//! The VolumeZone plugin: matches the zone and region labels of volumes, such as cloud disks, against nodes.
 
 use super::interface::Plugin;
 use crate::node::NodeState;
@@ -10,7 +10,7 @@ use rkube_api::claims::volume_name;
 use std::fmt;
 use std::sync::Arc;
 
-/// Each label with the name that it had before.
+/// Each label with its deprecated name.
 const LABELS: [(&str, &str); 2] = [
     ("topology.kubernetes.io/zone", "failure-domain.beta.kubernetes.io/zone"),
     ("topology.kubernetes.io/region", "failure-domain.beta.kubernetes.io/region"),
@@ -18,8 +18,7 @@ const LABELS: [(&str, &str); 2] = [
 /// Between the zones of a volume that is in several.
 const SEPARATOR: &str = "__";
 
-/// Refuses a node that is in another zone or region than a volume of the pod. Nodes that tell of neither
-/// are taken.
+/// Rejects a node that is in another zone or region than a volume of the pod. Nodes with neither label are accepted.
 #[derive(Clone, Debug, Default)]
 pub struct VolumeZone {
     volumes: Vec<Arc<Volume>>,
@@ -28,7 +27,6 @@ pub struct VolumeZone {
 /// The volume is in another zone or region.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OtherZone {
-    /// The volume.
     pub volume: Arc<str>,
     /// Where it is.
     pub zones: Arc<str>,

@@ -1,4 +1,4 @@
-//! Who has to go, and from which node.
+//! Tests of the choice of victims and of the node.
 
 use super::*;
 use crate::budget::Budget;
@@ -30,7 +30,7 @@ fn place(snapshot: &mut Snapshot, on: &str, pods: &[Value]) {
     }
 }
 
-/// What becomes of a pod: the node that it gets or waits for, and who goes for it.
+/// Schedules a pod. Returns the node that it is bound or nominated to, and its victims.
 fn decide(snapshot: &mut Snapshot, pod: Value) -> (String, Vec<String>) {
     let decision = Planner::default().cycle(snapshot, &[info(pod)]).remove(0);
     match decision {
@@ -185,7 +185,7 @@ fn the_message_says_who_goes() {
 }
 
 proptest! {
-    /// Once the victims are gone the pod fits, and none of them could have stayed.
+    /// The pod fits once the victims are gone, and does not fit if any one of them stays.
     #[test]
     fn victims_are_enough_and_none_is_too_many(
         running in prop::collection::vec((0..3_usize, 1..8_u32, 0..5_i32), 0..20),

@@ -1,15 +1,15 @@
-//! Pods that have a node and wait there for the volumes of their claims.
+//! Volume binding: assumed pods wait here until their PVCs are bound.
 //!
-//! The pod stays assumed, and what its claims were promised stays theirs. Volumes and claims are told
-//! ([`progress`]); once the watch shows each claim bound the Binding is sent. The pod is decided anew, with its
-//! room given back, when a promise breaks, when its node takes it no more, or when this takes too long.
+//! The pod stays assumed, and the volumes chosen for its claims stay reserved. The scheduler writes its choices to the
+//! PVs and PVCs ([`progress`]) and sends the Binding once the watch shows every claim bound. The pod's resources are
+//! freed and it is rescheduled if a choice becomes invalid, the node no longer accepts the pod, or the wait times out.
 //!
-//! As with Bindings ([`binding`](crate::binding)) an answer may be lost. Here a precondition helps: each write
-//! names the version that was seen, so it happens at most once, and never after somebody else's. One whose
-//! answer is lost or a conflict is judged again by what the watch shows, after a back-off. Whoever comes after
-//! this scheduler finds in claims and volumes what it has written, chooses the same node, and waits on. Left
-//! open: a write that comes late, when the pod has been decided anew and nothing else was written. It says
-//! where the claim's volume is to be, so the pod follows it there.
+//! As with Bindings ([`binding`](crate::binding)), a response may be lost. Each write carries the observed
+//! `resourceVersion`, so it applies at most once and never on top of another client's write. After a lost response or a
+//! conflict, the scheduler backs off and re-evaluates from the watch. The next leader finds the writes in the PVs and
+//! PVCs, chooses the same node, and keeps waiting. Known gap: a delayed write can still apply after the pod was
+//! rescheduled, if nothing else was written to the object. It determines where the claim's volume will be, so the pod
+//! follows it there.
 
 use super::{Outcome, Shell, condition};
 use crate::binding::{Attempt, Verdict, verdict};
@@ -25,32 +25,32 @@ use rkube_runtime::{Client, ClientError, EventType, Pod};
 use std::sync::Arc;
 use std::time::Instant;
 
-/// A pod on its way.
+/// An assumed pod that waits for its volumes.
 pub(super) struct Claiming {
     pod: Arc<PodInfo>,
     node: Arc<str>,
-    /// It tells this way from an earlier one, too.
+    /// When the wait began. Also distinguishes this attempt from earlier ones.
     since: Instant,
-    /// One for each promised volume.
+    /// One entry for each volume choice.
     told: Vec<Told>,
 }
 
-/// What the API server knows of a promised volume.
+/// The state of the write that records a volume choice in the API server.
 #[derive(Clone, Copy)]
 enum Told {
-    /// Nothing, after so many requests.
+    /// Not known to be written, after this many attempts.
     Nothing(u32),
-    /// It is being told for the so manieth time.
+    /// In flight, with the attempt number.
     Asked(u32),
-    /// All.
+    /// The API server has recorded the choice.
     Known,
 }
 
-/// How telling the API server of a promised volume has ended.
+/// The result of writing a volume choice.
 pub(super) struct Noted {
     pod: Arc<str>,
     since: Instant,
-    /// Which of the pod's promises.
+    /// The index into the pod's volume choices.
     promise: usize,
     done: Result<(), ClientError>,
 }
@@ -62,7 +62,7 @@ impl Claiming {
 }
 
 impl Shell {
-    /// The pod was given a node: binds it there, or first sees to its volumes.
+    /// Binds an assumed pod, or first starts binding its volumes.
     pub(super) fn settle(&mut self, pod: Arc<PodInfo>, node: Arc<str>, now: Instant) {
         let promised = self.snapshot.volumes().promised(&pod.uid).len();
         if promised == 0 {
@@ -74,8 +74,8 @@ impl Shell {
         self.volumes_moved = true;
     }
 
-    /// Says on the pod what it waits for, since an older refusal holds no more. The Binding may overtake this:
-    /// it is for the version without a node alone.
+    /// Replaces the pod's outdated unschedulable condition with what it now waits for. The Binding may overtake this
+    /// write, so the write is conditional on the unbound pod's `resourceVersion`.
     fn tell_waiting(&mut self, pod: &Arc<PodInfo>, node: &str) {
         let seen = self.scheduler.caches.store::<Pod>().get(&pod.key);
         let is_free = |pod: &Arc<Pod>| pod.spec.as_ref().is_some_and(|s| s.node_name.is_none());
@@ -88,7 +88,7 @@ impl Shell {
         self.write_status(pod.clone(), patch, None);
     }
 
-    /// Takes in what has happened to claims and volumes.
+    /// Applies pending changes of storage objects to the snapshot.
     pub(super) fn look_at_volumes(&mut self) -> ClusterEvents {
         let mut events = ClusterEvents::default();
         while let Some(change) = self.volumes.try_next() {
@@ -99,8 +99,8 @@ impl Shell {
         events
     }
 
-    /// When a pod has waited long enough for its volumes. None while no requests may be sent: one that ends
-    /// is waited for first.
+    /// The earliest volume binding timeout. `None` at the limit on requests in flight, because a request has to finish
+    /// first.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         let deadlines = self.claiming.values().filter_map(Claiming::deadline);
         if self.is_busy() { None } else { deadlines.min() }
@@ -110,7 +110,7 @@ impl Shell {
         self.requests.len() >= self.scheduler.config.requests_in_flight
     }
 
-    /// Sees to the pods on their way, if anything has changed for them.
+    /// Advances the pods that wait for volumes, if something has changed or a timeout has passed.
     pub(super) fn follow_claims(&mut self, now: Instant) -> ClusterEvents {
         let mut events = ClusterEvents::default();
         if !self.volumes_moved && self.next_deadline().is_none_or(|deadline| deadline > now) {
@@ -192,7 +192,7 @@ impl Shell {
     }
 
     pub(super) fn noted(&mut self, noted: Noted, now: Instant) -> ClusterEvents {
-        // What was written is in the caches by now: it must be seen before anything is missed.
+        // The write is in the caches by now. Apply it first, or the choice would appear to have been reverted.
         let events = self.look_at_volumes();
         let claiming = self.claiming.get_mut(&noted.pod).filter(|c| c.since == noted.since);
         let Some(claiming) = claiming else { return events };
@@ -202,7 +202,7 @@ impl Shell {
             *told = Told::Known;
             return events;
         };
-        // The watch may have shown meanwhile that somebody has written the same.
+        // The watch may have shown in the meantime that the choice is recorded.
         let Told::Asked(times) = *told else { return events };
         let pod = claiming.pod.clone();
         if verdict(&error) == Verdict::Refused {
@@ -214,12 +214,12 @@ impl Shell {
         events
     }
 
-    /// The pod gets no volumes there.
+    /// Abandons volume binding on the assumed node and requeues the pod.
     fn give_back(&mut self, pod: &Arc<PodInfo>, why: &str, now: Instant) -> ClusterEvents {
         self.start_over(pod, format!("binding volumes: {why}"), now)
     }
 
-    /// The pod's room and the volumes promised to it are free, and it is decided anew.
+    /// Frees the pod's resources and assumed volumes, and requeues it.
     pub(super) fn start_over(
         &mut self,
         pod: &Arc<PodInfo>,

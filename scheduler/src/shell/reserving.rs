@@ -1,9 +1,9 @@
-//! Pods whose resource claims are being written: reserved before the pod is bound, or released because it
-//! fits nowhere with the devices that an earlier attempt has left it.
+//! Writes ResourceClaims: reserves them before a pod is bound, and releases them if the pod is unschedulable with the
+//! devices that an earlier attempt allocated.
 //!
-//! The pod stays taken in the queue meanwhile, so it is never decided on a claim that a write of its own may
-//! yet change. These tasks are apart from the shell's requests: claims that can't be written hold up no pod
-//! that has none.
+//! The pod stays taken in the queue meanwhile, so it is never scheduled against a claim that one of its own writes may
+//! still change. These tasks do not count as requests in flight, so claims that cannot be written do not block pods
+//! without claims.
 
 use super::{Outcome, Shell, reference};
 use crate::binding::{Found, found};
@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 impl Shell {
-    /// Takes in what has happened to claims and devices.
+    /// Applies pending changes of claims and devices to the snapshot.
     pub(super) fn look_at_devices(&mut self) -> ClusterEvents {
         let mut events = ClusterEvents::default();
         while let Some(change) = self.devices.try_next() {
@@ -26,7 +26,7 @@ impl Shell {
         events
     }
 
-    /// The pod was given a node: writes what its claims were promised.
+    /// Writes the allocations and reservations of an assumed pod's claims.
     pub(super) fn reserve(&mut self, pod: Arc<PodInfo>) {
         let promised = self.snapshot.devices().promised(&pod.uid).to_vec();
         let (writer, delayed) = (self.claim_writer.clone(), self.warner(&pod));
@@ -63,8 +63,8 @@ impl Shell {
         events.or(self.start_over(&pod, format!("reserving devices: {why}"), now))
     }
 
-    /// Frees the claims that are reserved for a refused pod, which may tie it to a node that is no good any
-    /// more. False if there are none.
+    /// Releases the claims reserved for an unschedulable pod, because they may tie it to a node that no longer fits.
+    /// Returns false if there are none.
     pub(super) fn release(&mut self, pod: &Arc<PodInfo>) -> bool {
         let (devices, claims) = (self.snapshot.devices(), pod.resource_claims.iter());
         let held: Vec<_> = claims.filter_map(|c| devices.reserved(c.key()?, &pod.uid)).collect();
@@ -98,7 +98,7 @@ impl Shell {
         ClusterEvents::DEVICES_CHANGED
     }
 
-    /// What was written to the pod's claims is in the cache by now, though the feed may not have heard yet.
+    /// Copies the pod's claims from the cache, which already has the writes that the feed may not have delivered yet.
     fn catch_up(&mut self, pod: &PodInfo) {
         let claims = self.scheduler.caches.store();
         for key in pod.resource_claims.iter().filter_map(|claim| claim.key()) {
@@ -106,7 +106,7 @@ impl Shell {
         }
     }
 
-    /// Says on the pod why it takes longer.
+    /// Returns a callback that records a warning event on the pod when a write is retried.
     fn warner(&self, pod: &Arc<PodInfo>) -> impl Fn(&ClientError) + use<> {
         let (recorder, pod) = (self.scheduler.recorder.named(&pod.profile.name), pod.clone());
         move |error| {

@@ -1,4 +1,4 @@
-//! Tests of the shell against an API server of a few lines.
+//! Tests of the scheduler's main loop against a minimal fake API server.
 
 mod claiming;
 mod reserving;
@@ -16,7 +16,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// What becomes of a binding.
+/// How the fake server handles a binding request.
 #[derive(Clone, Copy)]
 enum Fate {
     /// 409, and nothing has changed.
@@ -25,30 +25,30 @@ enum Fate {
     Forbidden,
     /// 503, nothing has changed.
     Lost,
-    /// The pod is bound; no answer, and the watch does not show it.
+    /// The pod is bound, but there is no response and no watch event.
     Unanswered,
-    /// No answer; the pod is bound after the next live read, and the watch does not show it.
+    /// No response. The pod is bound after the next live read, without a watch event.
     Late,
-    /// 409: somebody else has bound it to that node, and the watch does not show it.
+    /// 409: another client has bound the pod to this node, without a watch event.
     Elsewhere(&'static str),
-    /// No answer; the pod has been deleted, and the watch does not show it.
+    /// No response. The pod was deleted, without a watch event.
     Removed,
 }
 
-/// An API server whose watch shows what is in the store. It binds pods, some as it is told.
+/// A fake API server whose watch shows the contents of the store. It binds pods, injecting the configured faults.
 struct Fake {
     /// What the watch has shown.
     pods: Store<Pod>,
-    /// Pods as they are, None for deleted ones, where the watch has not shown that.
+    /// Changes that the watch has not delivered yet. `None` for a deleted pod.
     ahead: Mutex<HashMap<ObjectKey, Option<Pod>>>,
-    /// Of the next bindings of pods.
+    /// The faults for the next bindings, by pod name.
     fates: Mutex<Vec<(&'static str, Fate)>>,
     late: Mutex<Option<(ObjectKey, String)>>,
-    /// Live reads that fail.
+    /// The number of live reads that will fail.
     unreadable: Mutex<usize>,
-    /// Live reads that were answered or not.
+    /// The number of live reads, including failed ones.
     reads: Mutex<usize>,
-    /// The bindings asked for: pod and node.
+    /// The binding requests received: pod and node.
     bindings: Mutex<Vec<(String, String)>>,
     versions: Mutex<u64>,
     patches: Mutex<Vec<Value>>,
@@ -163,7 +163,7 @@ impl Fake {
         self.ahead.lock().insert(key.clone(), Some(live));
     }
 
-    /// The watch shows all that has happened.
+    /// Delivers all withheld changes to the watch.
     fn catch_up(&self) {
         for (key, live) in self.ahead.lock().drain() {
             match live {
@@ -251,7 +251,7 @@ fn lead(caches: &Caches, client: &Client, config: SchedulerConfig) -> Leading {
     (events, stop.clone(), tokio::spawn(scheduler.run(stop)))
 }
 
-/// With a node that `a` would fill, when what became of its binding is about to be read.
+/// Starts with a node that pod `a` fills, and returns once the live read for `a`'s binding has been requested.
 async fn start_unclear(fates: &[(&'static str, Fate)]) -> Running {
     let r = start(fates);
     r.add_node("n", "1");
@@ -280,7 +280,7 @@ impl Running {
         }
     }
 
-    /// Waits until so many live reads were asked for.
+    /// Waits until `count` live reads have been requested.
     async fn reads(&self, count: usize) {
         while *self.fake.reads.lock() < count {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -547,7 +547,7 @@ async fn a_lost_binding_is_sent_again_to_the_node_that_kept_its_room() {
 async fn a_copy_that_comes_late_finds_its_room() {
     let mut r = start_unclear(&[("a", Fate::Late)]).await;
     r.add_pod(pod("b", "1"));
-    // The second copy is refused, and what that means is read.
+    // The resent binding gets a conflict, which triggers a second live read.
     assert_eq!(r.events(2).await, pairs(&[("FailedScheduling", "b"), ("Scheduled", "a")]));
     assert_eq!(r.bindings(), pairs(&[("a", "n"), ("a", "n")]));
     assert_eq!(*r.fake.reads.lock(), 2);
@@ -583,7 +583,7 @@ async fn room_is_kept_while_the_pod_cannot_be_read() {
 #[tokio::test]
 async fn a_pod_that_somebody_else_bound_is_where_it_is() {
     let mut r = start(&[("a", Fate::Elsewhere("m"))]);
-    // So that `b` is refused first, and must be told of the room.
+    // Makes `b` unschedulable first, so that it must be requeued when the resources are freed.
     *r.fake.unreadable.lock() = 2;
     r.add_node("n", "1");
     r.add_pod(pod("a", "1"));
@@ -607,7 +607,7 @@ async fn a_pod_that_is_gone_takes_no_room() {
     r.add_node("n", "1");
     r.add_pod(pod("a", "1"));
     r.add_pod(pod("b", "1"));
-    // Before `b` is tried again `a` would have been.
+    // `a` would have been retried before `b`.
     assert_eq!(r.bound_to("b").await, "n");
     assert_eq!(r.bindings(), pairs(&[("a", "n"), ("b", "n"), ("b", "n")]));
     r.end().await;

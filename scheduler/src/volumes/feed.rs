@@ -1,11 +1,11 @@
-//! Follows claims, volumes, their classes and what drivers tell.
+//! Watches PVCs, PVs, StorageClasses and the CSI objects.
 
 use super::Volumes;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass};
 use rkube_runtime::{Caches, Delta, Subscription};
 
-/// Changes of all kinds that [`Volumes`] is made of.
+/// Subscriptions to all kinds that [`Volumes`] is built from.
 pub(crate) struct Feed {
     claims: Subscription<PersistentVolumeClaim>,
     volumes: Subscription<PersistentVolume>,
@@ -26,7 +26,7 @@ pub(crate) enum Change {
 }
 
 impl Feed {
-    /// Starts with all that is there, once all of it is known.
+    /// Subscribes and waits for the caches to sync. The first changes are the existing objects.
     pub async fn open(caches: &Caches) -> Self {
         let (claims, volumes) = (caches.store(), caches.store());
         let (classes, nodes) = (caches.store(), caches.store());
@@ -60,7 +60,7 @@ impl Feed {
             .or_else(|| self.capacities.try_next().map(Change::Capacity))
     }
 
-    /// Waits for the next change. Dropping the future loses nothing.
+    /// Waits for the next change. Cancel safe.
     pub async fn next(&mut self) -> Change {
         tokio::select! {
             delta = self.claims.next() => Change::Claim(delta),
@@ -74,7 +74,6 @@ impl Feed {
 }
 
 impl Change {
-    /// Takes it in.
     pub fn apply(self, volumes: &mut Volumes) {
         match self {
             Change::Claim(delta) => volumes.set_claim(&delta.key, delta.new),

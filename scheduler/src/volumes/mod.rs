@@ -1,8 +1,8 @@
-//! Claims and volumes as the scheduler sees them, and what it has promised of them.
+//! The scheduler's view of claims and volumes, including the volumes it has assumed.
 //!
-//! A pod that is given a node is promised volumes there: some exist, others are to be made. Nobody else gets
-//! what is promised, until the pod is bound or gives its node back. Meanwhile the API server learns of it
-//! ([`progress`]), so a scheduler that comes next finds the same by looking.
+//! An assumed pod is promised volumes on its node: existing ones, or ones to be provisioned. A promised volume is
+//! reserved until the pod is bound or rescheduled. Meanwhile the choice is written to the API server ([`progress`]), so
+//! the next leader finds it in the objects.
 
 pub(crate) mod feed;
 pub(crate) mod needs;
@@ -22,14 +22,14 @@ use rkube_runtime::ObjectKey;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-/// All that is known of volumes.
+/// All storage state that the scheduler tracks.
 #[derive(Clone, Debug, Default)]
 pub struct Volumes {
     claims: HashMap<ObjectKey, Arc<PersistentVolumeClaim>>,
-    /// Claims that name the node where their volume is to be made.
+    /// Unbound claims with a `selected-node` annotation.
     asking: BTreeSet<ObjectKey>,
     volumes: HashMap<Arc<str>, Arc<Volume>>,
-    /// The volumes that refer to each claim; those of nobody under None.
+    /// Volumes by their `claimRef`. Unclaimed volumes are under `None`.
     by_claim: HashMap<Option<ObjectKey>, BTreeSet<Arc<str>>>,
     classes: HashMap<String, Arc<StorageClass>>,
     csi_nodes: HashMap<String, Arc<CSINode>>,
@@ -37,32 +37,29 @@ pub struct Volumes {
     capacities: HashMap<ObjectKey, Arc<CSIStorageCapacity>>,
     /// The pods on nodes that use each claim.
     users: HashMap<Arc<ObjectKey>, Vec<Arc<PodInfo>>>,
-    /// What pods on their way were promised, by their uids.
+    /// The volume choices of assumed pods, by pod UID.
     choices: HashMap<Arc<str>, Vec<Choice>>,
-    /// The same by claims, which several pods may share.
+    /// The same choices by claim, which several pods may share.
     promised: HashMap<Arc<ObjectKey>, Promise>,
-    /// The claims to which volumes are promised.
+    /// The claim to which each volume is promised.
     taken: HashMap<Arc<str>, Arc<ObjectKey>>,
 }
 
-/// A volume with its node affinity, which is read once since thousands of nodes are held against it.
+/// A volume with its node affinity, parsed once because it is matched against thousands of nodes.
 #[derive(Debug)]
 pub struct Volume {
-    /// Its name.
     pub name: Arc<str>,
-    /// The object.
     pub object: Arc<PersistentVolume>,
     terms: Option<Vec<NodeTerm>>,
 }
 
-/// What a claim of a pod gets on the pod's node.
+/// The volume chosen for a pod's claim on the pod's node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Choice {
-    /// The claim.
     pub claim: Arc<ObjectKey>,
-    /// What tells it from an earlier claim of that name.
+    /// The claim's UID, which distinguishes it from an earlier claim of the same name.
     pub uid: Arc<str>,
-    /// A volume that is there. None if one is to be made.
+    /// An existing volume, or `None` if one is to be provisioned.
     pub volume: Option<Arc<str>>,
 }
 
@@ -70,7 +67,7 @@ pub struct Choice {
 struct Promise {
     node: Arc<str>,
     volume: Option<Arc<str>>,
-    /// How many pods on their way count on it.
+    /// The number of assumed pods that rely on this promise.
     pods: usize,
 }
 
@@ -83,13 +80,13 @@ impl Volume {
         Volume { name: name.into(), object, terms }
     }
 
-    /// Whether it can be used on the node.
+    /// Whether the volume's node affinity matches the node.
     pub fn reaches(&self, node: &NodeState) -> bool {
         let matches = |term: &NodeTerm| term.matches(&node.name, &node.labels);
         self.terms.as_ref().is_none_or(|terms| terms.iter().any(matches))
     }
 
-    /// The claim that it is for.
+    /// The volume's `claimRef`.
     pub fn claim(&self) -> Option<&ObjectReference> {
         self.object.spec.as_ref()?.claim_ref.as_ref()
     }
@@ -101,9 +98,9 @@ impl Volume {
     }
 }
 
-/// What the API server says.
+/// Objects from the API server.
 impl Volumes {
-    /// A claim as it is; None if it is gone.
+    /// Sets a claim. `None` removes it.
     pub fn set_claim(&mut self, key: &ObjectKey, claim: Option<Arc<PersistentVolumeClaim>>) {
         let asks = |claim: &Arc<PersistentVolumeClaim>| {
             volume_name(claim).is_empty() && !annotation(&claim.metadata, SELECTED_NODE).is_empty()
@@ -115,7 +112,7 @@ impl Volumes {
         set(&mut self.claims, key.clone(), claim);
     }
 
-    /// A volume as it is; None if it is gone.
+    /// Sets a volume. `None` removes it.
     pub fn set_volume(&mut self, name: &str, volume: Option<Arc<PersistentVolume>>) {
         if let Some(old) = self.volumes.remove(name) {
             let claim = old.claim_key();
@@ -131,22 +128,22 @@ impl Volumes {
         self.volumes.insert(volume.name.clone(), volume.into());
     }
 
-    /// A class as it is; None if it is gone.
+    /// Sets a StorageClass. `None` removes it.
     pub fn set_class(&mut self, name: &str, class: Option<Arc<StorageClass>>) {
         set(&mut self.classes, name.into(), class);
     }
 
-    /// What the drivers of a node say; None if they say nothing any more.
+    /// Sets a CSINode. `None` removes it.
     pub fn set_csi_node(&mut self, name: &str, node: Option<Arc<CSINode>>) {
         set(&mut self.csi_nodes, name.into(), node);
     }
 
-    /// A driver as it is; None if it is gone.
+    /// Sets a CSIDriver. `None` removes it.
     pub fn set_driver(&mut self, name: &str, driver: Option<Arc<CSIDriver>>) {
         set(&mut self.drivers, name.into(), driver);
     }
 
-    /// Room that a driver tells of; None if it does so no more.
+    /// Sets a CSIStorageCapacity. `None` removes it.
     pub fn set_capacity(&mut self, key: &ObjectKey, capacity: Option<Arc<CSIStorageCapacity>>) {
         set(&mut self.capacities, key.clone(), capacity);
     }
@@ -161,24 +158,24 @@ impl Volumes {
         self.volumes.get(name)
     }
 
-    /// The class of a claim, if it names one that is there.
+    /// The claim's StorageClass, if it names one that exists.
     pub fn class(&self, claim: &PersistentVolumeClaim) -> Option<&Arc<StorageClass>> {
         find_class(class_of_claim(claim)?, |name| self.classes.get(name))
     }
 
-    /// What the drivers of a node say.
+    /// The CSINode of a node.
     pub fn csi_node(&self, name: &str) -> Option<&Arc<CSINode>> {
         self.csi_nodes.get(name)
     }
 
-    /// Whether a driver tells how much room it has.
+    /// Whether the driver publishes CSIStorageCapacity objects.
     fn tells_room(&self, driver: &str) -> bool {
         let spec = self.drivers.get(driver).map(|driver| &driver.spec);
         spec.and_then(|spec| spec.storage_capacity).unwrap_or(false)
     }
 
-    /// The driver of a claim's volume and what tells that volume from the driver's others. A volume that is
-    /// still to be made counts as one of its own.
+    /// The CSI driver and handle of a claim's volume. For a volume that is not provisioned yet, the claim's UID stands
+    /// in for the handle.
     pub fn attachment(&self, claim: &ObjectKey) -> Option<(&str, &str)> {
         let object = self.claims.get(claim)?;
         match volume_name(object) {
@@ -191,16 +188,16 @@ impl Volumes {
     }
 }
 
-/// What pods have and were promised.
+/// Volumes that pods use or were promised.
 impl Volumes {
-    /// A pod is on a node.
+    /// Records the claims of a pod that was added to a node.
     pub(crate) fn pod_came(&mut self, pod: &Arc<PodInfo>) {
         for claim in &pod.claims {
             self.users.entry(claim.key.clone()).or_default().push(pod.clone());
         }
     }
 
-    /// It is no more, and what was promised to it is free.
+    /// Removes a pod and releases the volumes promised to it.
     pub(crate) fn pod_left(&mut self, pod: &PodInfo) {
         for claim in &pod.claims {
             if let Some(users) = self.users.get_mut(&claim.key) {
@@ -225,7 +222,7 @@ impl Volumes {
         self.users.get(claim).map_or(&[], Vec::as_slice)
     }
 
-    /// The pod, which is on its way to the node, gets these.
+    /// Reserves the chosen volumes for a pod that is assumed on the node.
     pub(crate) fn promise(&mut self, pod: &PodInfo, node: &Arc<str>, choices: Vec<Choice>) {
         for choice in &choices {
             let promise = self.promised.entry(choice.claim.clone());
@@ -238,19 +235,19 @@ impl Volumes {
         self.choices.insert(pod.uid.clone(), choices);
     }
 
-    /// What a pod on its way was promised.
+    /// The volume choices of an assumed pod.
     pub fn promised(&self, uid: &str) -> &[Choice] {
         self.choices.get(uid).map_or(&[], Vec::as_slice)
     }
 
-    /// The node where a claim's volume is being made, or is about to.
+    /// The node on which a claim's volume is being provisioned, or is about to be.
     fn node_of(&self, key: &ObjectKey) -> Option<&str> {
         let promised = self.promised.get(key).filter(|promise| promise.volume.is_none());
         let asked = || self.claims.get(key).map(|c| annotation(&c.metadata, SELECTED_NODE));
         promised.map(|promise| &*promise.node).or_else(asked).filter(|node| !node.is_empty())
     }
 
-    /// The volume that is meant for a claim already.
+    /// The volume that is already pre-bound or promised to the claim.
     fn meant_for(&self, key: &ObjectKey, claim: &PersistentVolumeClaim) -> Option<&Arc<Volume>> {
         let promised = self.promised.get(key).and_then(|promise| promise.volume.as_ref());
         let named = self.by_claim.get(&Some(key.clone())).into_iter().flatten();
@@ -262,7 +259,7 @@ impl Volumes {
         named.or_else(|| self.volumes.get(promised?))
     }
 
-    /// The volumes that are nobody's and promised to nobody.
+    /// The volumes that are neither claimed nor promised.
     fn free(&self) -> impl Iterator<Item = &Arc<Volume>> {
         let names = self.by_claim.get(&None).into_iter().flatten();
         names
@@ -270,9 +267,9 @@ impl Volumes {
             .filter_map(|name| self.volumes.get(name))
     }
 
-    /// How much the volumes take that nodes are about to make in their folders. One counts until it is bound.
-    /// By then its node says so itself, but for a moment, in which too much may be asked: the node refuses
-    /// that, and the pod is decided anew.
+    /// Bytes of local volumes that are about to be provisioned, per node. A claim counts until it is bound, and by then
+    /// its node reports the reduced capacity. In the short gap between the two, the node may be overcommitted; it then
+    /// rejects the claim and the pod is rescheduled.
     fn asked(&self) -> HashMap<Arc<str>, i64> {
         let mut asked: HashMap<Arc<str>, i64> = HashMap::new();
         let promised = self.promised.keys().map(|key| &**key);
@@ -289,7 +286,7 @@ impl Volumes {
     }
 }
 
-/// What a claim asks for, in bytes.
+/// The claim's storage request in bytes.
 pub(crate) fn size(claim: &PersistentVolumeClaim) -> i64 {
     requested(claim).map_or(0, |size| size.value())
 }

@@ -1,8 +1,8 @@
-//! What a pod's claims need of its node.
+//! What a pod's claims require of a node.
 //!
-//! [`Needs::of`] sorts the claims once for a pod: a bound one needs a node that its volume reaches; one that
-//! waits for its first consumer needs a free volume there that suits it, or a class that can make one.
-//! What else a claim may be refuses the pod on all nodes alike. [`Needs::on`] then asks each node.
+//! [`Needs::of`] classifies the claims once per pod. A bound claim needs a node that matches its volume's node
+//! affinity. A `WaitForFirstConsumer` claim needs a matching available volume on the node, or a class that can
+//! provision one. Any other claim makes the pod unschedulable on all nodes. [`Needs::on`] then checks each node.
 
 use super::refusal::NoVolume;
 use super::{Choice, Volume, Volumes, size};
@@ -20,13 +20,13 @@ use rkube_runtime::ObjectKey;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// The claims of a pod, none of which is in the way everywhere.
+/// The claims of a pod, none of which rules out all nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Needs {
     bound: Vec<Bound>,
-    /// The smallest first, so that they leave large volumes to others.
+    /// Smallest first, so that large volumes remain for large claims.
     open: Vec<Open>,
-    /// What other claims have asked of nodes' folders.
+    /// Bytes of local volumes that other claims are about to provision, per node.
     asked: HashMap<Arc<str>, i64>,
 }
 
@@ -36,7 +36,7 @@ struct Bound {
     volume: Result<Arc<Volume>, Arc<str>>,
 }
 
-/// A claim that gets its volume with the pod's node.
+/// An unbound `WaitForFirstConsumer` claim.
 #[derive(Debug)]
 struct Open {
     key: Arc<ObjectKey>,
@@ -44,18 +44,18 @@ struct Open {
     name: Arc<str>,
     size: i64,
     class: Arc<StorageClass>,
-    /// The node where its volume is being made.
+    /// The node on which its volume is being provisioned.
     node: Option<Arc<str>>,
-    /// The volume that is meant for it already.
+    /// The volume that is already pre-bound or promised to the claim.
     meant: Option<Arc<Volume>>,
-    /// Free volumes that suit it, the best first.
+    /// Available volumes that match the claim, best first.
     suiting: Vec<Arc<Volume>>,
-    /// Where its driver has room, if that one tells.
+    /// The CSIStorageCapacity objects of its class, if the driver publishes them.
     capacities: Option<Vec<Arc<CSIStorageCapacity>>>,
 }
 
 impl Needs {
-    /// What the pod needs. An error if no node can help.
+    /// Classifies the pod's claims. Fails if they rule out all nodes.
     pub fn of(
         pod: &PodInfo,
         volumes: &Volumes,
@@ -92,7 +92,7 @@ impl Needs {
         Ok(needs)
     }
 
-    /// What each claim without a volume gets on the node.
+    /// Chooses a volume on the node for each unbound claim.
     pub fn on(&self, node: &NodeState) -> Result<Vec<Choice>, NoVolume> {
         for bound in &self.bound {
             let claim = bound.claim.clone();
@@ -126,7 +126,7 @@ impl Open {
         is_node: impl Fn(&str) -> bool,
     ) -> Self {
         let meant = volumes.meant_for(&one.key, claim).cloned();
-        // A node that is gone makes nothing any more.
+        // Ignore a selected node that no longer exists.
         let node = volumes.node_of(&one.key).filter(|node| is_node(node)).map(Into::into);
         let suiting = match (&meant, &node) {
             (None, None) => suiting(volumes, claim),
@@ -152,7 +152,7 @@ impl Open {
         }
     }
 
-    /// The volume that the claim gets there; None if one may be made.
+    /// The existing volume that the claim gets on the node, or `None` if one has to be provisioned.
     fn find(&self, node: &NodeState, others: &[Choice]) -> Result<Option<Arc<str>>, NoVolume> {
         let claim = self.name.clone();
         if let Some(meant) = &self.meant {
@@ -170,10 +170,11 @@ impl Open {
         Ok(good.next().map(|volume| volume.name.clone()))
     }
 
-    /// Whether a volume can be made there beside what others have asked; adds what this one asks.
+    /// Checks that a volume can be provisioned on the node on top of the `pending` bytes. For a local volume, adds the
+    /// claim's size to `pending`.
     fn check_room(&self, node: &NodeState, asked: &mut i64) -> Result<(), NoVolume> {
         if self.node.is_some() {
-            // It was asked for already, and its provisioner will tell.
+            // Provisioning was already requested, so the provisioner decides.
             return Ok(());
         }
         let (claim, wants) = (self.name.clone(), self.size);
@@ -204,7 +205,7 @@ impl Open {
     }
 }
 
-/// The claim, if it can be used by the pod at all. The sentences are upstream's.
+/// The claim, if the pod can use it at all. The error messages are upstream's.
 fn usable<'v>(
     pod: &PodInfo,
     one: &PodClaim,
@@ -235,19 +236,19 @@ fn usable<'v>(
     Ok(claim)
 }
 
-/// Whether claim and volume have found each other for good.
+/// Whether the binding of the claim is complete.
 pub(crate) fn is_bound(claim: &PersistentVolumeClaim) -> bool {
     let annotations = claim.metadata.annotations.as_ref();
     !volume_name(claim).is_empty()
         && annotations.is_some_and(|all| all.contains_key(BIND_COMPLETED))
 }
 
-/// Whether claims of the class get their volumes with the node of their first pod.
+/// Whether the class uses `WaitForFirstConsumer`.
 fn waits(class: &StorageClass) -> bool {
     class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer")
 }
 
-/// A claim that the binder is to bind by itself, with what it may wait for.
+/// Describes an unbound `Immediate` claim and what it may be waiting for.
 fn unbound(claim: &PersistentVolumeClaim, volumes: &Volumes) -> String {
     let name = claim.metadata.name.as_deref().unwrap_or("");
     match (volume_name(claim), class_of_claim(claim)) {
@@ -260,7 +261,7 @@ fn unbound(claim: &PersistentVolumeClaim, volumes: &Volumes) -> String {
     }
 }
 
-/// Free volumes that suit a claim, the first one first by which the binder would choose.
+/// Available volumes that match the claim, in the binder's order of preference.
 fn suiting(volumes: &Volumes, claim: &PersistentVolumeClaim) -> Vec<Arc<Volume>> {
     let free = volumes.free().filter(|volume| suits(&volume.object, claim));
     let mut suiting: Vec<Arc<Volume>> = free.cloned().collect();
@@ -278,7 +279,7 @@ fn is_accessible(capacity: &CSIStorageCapacity, node: &NodeState) -> bool {
     selector.and_then(Result::ok).is_some_and(|selector| selector.matches(&*node.labels))
 }
 
-/// The largest volume that can be made from it.
+/// The size of the largest volume that can be provisioned from this capacity.
 fn largest(capacity: &CSIStorageCapacity) -> Option<i64> {
     let limit = capacity.maximum_volume_size.as_ref().or(capacity.capacity.as_ref())?;
     Quantity::parse(&limit.0).ok().map(|limit| limit.value())

@@ -1,9 +1,9 @@
-//! How far a promise is, and what the API server is told of it.
+//! Determines the next step for a promised volume, and the write that records the choice in the API server.
 //!
-//! A volume that is there gets the claim as its `claimRef`; a claim whose volume is to be made gets the node as
-//! its `selected-node`. The binder and a provisioner do the rest. All is read off the objects, so it matters
-//! neither who wrote what nor whether an answer came: what is missing is written, under the version that was
-//! seen, so that a copy that comes late changes nothing that somebody has changed since.
+//! An existing volume gets the claim as its `claimRef`. A claim that needs provisioning gets the node as its
+//! `selected-node`. The binder and the provisioner do the rest. Progress is derived from the objects alone, so it does
+//! not matter which client wrote them or whether a response was lost. Each write is conditional on the observed
+//! `resourceVersion`, so a delayed request cannot overwrite a later change.
 
 use super::needs::is_bound;
 use super::{Choice, Volumes};
@@ -13,30 +13,30 @@ use rkube_api::claims::{BOUND_BY_CONTROLLER, SELECTED_NODE, annotation, refers_t
 use rkube_runtime::ObjectKey;
 use serde_json::{Value, json};
 
-/// What comes next for a promised volume.
+/// The next step for a promised volume.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Step {
-    /// The claim has its volume for good.
+    /// The claim is bound.
     Done,
     /// The binder or a provisioner is at work.
     Wait,
-    /// The API server is to be told.
+    /// The choice has to be written to the API server.
     Tell(Note),
-    /// Nothing comes of it: a sentence that says why.
+    /// The choice can no longer be fulfilled, with the reason.
     Broken(String),
 }
 
-/// What is to be written into a volume or a claim.
+/// A patch for a volume or a claim.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Note {
-    /// The claim; a volume has no namespace.
+    /// The object's key. An empty namespace means a volume.
     pub key: ObjectKey,
-    /// A merge patch of the version that was seen.
+    /// A merge patch, conditional on the observed `resourceVersion`.
     pub patch: Value,
 }
 
-/// Judges one promise to a pod that is on its way to the node. `told` says that the API server has once known
-/// of it: what is missing then was taken back.
+/// The next step for one volume choice of a pod assumed on `node`. `written` means that the API server had recorded the
+/// choice earlier, so if it is missing now, it was reverted.
 pub(crate) fn next(
     choice: &Choice,
     told: bool,
@@ -69,7 +69,7 @@ pub(crate) fn next(
     }
 }
 
-/// The volume is to refer to the claim.
+/// The next step for an existing volume, whose `claimRef` must refer to the claim.
 fn take(claim: &PersistentVolumeClaim, name: &str, told: bool, volumes: &Volumes) -> Step {
     let wanted = claim.metadata.name.as_deref().unwrap_or("");
     let Some(volume) = volumes.volume(name) else {
@@ -107,7 +107,7 @@ fn take(claim: &PersistentVolumeClaim, name: &str, told: bool, volumes: &Volumes
     Step::Tell(Note { key: ObjectKey::cluster(name), patch })
 }
 
-/// The claim is to name the node.
+/// The next step for dynamic provisioning: the claim's `selected-node` must name the node.
 fn make(
     claim: &PersistentVolumeClaim,
     told: bool,
@@ -158,7 +158,7 @@ mod tests {
         s
     }
 
-    /// What comes next on node `n` for the claim `data`, in a word or a sentence.
+    /// The next step for the claim `data` on node `n`, as text.
     fn judged(s: &Snapshot, volume: Option<&str>, told: bool) -> String {
         let choice = Choice {
             claim: ObjectKey::new("default", "data").into(),

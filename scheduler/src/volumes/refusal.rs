@@ -1,56 +1,34 @@
-//! Why a pod with claims fits a node not, or no node at all.
+//! Reasons why a pod's claims rule out a node, or all nodes.
 
 use crate::reason::{ClusterEvents, Explain, Summary};
 use std::fmt;
 use std::sync::Arc;
 
-/// What is in the way. Claims and volumes are named.
+/// A volume-related reason for rejecting a node. Claims, volumes and classes are given by name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NoVolume {
-    /// No node helps; a sentence that says why.
+    /// A reason that applies to all nodes, as a message.
     Nowhere(Arc<str>),
-    /// The claim's volume can't be used there.
-    OutOfReach {
-        /// The claim.
-        claim: Arc<str>,
-        /// Its volume.
-        volume: Arc<str>,
-    },
-    /// The claim is bound to a volume that is not there.
-    Gone {
-        /// The claim.
-        claim: Arc<str>,
-        /// The volume that it names.
-        volume: Arc<str>,
-    },
-    /// The claim's volume is being made for another node.
+    /// The node affinity of the claim's volume does not match the node.
+    OutOfReach { claim: Arc<str>, volume: Arc<str> },
+    /// The claim is bound to a volume that does not exist.
+    Gone { claim: Arc<str>, volume: Arc<str> },
+    /// The claim's volume is being provisioned on another node.
     Elsewhere {
-        /// The claim.
         claim: Arc<str>,
-        /// That node.
+        /// The selected node.
         node: Arc<str>,
     },
-    /// No volume there suits the claim, and its class makes none.
-    NothingSuits {
-        /// The claim.
-        claim: Arc<str>,
-        /// Its class.
-        class: Arc<str>,
-    },
-    /// The claim's class makes volumes for other nodes only (`allowedTopologies`).
-    ClassElsewhere {
-        /// The claim.
-        claim: Arc<str>,
-        /// Its class.
-        class: Arc<str>,
-    },
-    /// A volume could be made there, but not one of that size.
+    /// No available volume on the node matches the claim, and its class has no provisioner.
+    NothingSuits { claim: Arc<str>, class: Arc<str> },
+    /// The `allowedTopologies` of the claim's class exclude the node.
+    ClassElsewhere { claim: Arc<str>, class: Arc<str> },
+    /// The node has too little free capacity to provision the volume.
     NoRoom {
-        /// The claim.
         claim: Arc<str>,
-        /// Bytes that it wants.
+        /// The requested bytes.
         wants: i64,
-        /// Bytes that are free; None if nobody says.
+        /// The free bytes, or `None` if no capacity is reported.
         free: Option<i64>,
     },
 }
@@ -114,7 +92,7 @@ impl fmt::Display for NoVolume {
     }
 }
 
-/// An amount as people read it: `3.2 GiB`.
+/// A human-readable size, such as `3.2 GiB`.
 struct Bytes(i64);
 
 impl fmt::Display for Bytes {

@@ -28,7 +28,7 @@ pub(crate) fn claim(name: &str, size: &str, class: &str) -> Value {
         "status": {"phase": "Pending"}})
 }
 
-/// A claim that has a volume for good.
+/// A fully bound claim.
 pub(crate) fn bound(name: &str, size: &str, class: &str, volume: &str) -> Value {
     let mut claim = claim(name, size, class);
     claim["metadata"]["annotations"] = json!({"pv.kubernetes.io/bind-completed": "yes"});
@@ -37,14 +37,14 @@ pub(crate) fn bound(name: &str, size: &str, class: &str, volume: &str) -> Value 
     claim
 }
 
-/// A volume that nobody has.
+/// An available volume.
 pub(crate) fn volume(name: &str, size: &str, class: &str) -> Value {
     json!({"metadata": {"name": name, "uid": format!("{name}-uid"), "resourceVersion": "1"},
         "spec": {"accessModes": ["ReadWriteOnce"], "storageClassName": class, "capacity": {"storage": size}},
         "status": {"phase": "Available"}})
 }
 
-/// The same on one node.
+/// An available volume with affinity to one node.
 pub(crate) fn volume_on(node: &str, name: &str, size: &str, class: &str) -> Value {
     let mut volume = volume(name, size, class);
     let here = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": [node]});
@@ -63,7 +63,7 @@ pub(crate) fn set_volume(s: &mut Snapshot, volume: Value) {
     s.volumes_mut().set_volume(&name, typed(volume));
 }
 
-/// Sets a class that waits for the first consumer, unless `more` says otherwise.
+/// Sets a `WaitForFirstConsumer` class. The fields of `more` override the defaults.
 pub(crate) fn class(s: &mut Snapshot, name: &str, more: Value) {
     let mut class = json!({"metadata": {"name": name}, "provisioner": "kubernetes.io/no-provisioner",
         "volumeBindingMode": "WaitForFirstConsumer"});

@@ -1,4 +1,4 @@
-//! A client of one member: one HTTP/2 connection of its own, TLS with both certificates.
+//! A client of one member, over a dedicated HTTP/2 connection with mutual TLS.
 
 use super::Fault;
 use bytes::Bytes;
@@ -18,8 +18,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tower::Service;
 
-/// What a request goes through: hyper's connection as it is, without the buffer and the
-/// reconnects of tonic's own channel.
+/// hyper's raw connection, without the buffering and reconnects of tonic's channel.
 #[derive(Clone)]
 struct Connection(SendRequest<Body>);
 
@@ -54,7 +53,7 @@ impl Client {
         let (sender, driver) =
             Builder::new(TokioExecutor::new()).handshake(TokioIo::new(stream)).await?;
         tokio::spawn(async move {
-            // Requests under way say how it ended.
+            // In-flight requests report the error.
             let _ = driver.await;
         });
         let origin: http::Uri = format!("https://localhost:{port}").parse()?;
@@ -75,10 +74,10 @@ impl Client {
         Ok(self.kv.range(request).await?.into_inner().kvs.pop())
     }
 
-    /// How many keys begin with this; linearizable.
+    /// Counts the keys with this prefix; linearizable.
     pub async fn count(&mut self, prefix: &[u8]) -> Result<usize, Status> {
         let mut range_end = prefix.to_vec();
-        // No prefix here ends with the last byte there is.
+        // No prefix here ends with 0xff.
         *range_end.last_mut().expect("a prefix") += 1;
         let request = RangeRequest {
             key: Bytes::copy_from_slice(prefix),
@@ -88,7 +87,7 @@ impl Client {
         Ok(self.kv.range(request).await?.into_inner().count as usize)
     }
 
-    /// What the member says of itself.
+    /// The member's status.
     pub async fn status(&mut self) -> Result<StatusResponse, Status> {
         Ok(self.maintenance.status(StatusRequest {}).await?.into_inner())
     }

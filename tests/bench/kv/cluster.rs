@@ -1,5 +1,5 @@
-//! Clusters on the loopback, of etcd or of our own store, whose members are killed with kill -9 and
-//! started again. Nothing of them is left behind.
+//! Loopback clusters of etcd or of rkube's store, whose members can be killed with kill -9 and restarted. They are
+//! cleaned up on drop.
 
 use super::Fault;
 use super::client::Client;
@@ -19,29 +19,29 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
-/// How long a cluster may take for anything.
+/// Timeout for any cluster operation.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// How often a request is sent anew while nobody answers; the resolution of what is measured so.
+/// How often a request is resent until one succeeds; this is the resolution of such measurements.
 const EVERY: Duration = Duration::from_millis(5);
-/// How often a port is tried on which nobody listens yet.
+/// How often a refused connection is retried.
 const RETRY: Duration = Duration::from_millis(1);
 
-/// Whose members.
+/// The store implementation.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Etcd,
     Rkube,
 }
 
-/// What a member's process is told.
+/// The configuration of a member's process.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Spec {
-    /// Its place in `addresses`.
+    /// The member's index in `addresses`.
     pub index: usize,
-    /// For its data; absent before the first start.
+    /// The data directory; absent before the first start.
     pub dir: PathBuf,
     pub certificates: Certificates,
-    /// Of all members.
+    /// The addresses of all members.
     pub addresses: Vec<Address>,
 }
 
@@ -58,11 +58,11 @@ struct Member {
     kind: Kind,
 }
 
-/// A cluster.
+/// A running cluster.
 pub struct Cluster {
     members: Vec<Member>,
     tls: Arc<ClientConfig>,
-    // After the members: they end before their folder goes.
+    // Declared after the members, so that they exit before their directory is removed.
     dir: tempfile::TempDir,
 }
 
@@ -91,7 +91,7 @@ impl Cluster {
         let members = (0..count).map(member).collect();
         let mut cluster = Cluster { members, tls: certificates.client()?, dir };
         (0..count).for_each(|index| cluster.spawn(index));
-        // No such key, which is an answer too.
+        // The key does not exist, but any response shows that the member is serving.
         cluster.all_serve(&Bytes::from_static(b"none"), false).await;
         Ok(cluster)
     }
@@ -124,7 +124,7 @@ impl Cluster {
         Client::connect(self.members[index].spec.addresses[index].client, &self.tls).await
     }
 
-    /// Returns once the member answers a linearizable read of this key; if `there`, with a value.
+    /// Waits until the member serves a linearizable read of this key; if `there`, the key must exist.
     pub async fn serves(&self, index: usize, key: &Bytes, there: bool) {
         let answer = async {
             let client = loop {
@@ -181,7 +181,7 @@ impl Cluster {
         (sum("VmRSS:"), sum("RssAnon:"))
     }
 
-    /// The end of what a member said.
+    /// The tail of a member's log.
     fn log(&self, index: usize) -> String {
         let log = self.dir.path().join(format!("member-{index}.log"));
         let text = std::fs::read_to_string(log).unwrap_or_default();
@@ -190,7 +190,7 @@ impl Cluster {
     }
 }
 
-/// The place of the member that all of them name.
+/// The index of the leader, if all members agree on it.
 fn leader_of(statuses: &[StatusResponse]) -> Option<usize> {
     let leader = statuses.first()?.leader;
     let agree = statuses.iter().all(|status| status.leader == leader);
@@ -201,7 +201,7 @@ fn leader_of(statuses: &[StatusResponse]) -> Option<usize> {
 }
 
 impl Member {
-    /// It ends with this process, whatever ends that.
+    /// The member's command. The member is killed when this process exits for any reason.
     fn command(&self) -> Command {
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL"]);
@@ -230,7 +230,7 @@ impl Drop for Member {
     }
 }
 
-/// As it comes, but for the names, the ports and TLS on all of them.
+/// Configures etcd with its defaults, except for names, ports and TLS on all of them.
 fn etcd(command: &mut Command, spec: &Spec) {
     let url = |port: u16| format!("https://127.0.0.1:{port}");
     let name = |index: usize| format!("member-{index}");
@@ -258,7 +258,7 @@ fn etcd(command: &mut Command, spec: &Spec) {
 /// etcd's version.
 ///
 /// # Panics
-/// If it is not there; says how it comes.
+/// If etcd is not installed.
 pub fn etcd_version() -> String {
     let output = Command::new("etcd").arg("--version").output();
     let output = output.unwrap_or_else(|e| panic!("etcd: {e}; apt-get install etcd-server"));
@@ -266,8 +266,8 @@ pub fn etcd_version() -> String {
     text.lines().next().unwrap_or_default().replace("Version: ", "")
 }
 
-/// The first success of attempts that are begun every few milliseconds, whatever becomes of those
-/// before: one that a member took while it knew no leader may hang for seconds.
+/// Starts an attempt every few milliseconds without waiting for earlier ones, and returns the first success. A request
+/// that a member accepted while it had no leader may hang for seconds.
 pub async fn first_success<T, F: Future<Output = Option<T>>>(attempt: impl Fn(usize) -> F) -> T {
     let mut begun = FuturesUnordered::new();
     let mut ticks = interval(EVERY);

@@ -1,5 +1,4 @@
-//! What the disk alone allows: records written in batches to a file that is allocated before, one
-//! batch synced at a time.
+//! The disk baseline: records written in batches to a preallocated file, with one sync per batch.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -9,14 +8,14 @@ use std::time::{Duration, Instant};
 const BYTES: u64 = 16 << 20;
 const RECORD: u64 = super::VALUE_BYTES as u64;
 
-/// The file.
+/// The preallocated file.
 pub struct Floor {
     file: File,
     next: u64,
 }
 
 impl Floor {
-    /// Makes it in this folder, every block of it written once.
+    /// Creates the file in `dir` and writes every block once.
     pub fn new(dir: &Path) -> std::io::Result<Self> {
         let file = File::create(dir.join("floor"))?;
         file.write_all_at(&vec![1; BYTES as usize], 0)?;
@@ -24,7 +23,7 @@ impl Floor {
         Ok(Floor { file, next: 0 })
     }
 
-    /// Syncs batches of so many records for a time; gives what each took, in microseconds.
+    /// Syncs batches of `records` records for `time`. Returns each batch's duration in microseconds.
     pub fn batches(&mut self, records: usize, time: Duration) -> std::io::Result<Vec<f64>> {
         let batch = vec![2; records * RECORD as usize];
         let began = Instant::now();

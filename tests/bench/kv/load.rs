@@ -1,4 +1,4 @@
-//! The load: clients that put one value after the other.
+//! The load generator: clients that put values sequentially.
 
 use super::client::Client;
 use super::cluster::Cluster;
@@ -11,22 +11,22 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 use tokio::task::JoinSet;
 
-/// Which members the clients speak to.
+/// Which members the clients connect to.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum At {
     /// All to the leader.
     Leader,
-    /// To each member as many, so that two of three puts are forwarded.
+    /// Evenly spread, so that two of three puts are forwarded.
     All,
 }
 
-/// What came of puts; times in microseconds.
+/// The results of a run of puts; times in microseconds.
 #[derive(Default)]
 pub struct Puts {
     pub seconds: f64,
-    /// Of all members.
+    /// CPU time of all members.
     pub cpu: f64,
-    /// Of this process: the clients'.
+    /// CPU time of this process, which runs the clients.
     pub own_cpu: f64,
     pub latencies: Vec<f64>,
 }
@@ -57,8 +57,7 @@ impl Puts {
     }
 }
 
-/// Puts the values of these keys, each once, with so many clients that have one put under way
-/// each and a connection of their own, made before.
+/// Puts each key once. Every client has one put in flight, on a dedicated connection opened beforehand.
 pub async fn put(
     cluster: &Cluster,
     clients: usize,

@@ -1,13 +1,12 @@
-//! The replicated store beside etcd, at the key-value layer: three members each on the loopback of
-//! this machine, etcd's API over gRPC, TLS with certificates of both sides between all of them,
-//! one cipher suite. Both clusters are up during a run and take turns with the floor, so that a
-//! noisy machine disturbs all alike.
+//! Compares the replicated store with etcd at the key-value layer: three members each on loopback, etcd's gRPC API,
+//! mutual TLS everywhere, one cipher suite. Both clusters stay up during a run and alternate with the disk baseline, so
+//! that noise affects all equally.
 //!
-//! Every client has a connection of its own, as those of `etcdctl check perf` have. One client
-//! speaks to the leader; many are spread over the members, and 64 are tried at the leader too.
-//! Each puts values of 1 KiB under keys that were not there. CPU is that of all members together.
+//! Every client has a dedicated connection, as in `etcdctl check perf`. A single client connects to the leader; many
+//! clients are spread over the members, and 64 are also run against the leader. Each puts 1 KiB values under new keys.
+//! CPU is the sum over all members.
 //!
-//! Creates through three API servers have a group of their own, `creates-members`.
+//! Creates through three API servers are a separate group, `creates-members`.
 
 mod client;
 mod cluster;
@@ -33,23 +32,23 @@ const VALUE_BYTES: usize = 1024;
 const PREFIX: &str = "/registry/configmaps/default/key-";
 const KINDS: [Kind; 2] = [Kind::Etcd, Kind::Rkube];
 
-/// How often the loads take turns.
+/// How many times each load runs.
 const ROUNDS: usize = 4;
 const WARM: usize = 2000;
 const FLOOR_TIME: Duration = Duration::from_millis(500);
 /// How many keys there are when memory and restarts are measured.
 const KEYS: usize = 100_000;
-/// For what is freed after the last put to be given back.
+/// Time for memory freed after the last put to be returned to the kernel.
 const SETTLE: Duration = Duration::from_secs(2);
 const RESTARTS: usize = 3;
 const FAILOVERS: usize = 5;
 
-/// How often as many puts as etcd, and for what part of its CPU each.
+/// The target: this many times etcd's put rate, and this many times less CPU per put.
 const TIMES: f64 = 3.0;
 const RESTART_MS: f64 = 500.0;
 const GAP_MS: f64 = 300.0;
 
-/// A load: so many puts in one round.
+/// A load, with its number of puts per round.
 struct Load {
     clients: usize,
     at: At,
@@ -87,7 +86,7 @@ fn block_on(work: impl Future<Output = Result<Vec<Row>, Fault>>) {
     rows.iter().for_each(Row::print);
 }
 
-/// What came of one load, over all rounds.
+/// The results of one load over all rounds.
 #[derive(Default)]
 struct Turns {
     /// What each batch took.
@@ -218,7 +217,7 @@ pub fn memory() {
     });
 }
 
-/// What a cluster with many keys takes: MB, milliseconds.
+/// Memory (MB) and restart times (ms) of a cluster with many keys.
 struct Filled {
     memory: f64,
     anonymous: f64,
@@ -280,7 +279,7 @@ pub fn failover() {
     });
 }
 
-/// In milliseconds; none with one member.
+/// The failover gaps in milliseconds; `None` for a single member.
 async fn gaps(kind: Kind) -> Result<Option<Vec<f64>>, Fault> {
     let mut cluster = Cluster::start(kind).await?;
     if cluster.len() == 1 {

@@ -1,4 +1,4 @@
-//! `kv-server SPEC`: a member of our store that speaks etcd's API.
+//! `kv-server SPEC`: a member of rkube's store that serves etcd's API.
 
 use super::Fault;
 use super::cluster::Spec;
@@ -31,13 +31,13 @@ use tower::Service;
 pub const MEMBERS: usize = 3;
 
 const RESOURCE: &str = "kv";
-/// Requests under way on one connection; more than any client here sends.
+/// Maximum concurrent requests per connection; more than any client here sends.
 const STREAMS: u32 = 16_384;
 
 /// Runs until it is killed or the store fails.
 pub fn main(args: &[String]) {
     let spec: Spec = serde_json::from_str(&args[0]).expect("a member's description");
-    // What serves etcd's API is not what is measured: one thread of it wakes no other.
+    // The etcd API layer is not what is measured, so it runs on one thread to avoid cross-thread wakeups.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.expect("a runtime").block_on(async {
         let store = open_member(&spec).await.expect("the store");
@@ -48,15 +48,15 @@ pub fn main(args: &[String]) {
     });
 }
 
-/// What the first member tells the others: the cluster's id, and theirs in the order of the addresses.
+/// Written by the first member for the others: the cluster ID, and the member IDs in address order.
 #[derive(Serialize, Deserialize)]
 struct Word {
     cluster_id: u64,
     member_ids: Vec<u64>,
 }
 
-/// Opens a member and connects it to the others. The first one founds the cluster and adds them; they
-/// wait for its word, which is a file.
+/// Opens a member and connects it to the others. The first member bootstraps the cluster and adds the rest, which wait
+/// for its [`JoinInfo`] file.
 async fn open_member(spec: &Spec) -> Result<Store, Fault> {
     let file = spec.dir.with_file_name("word");
     let mut config = StoreConfig { info: info(spec, spec.index), ..StoreConfig::new(&spec.dir) };
@@ -130,7 +130,7 @@ async fn serve(spec: &Spec, store: Store) -> Result<(), Fault> {
         let (acceptor, member) = (acceptor.clone(), Served(store.clone()));
         tokio::spawn(async move {
             if let Err(error) = connection(tcp, acceptor, member).await {
-                // A client that was killed, as a rule.
+                // Usually a client that was killed.
                 eprintln!("connection: {error}");
             }
         });
@@ -155,7 +155,7 @@ async fn connection(tcp: TcpStream, acceptor: TlsAcceptor, member: Served) -> Re
     Ok(())
 }
 
-/// What answers. A value is stored as it comes; the store puts the revision in front of it.
+/// The etcd API service. Values are stored as received; the store prepends the revision.
 #[derive(Clone)]
 struct Served(Store);
 

@@ -1,21 +1,21 @@
-//! The table: the floor, etcd and ours side by side.
+//! Prints the results table: the disk baseline, etcd and rkube side by side.
 
 use crate::Target;
 
-/// One line of it.
+/// One row of the table.
 pub struct Row {
     pub name: String,
     pub unit: &'static str,
-    /// What the disk alone does, if it says something about this.
+    /// The disk baseline, where it applies.
     pub floor: Option<f64>,
     pub etcd: Option<f64>,
     pub rkube: Option<f64>,
-    /// What ours aims at.
+    /// The target for rkube.
     pub goal: Option<Target>,
     pub note: String,
 }
 
-/// Prints the heads of the columns.
+/// Prints the column headings.
 pub fn heading() {
     println!(
         "{:<44} {:<5} {:>9} {:>9} {:>9} {:>6}  {:<12} verdict",

@@ -1,5 +1,4 @@
-//! Certificates for one run: a CA, one certificate a member for its clients and its peers, one for
-//! the clients.
+//! Certificates for one run: a CA, one certificate per member for its clients and peers, and one for the clients.
 
 use super::Fault;
 use rcgen::{
@@ -17,12 +16,12 @@ use std::sync::Arc;
 
 const CLIENT: &str = "client";
 
-/// The folder with the files `ca.pem`, `ca.key`, `client.pem`, `client.key`, `member-N.pem`, `member-N.key`.
+/// The directory with the files `ca.pem`, `ca.key`, `client.pem`, `client.key`, `member-N.pem`, `member-N.key`.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Certificates(PathBuf);
 
 impl Certificates {
-    /// Makes all of them, with P-256 keys.
+    /// Generates all certificates, with P-256 keys.
     pub fn make(dir: PathBuf, members: usize) -> Result<Self, Fault> {
         std::fs::create_dir(&dir)?;
         let mut params = CertificateParams::default();
@@ -41,7 +40,7 @@ impl Certificates {
         Ok(certificates)
     }
 
-    /// Those that lie in a folder.
+    /// Uses the existing certificates in `dir`.
     pub fn in_folder(dir: PathBuf) -> Self {
         Certificates(dir)
     }
@@ -61,7 +60,7 @@ impl Certificates {
         Ok(())
     }
 
-    /// One of our members' towards its peers, made anew at each start as our server does.
+    /// A peer certificate for an rkube member, reissued at each start as the server does.
     pub fn peer(&self, name: &str) -> Result<Pair, Fault> {
         let key = KeyPair::from_pem(&std::fs::read_to_string(self.0.join("ca.key"))?)?;
         let issuer = Issuer::from_ca_cert_pem(&std::fs::read_to_string(self.ca())?, key)?;
@@ -99,7 +98,7 @@ impl Certificates {
         self.key(&member_name(member))
     }
 
-    /// Of a client of any member. It offers one cipher suite, so that both servers encrypt alike.
+    /// The client TLS configuration. It offers one cipher suite, so that both servers use the same.
     pub fn client(&self) -> Result<Arc<ClientConfig>, Fault> {
         let (chain, key) = read(&self.certificate(CLIENT), &self.key(CLIENT))?;
         let mut config = ClientConfig::builder_with_provider(provider().into())
@@ -110,7 +109,7 @@ impl Certificates {
         Ok(Arc::new(config))
     }
 
-    /// Of a member towards its clients, which have to show a certificate.
+    /// A member's server TLS configuration, which requires client certificates.
     pub fn server(&self, member: usize) -> Result<Arc<ServerConfig>, Fault> {
         let (chain, key) = read(&self.member_certificate(member), &self.member_key(member))?;
         let provider = Arc::new(provider());

@@ -1,8 +1,8 @@
-//! How many pods a second the scheduler decides about on one core, without any I/O.
+//! Scheduling decisions per second on one core, without any I/O.
 //!
-//! What counts is all that a pod costs between two watches: the decision, the message if it is refused,
-//! the changes of the snapshot when it is bound and when its victims have ended. It is counted in CPU time,
-//! and of several rounds the fastest, so that other work on the machine matters little.
+//! This counts all that a pod costs between two watch events: the decision, the message if it is unschedulable, and the
+//! snapshot updates when it is bound and when its victims terminate. It measures CPU time and takes the fastest of
+//! several rounds, so that other load on the machine matters little.
 
 use super::cases::{self, Case, NODES, node_name};
 use crate::process::cpu_us;
@@ -30,7 +30,7 @@ pub fn decisions() -> Vec<Figure> {
 
 fn measure(case: &Case, nodes: &[Node]) -> Figure {
     let (running, new) = (pods(case.running()), pods(case.waiting()));
-    // With each batch a node comes, another one goes, and one of these is tried.
+    // With each batch, one node is added, one is removed, and one of these pods is attempted.
     let churn = pods((0..=new.len() / BATCH).map_while(|i| case.churn(i)));
     let mut fastest = f64::MAX;
     for _ in 0..ROUNDS {
@@ -70,8 +70,7 @@ fn measure(case: &Case, nodes: &[Node]) -> Figure {
     }
 }
 
-/// Decides about pods and does what follows, as if all requests succeeded at once. Gives those that
-/// were refused.
+/// Schedules pods and applies the decisions as if all requests succeeded immediately. Returns the unschedulable pods.
 fn schedule(planner: &mut Planner, snapshot: &mut Snapshot, pods: &[Arc<PodInfo>]) -> Pods {
     let mut refused = Pods::new();
     for decision in planner.cycle(snapshot, pods) {
@@ -89,7 +88,7 @@ fn schedule(planner: &mut Planner, snapshot: &mut Snapshot, pods: &[Arc<PodInfo>
     refused
 }
 
-/// A driver says how many volumes the node can have.
+/// Sets the CSI driver's volume limit for the node.
 fn limit(snapshot: &mut Snapshot, node: &Node) {
     let name = node.metadata.name.as_deref().unwrap_or_default();
     let driver = json!({"name": DRIVER, "nodeID": name, "allocatable": {"count": 39}});

@@ -5,20 +5,20 @@ use serde_json::{Value, json};
 pub const NODES: usize = 5000;
 /// The class and priority of pods that may preempt.
 pub const HIGH: (&str, i32) = ("high", 10);
-/// Of the pods that run already, of the new ones, and of the churn.
+/// The namespaces of the running pods, the new pods and the churn pods.
 pub const NAMESPACES: [&str; 3] = ["sched-0", "sched-1", "churn"];
 const HOST: &str = "kubernetes.io/hostname";
 const ZONE: &str = "topology.kubernetes.io/zone";
 
 pub struct Case {
     pub name: &'static str,
-    /// Pods a second that upstream demands of itself, through its API.
+    /// Upstream's threshold in pods per second, through its API.
     pub floor: Option<f64>,
-    /// What runs already, evenly spread: so many of each template.
+    /// The pods already running, evenly spread: a count for each template.
     running: Vec<(usize, Value)>,
     /// What is to be scheduled.
     new: (usize, Value),
-    /// Meanwhile nodes come and go, and such pods are tried, for which no node has room.
+    /// If set, nodes are added and removed meanwhile, and pods of this template, which fit no node, are attempted.
     churn: Option<Value>,
 }
 
@@ -34,7 +34,7 @@ pub fn all() -> Vec<Case> {
     let constraint = json!({"maxSkew": 5, "topologyKey": ZONE, "whenUnsatisfiable": "DoNotSchedule",
         "labelSelector": {"matchLabels": {"color": "blue"}}});
     let spread = template("blue", "100m", json!({"topologySpreadConstraints": [constraint]}));
-    // No agent is there to end a victim.
+    // There is no agent to terminate a victim.
     let low = template("none", "900m", json!({"terminationGracePeriodSeconds": 0}));
     let urgent = json!({"priorityClassName": HIGH.0, "priority": HIGH.1});
     let (high, huge) = (template("none", "3", urgent.clone()), template("none", "9", urgent));

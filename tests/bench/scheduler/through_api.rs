@@ -1,5 +1,5 @@
-//! Pods a second from the first create to the last binding, beside what upstream demands of itself.
-//! As there, nodes are objects without agents.
+//! Pods per second from the first create to the last binding, compared with upstream's thresholds. As upstream, nodes
+//! are objects without agents.
 
 use super::cases::{self, Case, HIGH, NAMESPACES, NODES};
 use crate::connection::{Connection, Credentials};
@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 const ALL_NODES: &str = "/api/v1/nodes";
 
-/// All cases that have a floor.
+/// Runs all cases that have an upstream threshold.
 pub fn bound() -> Vec<Figure> {
     cases::all().iter().filter_map(|case| Some(measure(case, case.floor?))).collect()
 }

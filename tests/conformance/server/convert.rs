@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-/// The answer to a ConversionReview.
+/// Responds to a ConversionReview.
 pub fn answer(review: &Value) -> Value {
     let asked = &review["request"];
     let wanted = asked["desiredAPIVersion"].as_str().unwrap_or("");

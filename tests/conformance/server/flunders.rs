@@ -1,4 +1,4 @@
-//! An extension API server: flunders, kept in memory, for whoever the front proxy says that it is.
+//! An extension API server that keeps flunders in memory and serves any user that the front proxy has authenticated.
 
 use super::{Answer, Vouched, json, text, typed};
 use bytes::Bytes;
@@ -25,7 +25,7 @@ impl Flunders {
         if path == "/readyz" {
             return text(200, "ok");
         }
-        // Headers are believed only of whom the CA vouches for.
+        // Trust the headers only from a client whose certificate the CA has signed.
         let vouched = request.extensions().get::<Vouched>().is_some();
         if !vouched || !request.headers().contains_key("x-remote-user") {
             return status(401, "Unauthorized", "Unauthorized".into());

@@ -1,5 +1,5 @@
-//! A guestbook in three parts, which find each other by their Services' names: a primary that is
-//! written, replicas that are read, a frontend before them.
+//! A three-tier guestbook: a primary for writes, replicas for reads, and a frontend. They find each other by Service
+//! name.
 
 use super::{Answer, Handler, json, listen, text};
 use anyhow::{Context, Result};
@@ -15,14 +15,14 @@ use std::time::Duration;
 
 const RETRY: Duration = Duration::from_millis(100);
 
-/// What was written, and who is to know it too.
+/// The entry, and the replicas to send it to.
 #[derive(Default)]
 struct Book {
     entry: Mutex<String>,
     replicas: Mutex<Vec<String>>,
 }
 
-/// Keeps the book; a replica of `primary` (host and port) if there is one.
+/// Serves the book, as a replica of `primary` (host and port) if that is given.
 pub async fn keep(port: u16, primary: Option<String>) -> Result<()> {
     let book = Arc::new(Book::default());
     let answering = book.clone();
@@ -40,7 +40,7 @@ pub async fn keep(port: u16, primary: Option<String>) -> Result<()> {
                     Err(_) => tokio::time::sleep(RETRY).await,
                 }
             };
-            // What was written before is in no message to come.
+            // Later updates do not include what was written before the registration.
             if !entry.is_empty() {
                 *registered.entry.lock() = entry;
             }
@@ -50,7 +50,7 @@ pub async fn keep(port: u16, primary: Option<String>) -> Result<()> {
 }
 
 async fn register(primary: &str, port: u16) -> Result<String> {
-    // The address by which the primary is reached is the one that it reaches.
+    // The local address of a connection to the primary is one that the primary can reach.
     let stream = tokio::net::TcpStream::connect(primary).await?;
     let own = stream.local_addr()?.ip();
     ask(&format!("http://{primary}/register?value={own}:{port}")).await
@@ -80,7 +80,7 @@ impl Book {
     }
 }
 
-/// What people see.
+/// Serves the frontend.
 pub async fn frontend(port: u16, backend_port: u16) -> Result<()> {
     let handler: Handler = Arc::new(move |request| {
         Box::pin(async move {
@@ -104,7 +104,7 @@ fn parameter<'a>(request: &'a Request<Bytes>, name: &str) -> &'a str {
     pairs.filter(|(key, _)| *key == name).map(|(_, value)| value).next().unwrap_or("")
 }
 
-/// What a page says.
+/// Fetches a URL and returns the body.
 pub async fn ask(url: &str) -> Result<String> {
     let client = Client::builder(TokioExecutor::new()).build_http::<Full<Bytes>>();
     let answer =

@@ -1,4 +1,4 @@
-//! Admission and conversion webhooks: what each path answers to a review.
+//! Admission and conversion webhooks, selected by the request path.
 
 use super::{Answer, convert, json, text};
 use base64::Engine;
@@ -9,18 +9,18 @@ use http::Request;
 use serde_json::{Value, json as value};
 use std::time::Duration;
 
-/// The slow webhook's time.
+/// How long the slow webhook takes.
 const DELAY: Duration = Duration::from_secs(5);
-/// The label and key that objects tell their wishes by.
+/// The label or data key with which an object selects the webhook's behaviour.
 const WISH: &str = "webhook-e2e-test";
 
-/// What is to be done about a review.
+/// The webhook's decision on a review.
 enum Verdict {
     Allowed,
     Denied(String),
     /// A JSON patch.
     Patched(Value),
-    /// No answer at all.
+    /// Never respond.
     Silent,
 }
 
@@ -110,7 +110,7 @@ fn pod(pod: &Value) -> Verdict {
     if faults.is_empty() { Verdict::Allowed } else { Verdict::Denied(faults) }
 }
 
-/// What the data of an object allows.
+/// Decides by the object's data.
 fn data(asked: &Value, what: &str, unwanted: &str) -> Verdict {
     let wish = |object: &Value| object["data"][WISH].as_str().unwrap_or("").to_owned();
     let operation = asked["operation"].as_str().unwrap_or("");
@@ -125,7 +125,7 @@ fn data(asked: &Value, what: &str, unwanted: &str) -> Verdict {
     }
 }
 
-/// Each stage marks what the one before it has marked.
+/// Each stage adds its key if the key of the previous stage is present.
 fn stage(object: &Value) -> Verdict {
     let has = |key: &str| object["data"][key] == "yes";
     let add = |key: &str| {

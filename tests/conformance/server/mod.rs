@@ -1,7 +1,6 @@
-//! The servers that trials run in pods. The image that they are in holds this very test program and
-//! the libraries that it needs; in it, the program is what its first argument says: `webhook`, `porter`
-//! or `netexec`, spoken to as the suite's own image of these names, a part of the `guestbook`, or
-//! `flunders`, as the sample API server.
+//! The servers that tests run in pods. Their image contains this test binary and its libraries. In the image, the first
+//! argument selects the server: `webhook`, `porter` or `netexec` (compatible with the commands of the same names in
+//! upstream's image), a `guestbook` tier, or `flunders` (the sample API server).
 
 mod convert;
 mod flunders;
@@ -29,19 +28,19 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
-/// Set in the image, where this program is a server.
+/// An environment variable that is set in the image and makes this binary act as a server.
 const MARK: &str = "RKUBE_TEST_SERVER";
 
 type Answer = Response<Full<Bytes>>;
 
-/// On requests of a client whose certificate is of the CA that was named.
+/// A request extension that marks clients with a certificate from the configured CA.
 #[derive(Clone, Copy)]
 struct Vouched;
 
-/// What answers requests, whose bodies were read.
+/// Handles a request whose body has been read.
 type Handler = Arc<dyn Fn(Request<Bytes>) -> BoxFuture<'static, Answer> + Send + Sync>;
 
-/// Serves until it is told to end, if this process is in the image.
+/// If this process runs in the server image, serves until SIGTERM.
 pub fn run_if_meant() -> Option<ExitCode> {
     std::env::var_os(MARK)?;
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
@@ -96,7 +95,7 @@ fn acceptor(certificate: &str, key: &str, client_ca: Option<&str>) -> Result<Tls
     tls(read(certificate)?, PrivateKeyDer::from_pem_file(key)?, trusted)
 }
 
-/// TLS; a client may show a certificate if there is somebody to vouch for it.
+/// Builds a TLS acceptor. Client certificates are optional, and requested only if there are `trusted` CAs.
 fn tls(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
@@ -118,7 +117,7 @@ fn tls(
     Ok(TlsAcceptor::from(Arc::new(config)))
 }
 
-/// TLS with a certificate that was made just now and that nobody knows.
+/// Builds a TLS acceptor with a new self-signed certificate.
 fn unknown_tls() -> Result<TlsAcceptor> {
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()])?;
     let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
@@ -164,7 +163,7 @@ async fn converse(
             Ok::<_, Infallible>(answer)
         }
     });
-    // A client that goes away in the middle concerns nobody else.
+    // Ignore clients that disconnect mid-request.
     let _ =
         Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service).await;
 }

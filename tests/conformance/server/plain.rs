@@ -1,4 +1,4 @@
-//! Servers that answer with what they were told to, or with what they were asked.
+//! The `porter` and `netexec` servers, which return configured values or echo the request.
 
 use super::guestbook::ask;
 use super::{Answer, json, listen, text, typed, unknown_tls};
@@ -12,10 +12,11 @@ use std::time::Duration;
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
-/// A datagram that is not answered by then was lost.
+/// How long to wait for the response to a datagram.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// On every port N of a `SERVE_PORT_N` or, by TLS, `SERVE_TLS_PORT_N` in the environment that value.
+/// Serves the value of each environment variable `SERVE_PORT_N` on port N, and that of each `SERVE_TLS_PORT_N` with
+/// TLS.
 pub async fn porter(as_json: bool) -> Result<()> {
     let mut servers = Vec::new();
     for (name, body) in std::env::vars() {
@@ -38,7 +39,7 @@ pub async fn porter(as_json: bool) -> Result<()> {
     try_join_all(servers).await.map(|_| ())
 }
 
-/// Answers by HTTP on one port and, if there is another, by UDP on that.
+/// Serves HTTP on `port`, and UDP on `udp` if that is given.
 pub async fn netexec(port: u16, udp: Option<u16>) -> Result<()> {
     let Some(udp) = udp else { return listen(port, None, Arc::new(answer)).await };
     tokio::try_join!(listen(port, None, Arc::new(answer)), datagrams(udp)).map(drop)
@@ -53,7 +54,7 @@ async fn datagrams(port: u16) -> Result<()> {
             b"hostname" => hostname(),
             _ => String::new(),
         };
-        // Who asked may be gone by now.
+        // The client may be gone by now.
         let _ = socket.send_to(answer.as_bytes(), from).await;
     }
 }
@@ -78,7 +79,7 @@ fn answer(request: Request<Bytes>) -> BoxFuture<'static, Answer> {
     })
 }
 
-/// A frame with a `HealthCheckResponse`: serving, but for the service `ailing`.
+/// A frame with a `HealthCheckResponse`: serving, except for the service `ailing`.
 fn health(asked: &[u8]) -> Answer {
     let status = if asked.ends_with(b"ailing") { 2 } else { 1 };
     let frame = Bytes::copy_from_slice(&[0, 0, 0, 0, 2, 8, status]);
@@ -86,7 +87,7 @@ fn health(asked: &[u8]) -> Answer {
     answer.body(frame.into()).expect("a response")
 }
 
-/// Asks another one for its name, by the protocol that the query tells.
+/// Requests another pod's hostname with the protocol that the query specifies.
 async fn dial(query: &str) -> Result<String> {
     let value = |name: &str| {
         let pair = query.split('&').filter_map(|pair| pair.split_once('='));

@@ -1,4 +1,4 @@
-//! The half that the cluster has once: makes volumes, attaches them, copies and grows them.
+//! The controller plugin: creates, attaches, snapshots and expands volumes.
 
 use crate::journal::answer;
 use crate::node::{attachment, check_password, is_for_one_node, mode};
@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::time::SystemTime;
 use tonic::{Request, Response, Status};
 
-/// What a volume holds whose size nobody named.
+/// The size of a volume when none is requested.
 const DEFAULT_SIZE: i64 = 1 << 30;
 
 fn entry(call: &str, volume: &str) -> Entry {
@@ -39,7 +39,7 @@ fn size(range: Option<&csi::CapacityRange>, at_least: i64) -> Result<i64, Status
     Ok(size)
 }
 
-/// The zone in which a volume is to be: the first preferred one.
+/// The zone for a new volume: the first preferred one.
 fn zone(requirement: Option<&csi::TopologyRequirement>, key: &str) -> Option<String> {
     let requirement = requirement?;
     let mut places = requirement.preferred.iter().chain(&requirement.requisite);
@@ -154,7 +154,7 @@ impl Driver {
 
     fn detach(&self, request: &csi::ControllerUnpublishVolumeRequest) -> Result<(), Status> {
         let detached = self.pool.change(&request.volume_id, |volume| {
-            // Who takes a volume away by force has it back, whatever the node thinks.
+            // A forced detach also unstages the volume, whatever the node's state.
             if request.node_id.is_empty() {
                 volume.attached.clear();
                 volume.staged.clear();

@@ -1,4 +1,4 @@
-//! What was asked of a driver and what it answered; and what a test has ordered for the next call.
+//! The journal of calls to the driver and their results, and fault injection for upcoming calls.
 
 use crate::Pool;
 use serde::{Deserialize, Serialize};
@@ -12,13 +12,13 @@ use tonic::{Code, Response, Status};
 /// One call.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// The half that was asked: a node's name, or nothing for the controller's.
+    /// The node ID of the plugin that was called; empty for the controller plugin.
     pub node: String,
-    /// As the interface names it: `NodeStageVolume`.
+    /// The CSI method, such as `NodeStageVolume`.
     pub call: String,
     /// The volume's or the snapshot's id.
     pub volume: String,
-    /// Where a volume was to be staged, published or looked at.
+    /// The staging, target or volume path of the request.
     #[serde(default)]
     pub path: String,
     /// The volume's context, or the parameters of a new one.
@@ -31,7 +31,7 @@ pub struct Entry {
     pub mount_flags: Vec<String>,
     #[serde(default)]
     pub readonly: bool,
-    /// Names of the secrets that came with it.
+    /// The keys of the request's secrets.
     #[serde(default)]
     pub secrets: Vec<String>,
     /// `Ok`, `NotFound` and the like; `Held` when the call began to wait.
@@ -43,10 +43,10 @@ pub struct Entry {
 pub struct Journal(pub(crate) PathBuf);
 
 impl Journal {
-    /// Every call so far, the first one first.
+    /// All calls so far, oldest first.
     ///
     /// # Errors
-    /// The file can't be read.
+    /// The file cannot be read.
     pub fn entries(&self) -> io::Result<Vec<Entry>> {
         let text = match fs::read_to_string(&self.0) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -55,10 +55,10 @@ impl Journal {
         text.lines().map(|line| serde_json::from_str(line).map_err(io::Error::other)).collect()
     }
 
-    /// The calls for one volume that were answered with success, by name.
+    /// The names of the successful calls for one volume.
     ///
     /// # Errors
-    /// The file can't be read.
+    /// The file cannot be read.
     pub fn done(&self, volume: &str) -> io::Result<Vec<String>> {
         let entries = self.entries()?.into_iter();
         Ok(entries.filter(|e| e.volume == volume && e.answer == "Ok").map(|e| e.call).collect())
@@ -66,56 +66,57 @@ impl Journal {
 
     fn write(&self, entry: &Entry) -> io::Result<()> {
         let line = serde_json::to_string(entry)? + "\n";
-        // One write of a short line at the end: several processes share the file.
+        // A single short append, because several processes share the file.
         OpenOptions::new().create(true).append(true).open(&self.0)?.write_all(line.as_bytes())
     }
 }
 
-/// What becomes of the next call of a kind.
+/// A fault to inject into the next call of a method.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Order {
-    /// It is refused with this code and does nothing.
+    /// The call fails with this gRPC code and has no effect.
     Fail(i32),
-    /// The same, also for all later calls.
+    /// Like `Fail`, but also for all later calls.
     FailAlways(i32),
-    /// It waits before it does anything, until [`Orders::release`].
+    /// The call blocks before doing anything, until [`Injector::release`].
     HoldBefore,
-    /// It does all and waits before it answers.
+    /// The call does its work, then blocks before responding.
     HoldAfter,
 }
 
-/// A folder with one file for each order. One that was taken is renamed, so that a test sees it.
+/// A directory with one file per pending injection. The file is renamed when a call consumes it, so that a test can see
+/// that.
 #[derive(Clone, Debug)]
 pub struct Orders(pub(crate) PathBuf);
 
 impl Orders {
-    /// Orders something for the next call of a kind, such as `NodeStageVolume`.
+    /// Injects a fault into the next call of a method, such as `NodeStageVolume`.
     ///
     /// # Errors
-    /// The file can't be written.
+    /// The file cannot be written.
     pub fn give(&self, call: &str, order: &Order) -> io::Result<()> {
-        // Written aside, since a call may come at any time.
+        // Write and rename, because a call may arrive at any time.
         let new = self.0.join(format!("{call}.new"));
         fs::write(&new, serde_json::to_string(order)?)?;
         fs::rename(new, self.0.join(call))
     }
 
-    /// Whether a call of this kind waits.
+    /// Whether a call of this method is blocked.
     pub fn is_held(&self, call: &str) -> bool {
         self.0.join(format!("{call}.held")).exists()
     }
 
-    /// Lets a call go on, or forgets one whose driver was killed.
+    /// Unblocks a call, or clears the marker of one whose driver was killed.
     ///
     /// # Errors
-    /// None waits.
+    /// No call is blocked.
     pub fn release(&self, call: &str) -> io::Result<()> {
         fs::remove_file(self.0.join(format!("{call}.held")))
     }
 
     fn take(&self, call: &str) -> Option<Order> {
         let (given, held) = (self.0.join(call), self.0.join(format!("{call}.held")));
-        // Of several calls the one that renames it has it.
+        // Among concurrent calls, the one whose rename succeeds gets the injection.
         fs::rename(&given, &held).ok()?;
         let order = serde_json::from_slice(&fs::read(&held).ok()?).ok();
         match order {
@@ -133,7 +134,7 @@ impl Orders {
     }
 }
 
-/// Answers one call as ordered, and writes it down.
+/// Handles one call, applying any injected fault, and records it in the journal.
 pub(crate) async fn answer<T>(
     pool: &Pool,
     entry: Entry,

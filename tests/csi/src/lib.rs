@@ -1,11 +1,11 @@
-//! A storage driver for tests, as small as an honest one can be.
+//! A minimal but conformant CSI driver for tests.
 //!
-//! A volume is a folder, or an image file where a device is wanted, below one folder that all nodes of a
-//! test share ([`Pool`]); to stage and to publish it is to mount it. The driver refuses what the interface's
-//! specification refuses, keeps a [`Journal`] of all calls, and can be told to fail or to hold the next call
-//! of a kind, so that a test kills it, or who called, in the midst of one ([`Orders`]).
+//! A volume is a directory, or an image file for a block volume, below one directory that all nodes of a test share
+//! ([`Pool`]); staging and publishing are bind mounts. The driver rejects what the CSI specification rejects and keeps
+//! a [`Journal`] of all calls. A test can make the next call of a method fail or block, so that it can kill the driver
+//! or the caller during the call ([`Injector`]).
 //!
-//! In a cluster the controller's half works through the API as others' drivers do ([`sidecars`]).
+//! In a cluster, the controller plugin uses the API as other drivers' sidecars do ([`sidecars`]).
 
 mod controller;
 mod journal;
@@ -26,28 +26,28 @@ use rkube_proto::csi::identity_server::Identity;
 use std::collections::BTreeMap;
 use tonic::{Request, Response, Status};
 
-/// What a driver is and offers.
+/// The driver's name and capabilities.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
-    /// The driver's name, which its CSIDriver bears.
+    /// The driver's name, as in its CSIDriver object.
     #[arg(long, default_value = "folders.test.rkube.io")]
     pub name: String,
-    /// The node that this half runs on; empty for the controller's half.
+    /// The node that this plugin runs on; empty for the controller plugin.
     #[arg(long, env = "NODE_NAME", default_value = "")]
     pub node: String,
     /// Volumes are attached to nodes before they are staged.
     #[arg(long)]
     pub attach: bool,
-    /// The zone of this node; volumes are reached only in the zone where they were made.
+    /// The zone of this node; volumes are accessible only in the zone where they were created.
     #[arg(long)]
     pub zone: Option<String>,
-    /// How many volumes a node takes at most; 0 leaves it open.
+    /// The maximum number of volumes per node; 0 means unlimited.
     #[arg(long, default_value_t = 0)]
     pub max_volumes: i64,
-    /// The driver gives files to the pod's group by itself.
+    /// Advertise VOLUME_MOUNT_GROUP: the driver applies the pod's fsGroup.
     #[arg(long)]
     pub mount_group: bool,
-    /// The driver does not offer to tell the use and health of volumes.
+    /// Do not report volume usage and health.
     #[arg(long)]
     pub no_stats: bool,
 }
@@ -67,24 +67,24 @@ impl Default for Options {
 }
 
 impl Options {
-    /// What the driver calls its node, which is not what the cluster calls it. Empty without a node.
+    /// The driver's ID for its node, which differs from the node's name. Empty without a node.
     pub fn node_id(&self) -> String {
         if self.node.is_empty() { String::new() } else { format!("id-of-{}", self.node) }
     }
 
-    /// Where a node is, in the driver's own words.
+    /// The node's CSI topology segments.
     fn topology(&self) -> BTreeMap<String, String> {
         let zone = self.zone.clone().map(|zone| (self.zone_key(), zone));
         zone.into_iter().collect()
     }
 
-    /// The key of a node's label that says its zone.
+    /// The key of the node label that holds its zone.
     pub fn zone_key(&self) -> String {
         format!("topology.{}/zone", self.name)
     }
 }
 
-/// Either half of the driver, as its services see it.
+/// The state behind the node or controller plugin's gRPC services.
 #[derive(Clone, Debug)]
 pub struct Driver {
     pub options: Options,
@@ -139,7 +139,7 @@ fn required<'a>(name: &str, value: &'a str) -> Result<&'a str, Status> {
     Ok(value)
 }
 
-/// What went wrong with files or mounts.
+/// Maps a file or mount error to `Internal`.
 fn internal(error: std::io::Error) -> Status {
     Status::internal(error.to_string())
 }

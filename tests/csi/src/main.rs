@@ -1,4 +1,4 @@
-//! The test driver as a program of its own.
+//! The test driver as a standalone binary.
 
 use std::error::Error;
 

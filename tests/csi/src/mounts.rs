@@ -9,12 +9,12 @@ use std::process::Command;
 /// Whether anything is mounted at exactly this path.
 pub(crate) fn is_mounted(path: &Path) -> io::Result<bool> {
     let mounts = fs::read_to_string("/proc/thread-self/mountinfo")?;
-    // The kernel writes blanks as octal escapes; nobody here has other ones in a path.
+    // The kernel escapes spaces in octal; test paths contain no other escaped characters.
     let mut targets = mounts.lines().filter_map(|line| line.split(' ').nth(4));
     Ok(targets.any(|target| Path::new(&target.replace("\\040", " ")) == path))
 }
 
-/// Mounts a folder or a file at another path, which is made; done already is fine.
+/// Bind-mounts a directory or file, creating the target. Idempotent.
 pub(crate) fn bind(from: &Path, to: &Path, flags: MsFlags) -> io::Result<()> {
     if from.is_dir() {
         fs::create_dir_all(to)?;
@@ -31,7 +31,7 @@ pub(crate) fn bind(from: &Path, to: &Path, flags: MsFlags) -> io::Result<()> {
     Ok(())
 }
 
-/// Unmounts all that lies at a path; nothing there is fine.
+/// Removes all mounts at a path. Idempotent.
 pub(crate) fn unmount(path: &Path) -> io::Result<()> {
     while is_mounted(path)? {
         umount2(path, MntFlags::UMOUNT_NOFOLLOW)?;
@@ -60,7 +60,7 @@ pub(crate) fn device(image: &Path) -> io::Result<Option<PathBuf>> {
     Ok(found.lines().next().map(|line| PathBuf::from(line.trim())))
 }
 
-/// The loop device of an image; a new one if need be.
+/// The loop device of an image, attaching one if needed.
 pub(crate) fn attach(image: &Path) -> io::Result<PathBuf> {
     match device(image)? {
         Some(device) => Ok(device),
@@ -68,7 +68,7 @@ pub(crate) fn attach(image: &Path) -> io::Result<PathBuf> {
     }
 }
 
-/// Lets go of an image's loop device.
+/// Detaches an image's loop device.
 pub(crate) fn detach(image: &Path) -> io::Result<()> {
     match device(image)? {
         Some(device) => losetup(&["--detach"], &device).map(drop),
@@ -76,7 +76,7 @@ pub(crate) fn detach(image: &Path) -> io::Result<()> {
     }
 }
 
-/// Tells the loop device of an image that it has grown.
+/// Updates the capacity of an image's loop device after the image has grown.
 pub(crate) fn grow(image: &Path) -> io::Result<()> {
     match device(image)? {
         Some(device) => losetup(&["--set-capacity"], &device).map(drop),

@@ -1,4 +1,4 @@
-//! What runs on each node: stages and publishes volumes there.
+//! The node plugin: stages and publishes volumes.
 
 use crate::journal::answer;
 use crate::pool::Volume;
@@ -15,7 +15,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 use tonic::{Request, Response, Status};
 
-/// Upstream's mark of a volume that lives with its pod.
+/// The volume context key that marks an inline ephemeral volume.
 const EPHEMERAL: &str = "csi.storage.k8s.io/ephemeral";
 
 pub(crate) fn mode(capability: Option<&VolumeCapability>) -> Mode {
@@ -50,7 +50,7 @@ pub(crate) fn check_password(
     Ok(())
 }
 
-/// What a volume's attachment to a node is called in the publish context.
+/// The publish context of a volume's attachment to a node.
 pub(crate) fn attachment(volume: &str, node: &str) -> BTreeMap<String, String> {
     BTreeMap::from([("attachment".to_owned(), format!("{volume} on {node}"))])
 }
@@ -67,7 +67,7 @@ impl Driver {
         }
     }
 
-    /// Refuses a volume that is not here.
+    /// Rejects a volume that is not attached to this node.
     fn check_attached(
         &self,
         volume: &Volume,
@@ -93,7 +93,7 @@ impl Driver {
         let (mode, mount) = (mode(capability), mount_of(capability));
         let flags = mounts::flags(&mount.mount_flags).map_err(Status::invalid_argument)?;
         let node = &self.options.node_id();
-        // What was begun stands in the record before it is begun.
+        // Record the intent before mounting.
         let volume = self.pool.change(&request.volume_id, |volume| {
             check_capability(volume, capability)?;
             check_password(volume, &request.secrets)?;
@@ -134,7 +134,7 @@ impl Driver {
             Ok(volume) if volume.is_block && volume.staged.is_empty() => {
                 mounts::detach(&self.pool.image(&volume.id)).map_err(internal)
             }
-            // One that was deleted meanwhile is nowhere.
+            // A deleted volume is not staged anywhere.
             Err(status) if status.code() == tonic::Code::NotFound => Ok(()),
             other => other.map(drop),
         }
@@ -274,13 +274,13 @@ fn unless_gone(result: io::Result<()>) -> io::Result<()> {
     result.or_else(|e| if e.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(e) })
 }
 
-/// Gives a folder to a group; what is made in it later belongs to the group too.
+/// Sets a directory's group and its setgid bit, so that new files inherit the group.
 fn give_to_group(folder: &Path, group: u32) -> io::Result<()> {
     std::os::unix::fs::chown(folder, None, Some(group))?;
     fs::set_permissions(folder, fs::Permissions::from_mode(0o2775))
 }
 
-/// Bytes and files below a folder.
+/// Counts the bytes and files below a directory.
 fn measure(folder: &Path) -> io::Result<(i64, i64)> {
     let mut sum = (0, 1);
     for entry in fs::read_dir(folder)? {

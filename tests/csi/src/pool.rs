@@ -1,4 +1,4 @@
-//! The folder that all halves of a driver share: what a storage system would know.
+//! The directory that all plugins of a driver share; it stands in for a storage backend.
 
 use crate::{Journal, Orders, internal, required};
 use serde::de::DeserializeOwned;
@@ -14,22 +14,22 @@ use tonic::Status;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Volume {
     pub id: String,
-    /// What it was made as: the same name gets the same volume.
+    /// The name it was created with; the same name returns the same volume.
     pub name: String,
     pub capacity: i64,
-    /// What nodes see of the capacity, after the first use and each growth there.
+    /// The capacity that nodes see, updated at first stage and at each node expansion.
     pub usable: i64,
     pub is_block: bool,
     pub zone: Option<String>,
-    /// The snapshot or the volume that it began as.
+    /// The snapshot or volume that it was created from.
     pub source: Option<Source>,
-    /// What the secrets of each use must say under `password`; empty for none.
+    /// The value that each request's `password` secret must have; empty for none.
     pub password: String,
-    /// Where it is attached, and whether others may have it too.
+    /// The attachments, by node ID.
     pub attached: BTreeMap<String, Attachment>,
-    /// Where it is staged, and each path at which it is published there.
+    /// The nodes where it is staged, each with the paths where it is published.
     pub staged: BTreeMap<String, BTreeSet<String>>,
-    /// What is wrong with it, if a test says so.
+    /// An abnormal volume condition, set by a test.
     pub trouble: String,
 }
 
@@ -58,24 +58,24 @@ pub struct Snapshot {
     pub created: i64,
 }
 
-/// What the controller's half knows of a node.
+/// What the controller plugin knows about a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NodeRecord {
     pub zone: Option<String>,
     pub max_volumes: i64,
 }
 
-/// The folder.
+/// The shared directory.
 #[derive(Clone, Debug)]
 pub struct Pool {
     root: PathBuf,
 }
 
 impl Pool {
-    /// Opens a folder; an empty one will do.
+    /// Opens a directory, which may be empty.
     ///
     /// # Errors
-    /// It can't be written.
+    /// The directory is not writable.
     pub fn open(root: impl Into<PathBuf>) -> io::Result<Self> {
         let root = root.into();
         for folder in ["volumes", "inline", "snapshots", "nodes", "orders"] {
@@ -89,7 +89,7 @@ impl Pool {
         Journal(self.root.join("journal"))
     }
 
-    /// What becomes of their next calls.
+    /// Fault injection for the drivers that share this pool.
     pub fn orders(&self) -> Orders {
         Orders(self.root.join("orders"))
     }
@@ -130,10 +130,10 @@ impl Pool {
         read(&self.folder("volumes", "volume_id", id)?)
     }
 
-    /// Changes a volume, alone among all halves. A refusal changes nothing.
+    /// Updates a volume under the pool's lock. If `change` fails, nothing is written.
     ///
     /// # Errors
-    /// There is none, or the change was refused.
+    /// The volume does not exist, or `change` fails.
     pub fn change<T>(
         &self,
         id: &str,
@@ -146,14 +146,14 @@ impl Pool {
         Ok(result)
     }
 
-    /// Nobody else changes anything until this is dropped.
+    /// Locks the pool until the returned file is dropped.
     pub(crate) fn lock(&self) -> Result<File, Status> {
         let file = File::create(self.root.join("lock")).map_err(internal)?;
         file.lock().map_err(internal)?;
         Ok(file)
     }
 
-    /// Makes a volume's files, a copy of its source if it has one, and then its record.
+    /// Creates a volume's files, copied from its source if it has one, and then its record.
     pub(crate) fn add(&self, volume: &Volume) -> Result<(), Status> {
         let folder = self.folder("volumes", "name", &volume.id)?;
         let from = match &volume.source {
@@ -168,7 +168,7 @@ impl Pool {
         write(&folder, volume).map_err(internal)
     }
 
-    /// Gives an image file its volume's size.
+    /// Resizes an image file to its volume's capacity.
     pub(crate) fn stretch(&self, volume: &Volume) -> io::Result<()> {
         let image = fs::OpenOptions::new().write(true).open(self.image(&volume.id))?;
         image.set_len(volume.capacity.unsigned_abs())
@@ -195,7 +195,7 @@ impl Pool {
         }
     }
 
-    /// Makes a node known.
+    /// Registers a node.
     pub(crate) fn enter(&self, node: &str, record: &NodeRecord) -> io::Result<()> {
         let folder = self.root.join("nodes").join(node);
         fs::create_dir_all(&folder)?;
@@ -206,7 +206,7 @@ impl Pool {
         read(&self.folder("nodes", "node_id", node)?)
     }
 
-    /// The folder of something; an id never leads out of the pool.
+    /// The directory of a volume, snapshot or node. Rejects an ID that would escape the pool.
     fn folder(&self, kind: &str, field: &str, id: &str) -> Result<PathBuf, Status> {
         if required(field, id)?.starts_with('.') || id.contains('/') {
             return Err(Status::invalid_argument(format!(
@@ -217,7 +217,7 @@ impl Pool {
     }
 }
 
-/// A folder with files or with an image, new or copied. What a killed one began is begun anew.
+/// Creates a directory with files or an image, empty or copied. Discards what an interrupted attempt left.
 fn make(folder: &Path, from: Option<&Path>, is_block: bool) -> io::Result<()> {
     if folder.exists() {
         fs::remove_dir_all(folder)?;
@@ -229,7 +229,7 @@ fn make(folder: &Path, from: Option<&Path>, is_block: bool) -> io::Result<()> {
         None if is_block => File::create(folder.join(content)).map(drop),
         None => {
             fs::create_dir(folder.join(content))?;
-            // Whoever a container runs as may write, as on a new file system with fsGroup.
+            // Writable by any container user, as on a new file system with fsGroup.
             fs::set_permissions(
                 folder.join(content),
                 std::os::unix::fs::PermissionsExt::from_mode(0o777),

@@ -1,4 +1,4 @@
-//! The driver as a program, so that tests run it in containers and kill it.
+//! The driver's command line, so that tests can run it in containers and kill it.
 
 use crate::{Driver, Options, Pool, Registration, serve_node, sidecars};
 use clap::{Parser, Subcommand};
@@ -12,7 +12,7 @@ use std::path::PathBuf;
 struct Cli {
     #[command(flatten)]
     options: Options,
-    /// The folder that all halves share.
+    /// The directory that all plugins share.
     #[arg(long)]
     pool: PathBuf,
     /// The driver's own socket.
@@ -26,21 +26,21 @@ struct Cli {
 enum Half {
     /// Stages and publishes volumes on a node.
     Node {
-        /// The path at which the node's agent finds the driver's socket, if it is another one.
+        /// The path of the driver's socket as the kubelet sees it, if different.
         #[arg(long)]
         kubelet_registration_path: Option<PathBuf>,
-        /// A socket in the agent's folder `plugins_registry`.
+        /// A socket in the kubelet's `plugins_registry` directory.
         #[arg(long)]
         registration: PathBuf,
     },
-    /// Makes, attaches, copies and grows volumes as the API asks for them.
+    /// Creates, attaches, snapshots and expands volumes as requested through the API.
     Controller,
 }
 
-/// Runs a half of the driver, as the arguments say, until it is killed.
+/// Runs the node or controller plugin until it is killed.
 ///
 /// # Errors
-/// It can't start, or the node's agent refuses it.
+/// The plugin cannot start, or the kubelet rejects its registration.
 pub fn run(
     arguments: impl IntoIterator<Item = OsString>,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {

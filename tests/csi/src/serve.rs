@@ -1,4 +1,4 @@
-//! Sockets: the driver's own, and the one by which the node's agent finds it.
+//! Serves the driver's socket and its kubelet registration socket.
 
 use crate::Driver;
 use crate::pool::NodeRecord;
@@ -20,10 +20,10 @@ use tonic::transport::server::Router;
 use tonic::transport::{Channel, Endpoint, Server};
 use tonic::{Request, Response, Status};
 
-/// What the agent said: nothing yet, that the driver is registered, or why not.
+/// The registration result from the kubelet; `None` until it arrives.
 type Answer = Option<Result<(), String>>;
 
-/// A running half. Dropped, it is as dead as a killed process: calls under way break off.
+/// A running plugin. Dropping it acts like killing the process: in-flight calls are aborted.
 pub struct Serving {
     runtime: Option<Runtime>,
     registered: watch::Receiver<Answer>,
@@ -33,7 +33,7 @@ impl Serving {
     /// Waits until the agent has registered the driver.
     ///
     /// # Errors
-    /// The agent refused it, for this reason.
+    /// The agent rejected the driver; the error is its reason.
     pub async fn registered(&mut self) -> Result<(), String> {
         let answer = self.registered.wait_for(Option::is_some).await;
         let answer = answer.map_err(|_| "this plugin does not register".to_owned())?;
@@ -53,16 +53,16 @@ impl Drop for Serving {
 /// How the node's agent finds the driver.
 #[derive(Clone, Debug)]
 pub struct Registration {
-    /// A socket in the agent's folder `plugins_registry`.
+    /// A socket in the kubelet's `plugins_registry` directory.
     pub socket: PathBuf,
-    /// Where the agent sees the driver's own socket, which a container may call otherwise.
+    /// The path of the driver's socket as the agent sees it, which may differ from that in the container.
     pub endpoint: PathBuf,
 }
 
-/// Runs a node's half on `socket`, and makes it known if there is somebody to know it.
+/// Runs the node plugin on `socket` and, if `registration` is given, serves plugin registration.
 ///
 /// # Errors
-/// A socket can't be made.
+/// A socket cannot be created.
 pub fn serve_node(
     driver: &Driver,
     socket: &Path,
@@ -87,10 +87,10 @@ pub fn serve_node(
     Ok(Serving { runtime: Some(runtime), registered })
 }
 
-/// Runs the controller's half on `socket`.
+/// Runs the controller plugin on `socket`.
 ///
 /// # Errors
-/// The socket can't be made.
+/// The socket cannot be created.
 pub fn serve_controller(driver: &Driver, socket: &Path) -> io::Result<Serving> {
     let runtime = runtime()?;
     let router = Server::builder()
@@ -100,7 +100,7 @@ pub fn serve_controller(driver: &Driver, socket: &Path) -> io::Result<Serving> {
     Ok(Serving { runtime: Some(runtime), registered: watch::channel(None).1 })
 }
 
-/// A connection to a driver's socket, made once it is needed.
+/// A lazy connection to a driver's socket.
 pub(crate) fn dial(socket: &Path) -> Result<Channel, tonic::transport::Error> {
     Ok(Endpoint::try_from(format!("unix:{}", socket.display()))?.connect_lazy())
 }
@@ -113,7 +113,7 @@ fn listen(runtime: &Runtime, router: Router, socket: &Path) -> io::Result<()> {
     if let Some(folder) = socket.parent() {
         fs::create_dir_all(folder)?;
     }
-    // One that a dead process left.
+    // Remove a stale socket.
     match fs::remove_file(socket) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
@@ -124,7 +124,7 @@ fn listen(runtime: &Runtime, router: Router, socket: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// What node-driver-registrar is for other drivers.
+/// The equivalent of node-driver-registrar.
 struct Registrar {
     name: String,
     endpoint: String,

@@ -1,4 +1,4 @@
-//! The driver by its own sockets: it does what the interface says, and refuses what that refuses.
+//! Tests the driver through its sockets against the CSI specification.
 
 use rkube_csi_driver::{
     Driver, Options, Order, Pool, Registration, Serving, serve_controller, serve_node,
@@ -32,7 +32,7 @@ fn capability(mode: Mode, is_block: bool) -> Option<csi::VolumeCapability> {
     Some(csi::VolumeCapability { access_mode, access_type: Some(access) })
 }
 
-/// A pool with both halves, and one node's folder.
+/// A pool with a controller plugin, and a directory for node plugins.
 struct World {
     folder: tempfile::TempDir,
     driver: Driver,

@@ -1,5 +1,5 @@
-//! A small driver for dynamic resource allocation. It has one device, so it needs no word from the API on what a claim
-//! was allocated: a container finds it at `/dev/gadget`, and the claim's name in `GADGET_CLAIM`.
+//! A minimal DRA driver. It has one device, so it does not read allocations from the API: a container finds the device
+//! at `/dev/gadget` and the claim's name in `GADGET_CLAIM`.
 
 use crate::{Answer, Serving};
 use rkube_proto::dra::v1::dra_plugin_server as v1;
@@ -17,22 +17,22 @@ use tokio_stream::wrappers::UnixListenerStream;
 use tonic::transport::Server;
 use tonic::{Request, Response};
 
-/// Its name in slices and allocations.
+/// The driver's name in slices and allocations.
 pub const DRIVER: &str = "gadgets.test.rkube.io";
 
 /// What the driver does with calls.
 #[derive(Clone, Copy, Default)]
 pub enum Mode {
-    /// Carries them out.
+    /// Executes them.
     #[default]
     Works,
-    /// Answers that the claim has failed.
+    /// Responds with an error for the claim.
     Fails,
-    /// Never answers.
+    /// Never responds.
     Hangs,
 }
 
-/// The driver; clones share mode and notes.
+/// The driver; clones share the mode and the call log.
 #[derive(Clone, Default)]
 pub struct Gadgets {
     cdi_dir: PathBuf,
@@ -42,27 +42,27 @@ pub struct Gadgets {
 }
 
 impl Gadgets {
-    /// One that writes its CDI specs into this folder.
+    /// A driver that writes its CDI specs to `cdi_dir`.
     pub fn new(cdi_dir: impl Into<PathBuf>) -> Self {
         Self { cdi_dir: cdi_dir.into(), ..Self::default() }
     }
 
-    /// The same with the service `v1beta1` in place of `v1`.
+    /// Serves `v1beta1` instead of `v1`.
     pub fn beta(self) -> Self {
         Self { is_beta: true, ..self }
     }
 
-    /// Says what it does from now on.
+    /// Sets the mode for subsequent calls.
     pub fn set(&self, mode: Mode) {
         *self.mode.lock().unwrap() = mode;
     }
 
-    /// What it was asked so far, as `Prepare CLAIM`.
+    /// The calls so far, as `Prepare CLAIM`.
     pub fn calls(&self) -> Vec<String> {
         self.calls.lock().unwrap().clone()
     }
 
-    /// Waits to be found by the agent whose kubelet folder this is.
+    /// Serves the driver in the `plugins_registry` directory below `kubelet_root`.
     pub fn serve(&self, kubelet_root: &Path) -> Serving {
         let (driver, dir) = (self.clone(), kubelet_root.join("plugins_registry"));
         Serving::start(async move {
@@ -78,7 +78,7 @@ impl Gadgets {
         })
     }
 
-    /// Does some work on the file of a claim's spec; gives the error of the answer.
+    /// Runs `work` on the claim's CDI spec file. Returns the error text for the response, empty on success.
     async fn attempt(
         &self,
         call: &str,

@@ -1,6 +1,5 @@
-//! A small device plugin. Its devices are files in a folder of the node: a container finds those that it got
-//! in `/dev` and their names in `WIDGETS`. It prefers the last ones, and notes what it is asked.
-//! Beside it stands a driver for claims ([`dra`]).
+//! A minimal device plugin. Its devices are files in a directory on the node: a container finds its devices in `/dev`
+//! and their names in `WIDGETS`. It prefers the last devices and records its calls. [`dra`] has a DRA driver.
 
 pub mod dra;
 mod serve;
@@ -17,27 +16,27 @@ use tokio_stream::wrappers::WatchStream;
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
-/// What pods ask for.
+/// The extended resource that pods request.
 pub const RESOURCE: &str = "test.rkube.io/widget";
 
 type Answer<T> = Result<Response<T>, Status>;
 
-/// The plugin; clones share devices and notes.
+/// The plugin; clones share the devices and the call log.
 #[derive(Clone, Default)]
 pub struct Widgets {
-    /// Where the devices' files are; without it they are named for CDI alone.
+    /// The directory of the device files; without it, devices are allocated by CDI name only.
     folder: Option<PathBuf>,
     devices: watch::Sender<Vec<Device>>,
     calls: Arc<Mutex<Vec<String>>>,
 }
 
 impl Widgets {
-    /// One whose devices are files in this folder.
+    /// A plugin whose devices are files in `dir`.
     pub fn of(folder: impl Into<PathBuf>) -> Self {
         Self { folder: Some(folder.into()), ..Self::default() }
     }
 
-    /// Says which devices there are from now on.
+    /// Sets the devices that the plugin advertises.
     pub fn offer(&self, healthy: &[&str], unhealthy: &[&str]) {
         let with = |health: &'static str| {
             move |id: &&str| Device { id: (*id).into(), health: health.into() }
@@ -47,7 +46,7 @@ impl Widgets {
         self.devices.send_replace(all.collect());
     }
 
-    /// What it was asked so far, as `Allocate a,b`.
+    /// The calls so far, as `Allocate a,b`.
     pub fn calls(&self) -> Vec<String> {
         self.calls.lock().unwrap().clone()
     }

@@ -1,4 +1,4 @@
-//! The plugin's socket, and the two ways in which an agent learns of it.
+//! Serves the plugin's socket and both ways of registering with the kubelet.
 
 use crate::{Answer, RESOURCE, Widgets};
 use rkube_proto::devices::RegisterRequest;
@@ -19,10 +19,10 @@ use tonic::{Request, Response};
 
 const SOCKET: &str = "widgets.sock";
 const VERSION: &str = "v1beta1";
-/// How often it looks whether its socket is still there.
+/// How often the plugin checks that its socket still exists.
 const POLL: Duration = Duration::from_millis(20);
 
-/// A running plugin. Dropped, it is as dead as a killed process.
+/// A running plugin. Dropping it acts like killing the process.
 pub struct Serving(Option<Runtime>);
 
 impl Serving {
@@ -43,8 +43,8 @@ impl Drop for Serving {
 }
 
 impl Widgets {
-    /// Runs in a folder of the kubelet's: in `device-plugins` it registers, in `plugins_registry` it waits to
-    /// be found. It begins anew whenever its socket is taken away.
+    /// Serves in a kubelet directory: in `device-plugins` the plugin registers itself, in `plugins_registry` it waits
+    /// to be discovered. It restarts whenever its socket is removed.
     pub fn serve(&self, dir: &Path) -> Serving {
         let (plugin, dir) = (self.clone(), dir.to_owned());
         Serving::start(async move {

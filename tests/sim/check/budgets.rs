@@ -1,5 +1,5 @@
-//! Disruption budgets: each eviction is paid for, and where nothing else takes pods away enough of them
-//! serve after each.
+//! Disruption budgets: each eviction is deducted from the budget, and while only evictions remove pods, enough stay
+//! ready after each.
 
 use super::{Law, Now};
 use crate::history::{Event, name_of};
@@ -21,7 +21,7 @@ impl Law for Budgets {
     }
 }
 
-/// Evictions that were noted without being taken off what the budget allowed.
+/// Detects evictions that were recorded without decrementing `disruptionsAllowed`.
 fn unpaid(old: &Value, new: &Value) -> Option<String> {
     let noted = |budget: &Value| budget["status"]["disruptedPods"].as_object().cloned();
     let (before, after) = (noted(old).unwrap_or_default(), noted(new).unwrap_or_default());

@@ -1,5 +1,5 @@
-//! Claims and volumes: a volume is one claim's from the moment that the claim names it until somebody
-//! gives it free. Neither a rollout nor an eviction costs a claim.
+//! Claims and volumes: a volume belongs to one claim from when the claim names it until it is released. Neither a
+//! rollout nor an eviction deletes a claim.
 
 use super::{Law, Now, uid};
 use crate::history::{Change, Event, name_of};
@@ -31,7 +31,7 @@ impl Law for Claims {
     }
 }
 
-/// A claim that names a volume which is not its own.
+/// Detects a claim that names a volume bound to another claim.
 fn without_volume(now: &Now, claim: &Value) -> Option<String> {
     let named = claim["spec"]["volumeName"].as_str()?;
     let volume = now.all("PersistentVolume").find(|volume| name_of(volume).1 == named);

@@ -1,5 +1,5 @@
-//! DaemonSets: one pod a node, or with a surge one of each template; in calm no more nodes without one
-//! than allowed.
+//! DaemonSets: one pod per node, or with a surge one per template. Without faults, no more nodes lack a pod than
+//! allowed.
 
 use super::{Law, Now, uid};
 use crate::history::{Change, Event};
@@ -9,7 +9,7 @@ use std::collections::{BTreeSet, HashMap};
 
 #[derive(Default)]
 pub struct Daemons {
-    /// The set that made a pod, by the pod's uid: users may give it others.
+    /// The set that created each pod, by pod UID; users may make a set adopt other pods.
     made_by: HashMap<String, String>,
 }
 

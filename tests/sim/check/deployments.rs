@@ -1,4 +1,5 @@
-//! Deployments and their sets: no more pods than asked for, and in calm their surge and availability.
+//! Deployments and ReplicaSets: no more pods than requested and, without faults, within `maxSurge` and
+//! `maxUnavailable`.
 
 use super::{Law, Now, uid};
 use crate::history::Event;
@@ -6,7 +7,7 @@ use crate::rest::{controller, is_active, is_ready, is_terminal};
 use serde_json::Value;
 use std::collections::HashMap;
 
-/// A Deployment's or set's size since it was last settled.
+/// The range of a Deployment's or set's `replicas` since it was last settled.
 #[derive(Clone, Copy)]
 struct Sizes {
     least: i64,
@@ -36,7 +37,7 @@ impl Law for Deployments {
 }
 
 impl Deployments {
-    /// Settled is what has all these counts in its status.
+    /// Tracks the object's size. It is settled when all `counts` in its status equal `spec.replicas`.
     fn resize(&mut self, object: &Value, counts: &[&str]) {
         let (status, replicas) = (&object["status"], object["spec"]["replicas"].as_i64());
         let replicas = replicas.unwrap_or(1);
@@ -50,12 +51,12 @@ impl Deployments {
         };
     }
 
-    /// What the set of a pod promises whatever happens, and its Deployment while nothing does.
+    /// Checks the pod's ReplicaSet always, and its Deployment while there are no faults.
     fn pod(&mut self, now: &Now, pod: &Value, old: Option<&Value>, faults: &mut Vec<String>) {
         let Some(owner) = controller(pod) else { return };
         let adopted = old.is_some_and(|old| controller(old) != Some(owner));
         if let Some(sizes) = self.sizes.get_mut(owner).filter(|_| adopted) {
-            // One too many until the set has sent another away.
+            // An adoption adds one pod until the set has deleted another.
             sizes.most += 1;
         }
         let pods = now.owned("Pod", owner).filter(|p| is_active(p)).count() as i64;
@@ -68,7 +69,7 @@ impl Deployments {
         }
     }
 
-    /// The surge and the availability of a Deployment.
+    /// Checks the surge and the availability of a Deployment.
     fn broken_promise(&self, now: &Now, deployment: &Value) -> Option<String> {
         let (sizes, name) = (self.sizes.get(uid(deployment))?, &deployment["metadata"]["name"]);
         let mut counts = Vec::new();
@@ -94,7 +95,7 @@ impl Deployments {
     }
 }
 
-/// How many pods more, and how many fewer, a rolling update may make of it.
+/// The absolute `maxSurge` and `maxUnavailable` of a rolling update.
 fn bounds(spec: &Value, sizes: Sizes) -> (i64, i64) {
     let rolling = &spec["strategy"]["rollingUpdate"];
     let part = |value: &Value, up: bool| match value.as_i64() {

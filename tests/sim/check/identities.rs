@@ -1,5 +1,5 @@
-//! Names that mean something: what ran under one has ended before it is free, and a StatefulSet that
-//! keeps an order begins with the lowest. In calm no more of its pods are away than its strategy allows.
+//! Stable pod identities: a pod has terminated before its name is freed, and an `OrderedReady` StatefulSet starts from
+//! the lowest ordinal. Without faults, no more pods are unavailable than its strategy allows.
 
 use super::{Law, Now, uid};
 use crate::history::{Change, Event, Name, name_of};
@@ -9,7 +9,7 @@ use std::collections::{HashMap, HashSet};
 
 #[derive(Default)]
 pub struct Identities {
-    /// Uids of pods that have served.
+    /// UIDs of pods that have been ready.
     served: HashSet<String>,
     /// The last pod of each name, by the uid of its set.
     last: HashMap<(String, Name), String>,
@@ -60,14 +60,14 @@ impl Identities {
         }
     }
 
-    /// Whether the node that ran a pod is there and has not said that the pod has ended.
+    /// Whether the pod's node still exists and has not reported the pod as terminated.
     fn still_runs(&self, now: &Now, pod: &Value) -> bool {
         let node = self.nodes.get(uid(pod));
         node.is_some_and(|node| now.all("Node").any(|n| uid(n) == node)) && !is_terminal(pod)
     }
 
-    /// Every lower place must have had a pod that served; in calm it still does. More can't be asked:
-    /// what becomes of a pod is known a little later.
+    /// Every lower ordinal must have had a ready pod, and without faults must still have one. A stricter check is
+    /// impossible, because the controller sees pod changes with a delay.
     fn before_its_turn(&self, now: &Now, set: &Value, pod: &Value) -> Option<String> {
         let (namespace, name) = name_of(pod);
         let (set_name, ordinal) = name.rsplit_once('-')?;

@@ -1,5 +1,5 @@
-//! Jobs: each end of a pod is counted once, each index is done once, and no more pods are made than are
-//! to run side by side.
+//! Jobs: each terminated pod is counted once, each index completes once, and no more pods are created than
+//! `parallelism` allows.
 
 use super::{Law, Now, uid};
 use crate::history::{Change, Event};
@@ -9,16 +9,16 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 const INDEX: &str = "batch.kubernetes.io/job-completion-index";
 
-/// What is known of a job beside what it says itself.
+/// What is tracked about a Job in addition to its status.
 #[derive(Default)]
 struct Books {
     /// The uids that its status has ever listed as ended.
     listed: HashSet<String>,
-    /// The most pods that it may have wanted at once since its controller last wrote.
+    /// The highest parallelism since the controller last wrote the status.
     most: i64,
 }
 
-/// A pod that ended while its job was to count it.
+/// A pod that terminated while it had the job-tracking finalizer.
 struct End {
     job: String,
     succeeded: bool,
@@ -54,7 +54,7 @@ impl Law for Jobs {
     }
 }
 
-/// Whether the pod is held until its job has counted it.
+/// Whether the pod has the job-tracking finalizer.
 pub fn is_tracked(pod: &Value) -> bool {
     let finalizers = pod["metadata"]["finalizers"].as_array();
     finalizers.is_some_and(|f| f.iter().any(|f| f == "batch.kubernetes.io/job-tracking"))
@@ -93,10 +93,10 @@ fn wanted(job: &Value) -> i64 {
 }
 
 impl Jobs {
-    /// What leaves the lists becomes a number, once.
+    /// Each UID that leaves `uncountedTerminatedPods` must be counted exactly once.
     fn count(&mut self, now: &Now, old: &Value, new: &Value, faults: &mut Vec<String>) {
         let books = self.books.entry(uid(new).to_owned()).or_default();
-        // A status is written only over the spec that was seen.
+        // A status write implies that the controller has seen the current spec.
         let seen = old["status"] != new["status"];
         books.most = if seen { wanted(new) } else { books.most.max(wanted(new)) };
         for end in ["succeeded", "failed"] {
@@ -112,7 +112,7 @@ impl Jobs {
             {
                 faults.push(format!("{end}: {pod} is counted again"));
             }
-            // An orphan is gone for the job, and let go by another controller.
+            // An orphan no longer belongs to the Job; another controller removes its finalizer.
             let own = now.owned("Pod", uid(new));
             let held = own.filter(|p| is_tracked(p) && before.contains(uid(p)));
             for pod in held.filter(|p| !after.contains(uid(p))) {
@@ -148,7 +148,7 @@ impl Jobs {
         }
     }
 
-    /// The ends that a finished job has not accounted for.
+    /// The terminated pods that a finished Job has not counted.
     fn missed(&self, job: &Value) -> Vec<String> {
         let done = done(job);
         let listed = |pod: &str| self.books.get(uid(job)).is_some_and(|b| b.listed.contains(pod));

@@ -1,4 +1,4 @@
-//! CronJobs: one job for each time at most, and with `Forbid` one at a time.
+//! CronJobs: at most one Job per scheduled time, and with `Forbid` one at a time.
 
 use super::{Law, Now, uid};
 use crate::history::{Change, Event};
@@ -21,7 +21,7 @@ impl Law for Schedules {
             &job["metadata"]["annotations"]["batch.kubernetes.io/cronjob-scheduled-timestamp"];
         let run = (uid(cron).to_owned(), time.to_string());
         if event.change == Change::Deleted {
-            // Deleted before its CronJob has noted it, it leaves no trace to go by.
+            // A Job that is deleted before its CronJob records it leaves no trace, so it may be created again.
             let parse = |time: &Value| time.as_str()?.parse::<jiff::Timestamp>().ok();
             if !is_finished(job) && parse(&cron["status"]["lastScheduleTime"]) < parse(time) {
                 self.started.remove(&run);

@@ -1,4 +1,4 @@
-//! That what is wrong is found.
+//! Tests that the checks detect violations.
 
 use super::*;
 use serde_json::json;
@@ -36,7 +36,7 @@ fn object(name: &str, spec: Value) -> Value {
     json!({"metadata": {"name": name, "namespace": "x", "uid": name}, "spec": spec})
 }
 
-/// An object in the hands of another one.
+/// A pod controlled by `owner`.
 fn part(name: &str, kind: &str, owner: &str) -> Value {
     let mut part = pod(name, "");
     part["metadata"]["ownerReferences"] = owned(kind, owner);

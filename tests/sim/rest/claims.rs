@@ -1,4 +1,5 @@
-//! When claims and volumes are at rest: who can have a volume has one, and each volume says whose it is.
+//! Convergence of claims and volumes: every claim that can be bound is bound, and each volume's phase matches its
+//! claim.
 
 use super::{State, going, is_going};
 use crate::history::name_of;

@@ -1,5 +1,5 @@
-//! When Services are at rest: their Endpoints and their slices name the pods that serve, or the slices
-//! what the user wrote.
+//! Convergence of Services: their Endpoints and EndpointSlices list the ready pods, or the slices mirror user-written
+//! Endpoints.
 
 use super::{State, is_active, is_ready};
 use crate::history::name_of;

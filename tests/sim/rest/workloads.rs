@@ -1,4 +1,4 @@
-//! When StatefulSets, DaemonSets, jobs, autoscalers and budgets are at rest: their status says what there is, and
+//! Convergence of StatefulSets, DaemonSets, Jobs, autoscalers and budgets: their status matches the actual state, and
 //! nothing is left over.
 
 use super::{
@@ -55,7 +55,7 @@ pub(super) fn stateful_set(state: &State, set: &Value) -> Option<String> {
         .or_else(|| too_much_past(spec, past))
 }
 
-/// The claim of a pod is there, and goes with the set if the set's policy says so.
+/// Checks that the pod's claim exists and is owned by the set if the retention policy is `Delete`.
 fn claim_is_amiss(state: &State, set: &Value, pod: &Value) -> Option<String> {
     let name = (name_of(pod).0, claim_of(pod)?.to_owned());
     let Some(claim) = state.0["PersistentVolumeClaim"].get(&name) else {

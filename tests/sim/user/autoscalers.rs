@@ -1,4 +1,4 @@
-//! What users make and do of autoscalers.
+//! User actions on autoscalers.
 
 use super::{Act, User};
 use crate::cast::SCALED;
@@ -30,7 +30,7 @@ impl User {
         })
     }
 
-    /// It is never deleted: the next one would take a target without pods for switched off.
+    /// An autoscaler is never deleted: its successor would treat a target with zero replicas as disabled.
     pub(super) fn on_autoscaler(&mut self, name: &Name) -> Option<Act> {
         let path = format!("{}/{}", path_of("HorizontalPodAutoscaler", &name.0), name.1);
         Some(("PATCH", "", path, json!({"spec": self.demand()})))

@@ -1,4 +1,4 @@
-//! What users do with claims, and administrators with the volumes for them.
+//! User actions on claims, and administrator actions on their volumes.
 
 use super::{Act, User};
 use crate::history::{Name, path_of};
@@ -7,7 +7,7 @@ use rand::Rng;
 use serde_json::{Value, json};
 
 impl User {
-    /// Claims, and volumes for some of them, as far as they are not there.
+    /// Creates the missing claims and volumes.
     pub(super) async fn create_claims(&mut self, namespace: &str) {
         for n in 0..3 {
             let claim = json!({
@@ -32,7 +32,7 @@ impl User {
         self.rng.random_bool(0.7).then_some(("DELETE", "", path, Value::Null))
     }
 
-    /// A volume whose claim is gone is given free, if it still is that claim's.
+    /// Clears the `claimRef` of a released volume, if it is unchanged.
     pub(super) fn on_volume(&mut self, name: &Name, volume: &Value) -> Option<Act> {
         let free = json!([
             {"op": "test", "path": "/spec/claimRef/uid", "value": volume["spec"]["claimRef"]["uid"]},

@@ -1,4 +1,4 @@
-//! Services: for pods, and one whose Endpoints the user writes.
+//! User actions on Services: those with selectors, and one whose Endpoints the user writes.
 
 use super::{Act, User};
 use crate::cast::{GUARDED, OUTSIDE};
@@ -7,7 +7,7 @@ use rand::Rng;
 use serde_json::{Value, json};
 
 impl User {
-    /// Those of the cast, as far as they are not there.
+    /// Creates the run's missing Services.
     pub(super) async fn create_services(&mut self, namespace: &str) {
         for name in self.cast.among(&[&GUARDED[..], &[OUTSIDE]].concat()) {
             let selector = (name != OUTSIDE).then(|| json!({"app": name}));
@@ -32,7 +32,7 @@ impl User {
         json!([{"addresses": addresses, "ports": [{"port": 80}]}])
     }
 
-    /// Those that a controller keeps are not spared.
+    /// Changes or deletes Endpoints, including those that a controller manages.
     pub(super) fn on_endpoints(&mut self, namespace: &str, name: &str) -> Option<Act> {
         let path = format!("{}/{name}", path_of("Endpoints", namespace));
         match self.rng.random_bool(0.2) {

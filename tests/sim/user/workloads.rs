@@ -1,4 +1,4 @@
-//! What users make and do of workloads that are not Deployments, and of disruption budgets.
+//! User actions on workloads other than Deployments, and on disruption budgets.
 
 use super::{Act, HOLD, User};
 use crate::cast::{CLAIMS, CRON, DAEMON, GUARDED, JOB, SCALED, STATEFUL};
@@ -25,7 +25,7 @@ fn template(app: &str, restart: &str) -> Value {
 }
 
 impl User {
-    /// Those of the cast, as far as they are not there.
+    /// Creates the run's missing workloads.
     pub(super) async fn create_workloads(&mut self, namespace: &str) {
         for name in self.cast.among(&STATEFUL) {
             let set = self.stateful_set(name);
@@ -51,7 +51,7 @@ impl User {
         }
     }
 
-    /// That it is there already, or its namespace goes away, is the user's bad luck.
+    /// Creates an object, ignoring errors such as a conflict or a terminating namespace.
     pub(super) async fn post(&mut self, kind: &str, namespace: &str, object: Value) {
         let _ = self.send("POST", &path_of(kind, namespace), object).await;
     }
@@ -149,7 +149,7 @@ impl User {
     fn cron_job(&mut self) -> Value {
         let policies = ["Allow", "Forbid", "Forbid", "Replace"];
         let mut spec = self.job_spec();
-        // What comes again and again must not pile up.
+        // Recurring Jobs must not pile up.
         spec["completions"] = 1.into();
         json!({
             "apiVersion": "batch/v1", "kind": "CronJob", "metadata": {"name": CRON},
@@ -252,7 +252,8 @@ impl User {
         Some(("PATCH", "", path, patch))
     }
 
-    /// Jobs that rest or may run nothing go on, but not to help their namespace go away.
+    /// Removes the user's finalizers and resumes Jobs that are suspended or have zero parallelism, except in a
+    /// terminating namespace, which must be deleted without that help.
     pub(super) async fn tidy_workloads(&mut self, namespace: &str) {
         let path = format!("/api/v1/namespaces/{namespace}");
         let stays = !is_going(&self.insist("GET", &path, Value::Null).await);
@@ -268,7 +269,7 @@ impl User {
         }
     }
 
-    /// Lets all schedules run, or rest.
+    /// Resumes or suspends all CronJobs.
     pub async fn set_schedules(&mut self, run: bool) {
         for namespace in self.cast.namespaces {
             for (path, _) in self.all("CronJob", namespace).await {
@@ -277,8 +278,8 @@ impl User {
         }
     }
 
-    /// Lets the schedules run until each has started something, and then something more: what a rest
-    /// made up for comes at once. Gives those that have not.
+    /// Resumes the CronJobs until each has started two Jobs; the first only catches up on the suspension. Returns those
+    /// that have not.
     pub async fn run_schedules(&mut self, within: Duration) -> Vec<String> {
         self.set_schedules(true).await;
         let mut idle = Vec::new();
@@ -298,8 +299,8 @@ impl User {
         idle.map(|(name, cron)| format!("{name:?} started nothing: {cron}")).collect()
     }
 
-    /// Evicts every pod that has a budget, each as soon as the budget allows it. Gives those that it
-    /// never allowed though it should have.
+    /// Evicts every pod that has a budget as soon as the budget allows. Returns the pods whose eviction was wrongly
+    /// never allowed.
     pub async fn drain(&mut self, within: Duration) -> Vec<String> {
         let guarded =
             |pod: &Value| GUARDED.iter().any(|app| pod["metadata"]["labels"]["app"] == **app);
@@ -325,7 +326,7 @@ impl User {
         left.iter().map(|(name, _)| format!("{name:?} could not be evicted")).collect()
     }
 
-    /// Whether the pod's budget allows no disruption of all that there should be.
+    /// Whether the pod's budget allows no disruption even when all pods are healthy.
     fn may_never_go(&self, (namespace, pod): &Name) -> bool {
         let pods = self.history.objects("Pod");
         let Some(pod) = pods.get(&(namespace.clone(), pod.clone())) else { return true };

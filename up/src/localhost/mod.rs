@@ -1,6 +1,6 @@
-//! Load balancers, node ports, host ports, Ingresses and Gateways at this machine's own `localhost`, where a browser looks for them: the nodes
-//! are on a network of their own. Each port is opened here as long as it leads somewhere; one that this machine uses
-//! itself is replaced by another. What is found where is printed.
+//! Exposes load balancers, node ports, host ports, Ingresses and Gateways on the host's `localhost`, because the nodes
+//! are on a separate network. Each port is forwarded as long as it has a target. If the host already uses a port,
+//! another one is chosen. Each mapping is printed.
 
 mod udp;
 
@@ -25,31 +25,31 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
 
-/// How long a node may take to answer before the next one is tried.
+/// How long to wait for a connection to a node before trying the next one.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Before another try when no connection can be taken.
+/// The delay after a failed accept or receive.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Where the ports below 1000 go if they are taken: 80 to 8080, 443 to 8443.
+/// Added to a port below 1000 that is in use: 80 becomes 8080, and 443 becomes 8443.
 const ABOVE: u16 = 8000;
 
-/// What a port of the nodes leads to.
+/// The target of a forwarded port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Goal {
-    /// `service default/web`
+    /// A description for the user, such as `service default/web`.
     what: String,
     transport: Transport,
-    /// `http`, `https`, or nothing if it may be anything.
+    /// `http`, `https`, or empty if unknown.
     scheme: &'static str,
-    /// Since when it is there.
+    /// The creation time of the object.
     since: Option<Time>,
-    /// Where nodes take connections for it. Empty for a node port, until [`goals`] adds all nodes.
+    /// The node addresses to forward to. Empty for a node port, until [`targets`] adds all nodes.
     nodes: Vec<SocketAddr>,
 }
 
-/// Goals by port.
+/// Targets by protocol and port.
 type Goals = BTreeMap<(Transport, u16), Goal>;
 
-/// Opens and closes ports as the cluster says, for ever.
+/// Keeps the forwarded ports in sync with the cluster. Never returns.
 pub async fn serve(client: Client) -> Infallible {
     let mut services = ListWatch::<Service>::new(Api::all(client.clone()));
     let mut pods = ListWatch::<Pod>::new(Api::all(client.clone())).fields("status.phase=Running");
@@ -76,7 +76,7 @@ pub async fn serve(client: Client) -> Infallible {
     }
 }
 
-/// Of several that want a port the one has it that was there first, and else the first of these: as on the nodes.
+/// Chooses each port's target as the nodes do: the oldest object wins, and ties go to the first in `all`.
 fn goals<'a>(all: impl Iterator<Item = &'a (u16, Goal)>, nodes: &[IpAddr]) -> Goals {
     let mut goals = Goals::new();
     for (port, goal) in all {
@@ -91,7 +91,7 @@ fn goals<'a>(all: impl Iterator<Item = &'a (u16, Goal)>, nodes: &[IpAddr]) -> Go
     goals
 }
 
-/// Notes the ports of an object by its name; of one that has none, nothing.
+/// Applies a watch event to `known`, which maps object names to their ports.
 fn take<K: Resource<DynamicType = ()>, T>(
     event: Event<K>,
     known: &mut BTreeMap<String, Vec<T>>,
@@ -141,7 +141,7 @@ fn of_service(service: &Service) -> Vec<(u16, Goal)> {
     balanced.chain(ports.filter_map(|port| goal(port, port.node_port?, &[]))).collect()
 }
 
-/// None for SCTP, which is not forwarded.
+/// Returns `None` for SCTP, which is not forwarded.
 fn transport(protocol: Option<&str>) -> Option<Transport> {
     Transport::of(protocol).filter(|transport| *transport != Transport::Sctp)
 }
@@ -167,7 +167,7 @@ fn ready_addresses(node: &Node) -> Vec<IpAddr> {
     all.filter(|a| a.type_ == "InternalIP").filter_map(|a| a.address.parse().ok()).collect()
 }
 
-/// What a browser would have to say, as far as the port tells.
+/// Guesses the URL scheme from the port's number, name and application protocol.
 fn scheme(port: &ServicePort) -> &'static str {
     let said = [port.app_protocol.as_deref(), port.name.as_deref()].into_iter().flatten();
     let mut said = said.map(|word| word.rsplit('/').next().unwrap_or_default());
@@ -227,19 +227,19 @@ fn at(nodes: &[IpAddr], port: u16) -> Vec<SocketAddr> {
     nodes.iter().map(|ip| SocketAddr::new(*ip, port)).collect()
 }
 
-/// The ports that are open on this machine, by the nodes' port that they lead to.
+/// The open forwarders, by the protocol and port on the nodes.
 #[derive(Default)]
 struct Doors(BTreeMap<(Transport, u16), Door>);
 
 struct Door {
-    /// Its port here.
+    /// The port on localhost.
     at: u16,
     goal: watch::Sender<Goal>,
     _task: AbortOnDropHandle<()>,
 }
 
 impl Doors {
-    /// Opens and closes until these are open, and says what is new.
+    /// Opens and closes forwarders to match `wanted`, and prints new or changed mappings.
     fn set(&mut self, wanted: Goals) {
         self.0.retain(|port, _| wanted.contains_key(port));
         for (key @ (_, port), goal) in wanted {
@@ -276,7 +276,7 @@ impl Door {
     }
 }
 
-/// The port at which a port of the nodes would be found here now.
+/// Returns the local port that would currently be used for a port of the nodes.
 pub fn place(port: u16) -> u16 {
     listen(port, bind).map_or(port, |(at, ..)| at)
 }
@@ -290,7 +290,7 @@ fn bind(address: SocketAddr) -> Result<(u16, TcpListener), Error> {
     Ok((listener.local_addr()?.port(), TcpListener::from_std(listener)?))
 }
 
-/// Listens at this port, or another one if it is taken. A machine may have no IPv6.
+/// Listens on `port`, or on another port if it is in use. IPv6 is optional.
 fn listen<S>(port: u16, bind: Bind<S>) -> Result<(u16, S, Option<S>), Error> {
     let above = (port < 1000).then(|| port + ABOVE);
     let mut outcome = listen_at(port, bind);
@@ -312,7 +312,7 @@ fn listen_at<S>(port: u16, bind: Bind<S>) -> Result<(u16, S, Option<S>), Error> 
     }
 }
 
-/// A line that a user can click.
+/// Describes a mapping, with a clickable URL if the scheme is known.
 fn told(port: u16, at: u16, Goal { what, transport, scheme, .. }: &Goal) -> String {
     let place = match (*scheme, at) {
         _ if *transport == Transport::Udp => format!("localhost:{at}/UDP"),
@@ -327,7 +327,7 @@ fn told(port: u16, at: u16, Goal { what, transport, scheme, .. }: &Goal) -> Stri
     format!("{place} forwards to {what}{why}")
 }
 
-/// Passes connections on until it is dropped, and those that are open with it.
+/// Forwards TCP connections. Dropping the future also closes the open connections.
 async fn pass_all(v4: TcpListener, v6: Option<TcpListener>, goal: watch::Receiver<Goal>) {
     let mut open = JoinSet::new();
     loop {
@@ -355,7 +355,7 @@ async fn pass_all(v4: TcpListener, v6: Option<TcpListener>, goal: watch::Receive
 async fn pass_on(mut near: TcpStream, nodes: Vec<SocketAddr>) {
     for node in nodes {
         if let Ok(Ok(mut far)) = tokio::time::timeout(PATIENCE, TcpStream::connect(node)).await {
-            // Either end may break off; the other one learns of it.
+            // An error on either side closes the other side.
             let _ = copy_bidirectional(&mut near, &mut far).await;
             return;
         }

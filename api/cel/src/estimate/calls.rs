@@ -1,4 +1,4 @@
-//! What calls can cost and the size of what they give.
+//! Estimates the cost of calls and the size of their results.
 
 use super::{Estimator, Parts, Place, Range, Step, declared_size};
 use crate::ast::{Expr, ExprId, ExprKind, SORT_BY};
@@ -6,11 +6,11 @@ use crate::cost::{CHECK, COMPARISON, NEW_LIST, REGEX, TRAVERSAL};
 use crate::types::Type;
 use crate::value::Value;
 
-/// The length that is taken for the pattern of a named format, and the longest name of one.
+/// The assumed length of a named format's pattern, and the maximum length of its name.
 const FORMAT_PATTERN: f64 = 128.0;
 const FORMAT_NAME: u64 = 64;
 
-/// A call's own cost, without its arguments, and the size of its value where the call tells it.
+/// A call's own cost, excluding its arguments, and the size of its result if known.
 struct Made {
     cost: Range,
     size: Option<Range>,
@@ -51,7 +51,7 @@ impl<'a> Estimator<'a> {
         costs.into_iter().fold(own, Range::add)
     }
 
-    /// One of two values.
+    /// Records the size of a conditional's result: the union of both branches.
     fn choice(&mut self, id: ExprId, then: &Expr, otherwise: &Expr) {
         self.sizes.insert(id, self.size_or_any(then).union(self.size_or_any(otherwise)));
         self.join_parts(id, then, otherwise);
@@ -62,7 +62,7 @@ impl<'a> Estimator<'a> {
         self.parts.extend(parts.map(|parts| (id, parts)));
     }
 
-    /// What the call costs by itself, whichever overload it means.
+    /// The call's own cost, over all its candidate overloads.
     fn overloads(&mut self, expr: &Expr, function: &str, operands: &[&Expr]) -> Range {
         let program = self.program;
         let overloads = program.checked.overloads.get(&expr.id).map_or(&[][..], Vec::as_slice);
@@ -91,7 +91,7 @@ impl<'a> Estimator<'a> {
         operands.get(index).map_or(Range::ANY, |expr| self.size_or_any(expr))
     }
 
-    /// The functions that Kubernetes counts by itself.
+    /// Estimates the functions for which Kubernetes defines its own costs.
     fn library(&self, function: &str, overload: &str, operands: &[&Expr]) -> Option<Made> {
         let size = |index| self.operand(operands, index);
         let read = |index| size(index).scaled(TRAVERSAL);
@@ -112,7 +112,7 @@ impl<'a> Estimator<'a> {
             "replace" => made(size(0).scaled(2.0 * TRAVERSAL), replaced(size(0), size(1), size(2))),
             "split" => {
                 let limit = operands.get(2).and_then(|limit| written_int(limit));
-                // A limit below zero is none.
+                // A negative limit means no limit.
                 let most = limit.map(|limit| u64::try_from(limit).unwrap_or(u64::MAX));
                 made(size(0).scaled(2.0 * TRAVERSAL), Range::up_to(most.unwrap_or(size(0).max)))
             }
@@ -130,7 +130,7 @@ impl<'a> Estimator<'a> {
         })
     }
 
-    /// The functions that make a list of another one.
+    /// Estimates the functions that create a list.
     fn new_list(&self, function: &str, overload: &str, operands: &[&Expr]) -> Option<Made> {
         let size = self.operand(operands, 0);
         let written = |index: usize| {
@@ -158,7 +158,7 @@ impl<'a> Estimator<'a> {
         Some(made(size.scaled(each).add(Range::exact(NEW_LIST)), size))
     }
 
-    /// The functions of the language.
+    /// Estimates CEL's standard functions.
     fn language(&self, overload: &str, operands: &[&Expr]) -> Made {
         let size = |index| self.operand(operands, index);
         let read = |index| size(index).scaled(TRAVERSAL);
@@ -194,7 +194,7 @@ impl<'a> Estimator<'a> {
         }
     }
 
-    /// Going through a list or a text once.
+    /// The cost of one traversal of a list or string.
     fn search(&self, within: &Expr) -> Range {
         let Type::List(item) = self.ty(within) else {
             return self.size_or_any(within).scaled(TRAVERSAL);
@@ -206,7 +206,7 @@ impl<'a> Estimator<'a> {
         self.size_or_any(within).times(each.add(Range::ONE))
     }
 
-    /// The size of a list's items, if it is declared: what is known of a made list's is not asked.
+    /// The declared size of a list's items. Item sizes of lists that the expression constructs are ignored.
     fn item_size(&self, list: &Expr) -> Range {
         let declared = match self.place(list) {
             Place::Made => None,
@@ -226,7 +226,7 @@ impl<'a> Estimator<'a> {
         items.add(between)
     }
 
-    /// `==` of two values of one type that Kubernetes brings. Their `!=` has no rule of its own.
+    /// The cost of `==` on two values of the same Kubernetes library type. There is no special rule for `!=`.
     fn opaque_equality(&self, operands: &[&Expr]) -> Option<Range> {
         let [a, b] = operands else { return None };
         let ty = self.ty(a);
@@ -248,7 +248,7 @@ fn either(a: Option<Range>, b: Option<Range>) -> Option<Range> {
     a.zip(b).map(|(a, b)| a.union(b)).or(a).or(b)
 }
 
-/// A number that is written down.
+/// The value of an integer literal.
 fn written_int(expr: &Expr) -> Option<i64> {
     match &expr.kind {
         ExprKind::Literal(Value::Int(number)) => Some(*number),
@@ -265,7 +265,7 @@ fn compared(a: Range, b: Range) -> Range {
     Range { min: u64::from(max > 0), max }.scaled(TRAVERSAL)
 }
 
-/// Whether a network has an address or another network, which may have to be read first.
+/// The cost of `containsIP` or `containsCIDR`, including parsing a string argument.
 fn network(overload: &str, reading: Range) -> Range {
     let address = Range { min: 4, max: 16 };
     let mut cost = address.add(address).scaled(TRAVERSAL);
@@ -275,13 +275,13 @@ fn network(overload: &str, reading: Range) -> Range {
     if overload.ends_with("_string") { cost.add(reading) } else { cost }
 }
 
-/// Reading a selector: a requirement takes two characters at least.
+/// The cost of parsing a selector. A requirement takes at least two characters.
 fn selector(text: Range) -> Range {
     let requirements = text.scaled(0.5).scaled(50.0);
     Range::exact(10).add(text.scaled(TRAVERSAL)).add(requirements)
 }
 
-/// The size of a text in which parts are replaced.
+/// The size of the result of `replace`.
 fn replaced(text: Range, old: Range, new: Range) -> Range {
     let (most, kept) = if old.min == 0 {
         (text.max.saturating_add(1), text.max)

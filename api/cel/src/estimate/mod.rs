@@ -1,9 +1,8 @@
-//! What an expression can cost, told before it is evaluated. Whether a CustomResourceDefinition's rule
-//! is taken depends on it, so it is counted as upstream counts: by cel-go's estimator and the costs of
-//! Kubernetes' own functions ([`calls`]), also where that is odd.
+//! Static cost estimation. It decides whether a CustomResourceDefinition's rule is accepted, so it follows upstream
+//! exactly, oddities included: cel-go's estimator plus the costs of Kubernetes' own functions ([`calls`]).
 //!
-//! The size of a value follows from the expression, else from what is declared where the value is
-//! read, else from its type. Where none of them tells, there is no bound.
+//! The size of a value is derived from the expression, else from the declaration of the field it is read from, else
+//! from its type. If none of these gives a size, it is unbounded.
 
 mod calls;
 mod range;
@@ -17,12 +16,12 @@ use crate::types::{Declared, Type};
 use crate::value::Value;
 use std::collections::HashMap;
 
-/// Making a list, a map, an object.
+/// The base costs of constructing a list, a map and an object.
 const LIST: Range = Range::exact(10);
 const MAP: Range = Range::exact(30);
 const OBJECT: Range = Range::exact(40);
 
-/// The least and most that an evaluation of a program can cost.
+/// The minimum and maximum cost of evaluating a program.
 pub(super) fn estimate(env: &Env, program: &Program) -> Range {
     let root = env.declared("self").map_or(Place::Unknown, |declared| Place::At(declared));
     let mut estimator = Estimator {
@@ -38,41 +37,41 @@ pub(super) fn estimate(env: &Env, program: &Program) -> Range {
 
 struct Estimator<'a> {
     program: &'a Program,
-    /// Where `self` is declared.
+    /// The declaration of `self`.
     root: Place<'a>,
-    /// Where nodes' values are read from.
+    /// The origin of each node's value.
     places: HashMap<ExprId, Place<'a>>,
-    /// Sizes that follow from the expression.
+    /// Sizes derived from the expression.
     sizes: HashMap<ExprId, Range>,
-    /// Sizes of what made lists and maps hold.
+    /// The element sizes of lists and maps that the expression constructs.
     parts: HashMap<ExprId, Parts>,
-    /// Names in scope.
+    /// The local variables in scope.
     scope: Vec<(&'a str, Local<'a>)>,
 }
 
-/// Where a value is read from.
+/// The origin of a value.
 #[derive(Clone, Copy)]
 enum Place<'a> {
-    /// Nowhere: the expression makes it.
+    /// The expression constructs it.
     Made,
-    /// From what is so declared.
+    /// It is read from a field with this declaration.
     At(&'a Declared),
-    /// It is a map's key, which counts as empty text.
+    /// It is a map key, which counts as an empty string.
     Key,
-    /// From what is not declared.
+    /// It is read from an undeclared field.
     Unknown,
 }
 
-/// What leads from a value to a part of it.
+/// A path step from a value to one of its parts.
 #[derive(Clone, Copy)]
 enum Step<'s> {
     Field(&'s str),
-    /// An item of a list, a value of a map.
+    /// A list item or a map value.
     Element,
     Key,
 }
 
-/// The sizes of what a list or map holds; a list's keys are its indices.
+/// The key and value sizes of a list or map. A list's keys are its indices.
 #[derive(Clone, Copy)]
 struct Parts {
     list: bool,
@@ -87,7 +86,7 @@ impl Parts {
     }
 }
 
-/// What is known of a name that the expression gives.
+/// What is known about a local variable.
 #[derive(Clone, Copy)]
 struct Local<'a> {
     place: Place<'a>,
@@ -101,7 +100,7 @@ impl<'a> Estimator<'a> {
         self.program.checked.types.get(&expr.id).unwrap_or(&Type::Dyn)
     }
 
-    /// What a name means, if the expression gave it.
+    /// The local variable that `expr` refers to, if any.
     fn local(&self, expr: &Expr) -> Option<Local<'a>> {
         let ExprKind::Ident(name) = &expr.kind else { return None };
         self.scope.iter().rev().find(|(known, _)| known == name).map(|(_, local)| *local)
@@ -114,8 +113,8 @@ impl<'a> Estimator<'a> {
 
     fn part(&self, of: Place<'a>, step: Step<'_>) -> Place<'a> {
         let declared = match of {
-            // Upstream takes the first step of every path for the variable's name. A path that begins
-            // at a made value has none, so its first step leads to `self`.
+            // Upstream treats the first step of every path as the variable's name. A path that starts at a constructed
+            // value has no such step, so its first step leads to `self`.
             Place::Made => return self.root,
             Place::At(declared) => declared,
             Place::Key | Place::Unknown => return Place::Unknown,
@@ -146,7 +145,7 @@ impl<'a> Estimator<'a> {
         self.parts.get(&expr.id).copied().or_else(|| self.local(expr)?.parts)
     }
 
-    /// Gives a node the sizes of another.
+    /// Copies the sizes of one node to another.
     fn copy_sizes(&mut self, to: ExprId, from: &Expr) {
         let (size, parts) = (self.size(from), self.parts(from));
         self.sizes.extend(size.map(|size| (to, size)));
@@ -155,7 +154,7 @@ impl<'a> Estimator<'a> {
 
     fn cost(&mut self, expr: &'a Expr) -> Range {
         match &expr.kind {
-            // The name of a type is a variable like others.
+            // A type name counts as an ordinary variable.
             ExprKind::Literal(Value::Type(_)) => {
                 self.places.insert(expr.id, self.root);
                 Range::ONE
@@ -237,7 +236,7 @@ impl<'a> Estimator<'a> {
         before.add(rounds.times(round)).add(result)
     }
 
-    /// Puts the names of one round in scope.
+    /// Brings the iteration variables into scope.
     fn enter_round(&mut self, fold: &'a Comprehension) {
         let (parts, from) = (self.parts(&fold.range), self.place(&fold.range));
         let is_list = matches!(self.ty(&fold.range), Type::List(_));
@@ -251,13 +250,13 @@ impl<'a> Estimator<'a> {
         }
     }
 
-    /// A name for a value, by way of an empty list.
+    /// Estimates a variable binding, which is a comprehension over an empty list.
     fn binding(&mut self, id: ExprId, fold: &'a Comprehension) -> Range {
         let value = self.cost(&fold.accu_init);
         let mut local = self.named(&fold.accu_init);
         let mut once = LIST.add(value);
         if fold.accu_var == TARGET {
-            // Upstream repeats the target of `optMap` where we name it.
+            // Upstream repeats the target of `optMap`, whereas we bind it to a variable.
             (local.cost, once) = (value, Range::ZERO);
         }
         self.scope.push((&fold.accu_var, local));
@@ -277,7 +276,7 @@ impl<'a> Estimator<'a> {
     }
 }
 
-/// The size of what is written down.
+/// The size of a literal.
 fn written_size(expr: &Expr) -> Option<Range> {
     let size = match &expr.kind {
         ExprKind::Literal(Value::Type(_)) => return None,
@@ -297,7 +296,7 @@ fn declared_size(place: Place<'_>) -> Option<Range> {
     }
 }
 
-/// `cel.bind` and what is made of it: a fold without a round.
+/// Whether a comprehension is a binding (`cel.bind` and macros built on it), which never iterates.
 fn is_binding(fold: &Comprehension) -> bool {
     let empty = matches!(&fold.range.kind, ExprKind::List { items, .. } if items.is_empty());
     let never = matches!(fold.condition.kind, ExprKind::Literal(Value::Bool(false)));

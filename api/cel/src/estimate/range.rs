@@ -1,13 +1,12 @@
-//! Sizes and costs of which only bounds are known.
+//! Ranges of estimated sizes and costs.
 
 use crate::cost::scaled;
 
-/// The least and the most of a size or a cost.
+/// The lower and upper bound of a size or cost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Range {
-    /// The least.
     pub min: u64,
-    /// The most; `u64::MAX` where there is no bound.
+    /// `u64::MAX` if unbounded.
     pub max: u64,
 }
 

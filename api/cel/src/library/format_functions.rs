@@ -5,7 +5,7 @@ use crate::format::named;
 use crate::value::Value;
 use std::sync::Arc;
 
-/// The code of a function of formats.
+/// Looks up the implementation of a format function.
 pub fn builtin(name: &str) -> Option<Builtin> {
     macro_rules! formats {
         ($($name:literal),*) => {

@@ -1,4 +1,4 @@
-//! Lists: sums, extremes, sets, parts and orders.
+//! List functions: sums, minima and maxima, set operations, slicing and sorting.
 
 use crate::ast::SORT_BY;
 use crate::evaluated::Evaluated;
@@ -7,7 +7,7 @@ use crate::ops;
 use crate::value::Value;
 use std::cmp::Ordering;
 
-/// The code of a function of lists.
+/// Looks up the implementation of a list function.
 pub fn builtin(name: &str) -> Option<Builtin> {
     Some(match name {
         "isSorted" => |args| match args {
@@ -111,7 +111,7 @@ fn slice(args: &[Value]) -> Evaluated {
     Ok(part.to_vec().into())
 }
 
-/// The items, and in the place of lists among them what these hold, so many levels down.
+/// Flattens nested lists up to `depth` levels.
 fn flatten(items: &[Value], depth: i64) -> Evaluated {
     if depth < 0 {
         return Err("level must be non-negative".into());
@@ -139,7 +139,7 @@ fn distinct(items: &[Value]) -> Vec<Value> {
     seen
 }
 
-/// The items in the order of their keys.
+/// Sorts the items by their associated keys.
 fn sorted(items: &[Value], keys: &[Value]) -> Evaluated {
     let first = keys.first().map(Value::type_of);
     if keys.iter().any(|key| Some(key.type_of()) != first) {

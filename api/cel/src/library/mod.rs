@@ -1,4 +1,4 @@
-//! Which code a function's name stands for, and the small functions.
+//! Maps function names to implementations, and implements the optional and quantity functions.
 
 mod format_functions;
 mod lists;
@@ -16,7 +16,7 @@ use rkube_primitives::quantity::Quantity;
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-/// The code of a function.
+/// Looks up the implementation of a function.
 pub fn builtin(name: &str) -> Option<Builtin> {
     operators(name)
         .or_else(|| lists::builtin(name))
@@ -153,7 +153,7 @@ fn quantities(name: &str) -> Option<Builtin> {
     })
 }
 
-/// Quantities and versions share these functions' names.
+/// Compares two quantities or two versions, which share the comparison functions' names.
 fn amounts(args: &[Value]) -> Result<Ordering, crate::evaluated::EvalError> {
     match args {
         [Value::Quantity(a), Value::Quantity(b)] => Ok(a.cmp(b)),

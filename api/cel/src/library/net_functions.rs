@@ -1,11 +1,11 @@
-//! The functions of addresses and networks.
+//! IP address and CIDR functions.
 
 use crate::evaluated::{Builtin, EvalError, Evaluated, no_overload};
 use crate::net::{Cidr, parse_ip};
 use crate::value::Value;
 use std::net::IpAddr;
 
-/// The code of a function of addresses.
+/// Looks up the implementation of an IP address or CIDR function.
 pub fn builtin(name: &str) -> Option<Builtin> {
     Some(match name {
         "ip" => |args| match args {

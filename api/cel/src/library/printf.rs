@@ -108,7 +108,7 @@ fn number(value: &Value) -> Option<f64> {
     }
 }
 
-/// `1.5e3` as `1.5e+03`.
+/// Rewrites `1.5e3` as `1.5e+03`.
 fn scientific(text: &str) -> String {
     let Some((digits, exponent)) = text.split_once('e') else { return text.into() };
     let (sign, exponent) = match exponent.strip_prefix('-') {
@@ -130,9 +130,9 @@ fn hex(value: &Value) -> Option<String> {
     }
 }
 
-/// What `%s` prints. Text within lists and maps is not quoted.
+/// Formats a value for `%s`. Strings in lists and maps are not quoted.
 fn shown(value: &Value, depth: usize) -> Result<String, EvalError> {
-    // Values nest as deep as JSON does; this bounds what an expression builds itself.
+    // Input values are limited by the JSON nesting depth. This limits values that an expression constructs.
     if depth > 128 {
         return Err("error during formatting: nested too deep".into());
     }

@@ -1,4 +1,4 @@
-//! The functions of versions.
+//! Semantic version functions.
 
 use crate::evaluated::Evaluated;
 use crate::evaluated::{Builtin, no_overload};
@@ -14,7 +14,7 @@ fn read(args: &[Value]) -> Option<Option<Semver>> {
     }
 }
 
-/// The code of a function of versions.
+/// Looks up the implementation of a semantic version function.
 pub fn builtin(name: &str) -> Option<Builtin> {
     Some(match name {
         "semver" => |args| match read(args) {

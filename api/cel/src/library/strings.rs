@@ -1,16 +1,16 @@
-//! Text: searching, cutting, replacing, and regular expressions.
+//! String functions: searching, splitting, replacing and regular expressions.
 
 use crate::evaluated::{Builtin, EvalError, Evaluated, no_overload};
 use crate::ops;
 use crate::value::Value;
 use regex::Regex;
 
-/// Longer results are refused: a short expression could ask for any length.
+/// The maximum length of a result. Without it, a short expression could allocate any amount.
 pub const MAX_TEXT: usize = 16 << 20;
 /// A compiled pattern's size limit, in bytes.
 const MAX_REGEX: usize = 4 << 20;
 
-/// The code of a function of text.
+/// Looks up the implementation of a string function.
 pub fn builtin(name: &str) -> Option<Builtin> {
     Some(match name {
         "contains" => |args| two(args, |s, t| s.contains(t).into()),
@@ -54,10 +54,10 @@ fn two(args: &[Value], f: fn(&str, &str) -> Value) -> Evaluated {
     }
 }
 
-/// A pattern, compiled.
+/// Compiles a regular expression.
 ///
 /// # Errors
-/// What is wrong with it, in the words of Go's regexp as far as they can be had.
+/// Returns a message that is as close as possible to that of Go's `regexp`.
 pub fn compile_regex(pattern: &str) -> Result<Regex, String> {
     rkube_primitives::regexp::compile(pattern, MAX_REGEX).map_err(|error| {
         let text = error.to_string();
@@ -72,7 +72,7 @@ fn by_regex(function: &str, args: &[Value]) -> Evaluated {
     with_regex(function, &compile_regex(pattern)?, args)
 }
 
-/// What a function of a text and a pattern gives, once the pattern is compiled.
+/// Applies `matches`, `find` or `findAll` with a compiled pattern.
 pub(crate) fn with_regex(function: &str, regex: &Regex, args: &[Value]) -> Evaluated {
     let [Value::String(text), rest @ ..] = args else { return no_overload() };
     match (function, rest) {
@@ -94,7 +94,7 @@ fn out_of_range(place: i64) -> EvalError {
     format!("index out of range: {place}").into()
 }
 
-/// The byte offset of a character; the end is a place too.
+/// Converts a character index to a byte offset. The end of the string is a valid index.
 fn offset(text: &str, place: i64) -> Result<usize, EvalError> {
     let index = usize::try_from(place).map_err(|_| out_of_range(place))?;
     let mut offsets = text.char_indices().map(|(at, _)| at).chain([text.len()]);
@@ -107,7 +107,7 @@ fn char_at(args: &[Value]) -> Evaluated {
     Ok(text[at..].chars().next().map(String::from).unwrap_or_default().into())
 }
 
-/// The character's number at a byte offset.
+/// Converts a byte offset to a character index, and `None` to -1.
 fn place(text: &str, at: Option<usize>) -> Value {
     Value::Int(at.map_or(-1, |at| text[..at].chars().count() as i64))
 }
@@ -144,7 +144,7 @@ fn last_index_of(args: &[Value]) -> Evaluated {
     }
 }
 
-/// `None` is no limit.
+/// Parses the optional limit argument. `None` means unlimited.
 fn limit(args: &[Value]) -> Result<Option<usize>, EvalError> {
     match args {
         [] => Ok(None),

@@ -1,4 +1,4 @@
-//! Points in time and lengths of time: their texts and their parts.
+//! Timestamp and duration functions: parsing and accessors.
 
 use crate::evaluated::Evaluated;
 use crate::evaluated::{Builtin, no_overload};
@@ -7,7 +7,7 @@ use crate::value::Value;
 use jiff::Zoned;
 use jiff::tz::{Offset, TimeZone};
 
-/// The code of a function of time.
+/// Looks up the implementation of a timestamp or duration function.
 pub fn builtin(name: &str) -> Option<Builtin> {
     Some(match name {
         "getFullYear" => |args| part(args, |z| i64::from(z.year()), None),
@@ -29,7 +29,7 @@ pub fn builtin(name: &str) -> Option<Builtin> {
     })
 }
 
-/// A part of a time, or so many of `unit` nanoseconds in a duration.
+/// Returns a component of a timestamp, or a duration in multiples of `unit` nanoseconds.
 fn part(args: &[Value], of: fn(&Zoned) -> i64, unit: Option<i64>) -> Evaluated {
     match (args, unit) {
         ([Value::Timestamp(t)], _) => Ok(Value::Int(of(&t.to_zoned(TimeZone::UTC)))),

@@ -1,4 +1,4 @@
-//! The functions of URLs.
+//! URL functions.
 
 use crate::evaluated::Evaluated;
 use crate::evaluated::{Builtin, no_overload};
@@ -6,7 +6,7 @@ use crate::url::{Url, port_of};
 use crate::value::{Key, Map, Value};
 use std::sync::Arc;
 
-/// The code of a function of URLs.
+/// Looks up the implementation of a URL function.
 pub fn builtin(name: &str) -> Option<Builtin> {
     Some(match name {
         "url" => |args| match args {

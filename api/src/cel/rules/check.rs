@@ -1,4 +1,4 @@
-//! What is wrong with the rules of a definition, in upstream's words and at upstream's paths.
+//! Validates the CEL rules of a CustomResourceDefinition, with upstream's messages and field paths.
 
 use super::EXTENSION;
 use super::rule::{compile, compile_message, env};
@@ -10,11 +10,11 @@ use std::sync::Arc;
 
 /// The name of the type of `self` at the root.
 pub const ROOT_TYPE: &str = "selfType";
-/// The most that one rule may cost, over all places where it is evaluated.
+/// The cost limit of one rule, summed over all values that it is evaluated for.
 const RULE_LIMIT: u64 = 10_000_000;
-/// The most that all rules of a schema may cost together.
+/// The cost limit of all rules of a schema.
 const TOTAL_LIMIT: u64 = 100_000_000;
-/// How many of the most expensive rules are named if all are too expensive together.
+/// How many of the most expensive rules are reported when the total exceeds the limit.
 const NAMED: usize = 4;
 /// The largest request, in bytes.
 const REQUEST: u64 = 3 * 1024 * 1024;
@@ -28,19 +28,19 @@ struct Check {
     table: Arc<dyn ObjectTypes>,
 }
 
-/// Where in a schema one is.
+/// A node of the schema, with its context.
 #[derive(Clone)]
 struct Place<'s> {
     schema: &'s Json,
     shape: Option<Arc<Shape>>,
     path: String,
-    /// How often the place occurs in an object at most; `None` if without a bound.
+    /// The maximum number of occurrences in one object; `None` if unbounded.
     cardinality: Option<u64>,
-    /// The path of what keeps its parts from having an old self.
+    /// The path of the enclosing list that prevents correlation with `oldSelf`.
     uncorrelatable: Option<String>,
 }
 
-/// All faults of the rules in a schema. `path` is the schema's own, as in
+/// Validates all rules of a schema. `path` is the schema's field path, such as
 /// `spec.versions[0].schema.openAPIV3Schema`.
 pub fn check(schema: &Json, path: &str) -> Vec<FieldError> {
     let mut table = ObjectTable::default();
@@ -62,14 +62,14 @@ impl<'s> Place<'s> {
         Place { schema, shape: shape.cloned(), path, ..self.clone() }
     }
 
-    /// Each part may occur so often in one whole.
+    /// Multiplies the cardinality by `maxItems` or `maxProperties`.
     fn times(mut self, most: &Json) -> Self {
         let most = most.as_i64().map(|n| u64::try_from(n).unwrap_or(0));
         self.cardinality = self.cardinality.zip(most).map(|(a, b)| a.saturating_mul(b));
         self
     }
 
-    /// What stands below `path` can't be found in the old object.
+    /// Marks values below `path` as uncorrelatable with the old object.
     fn without_old(mut self, path: &str) -> Self {
         self.uncorrelatable.get_or_insert_with(|| path.into());
         self
@@ -134,7 +134,7 @@ impl Check {
         }
     }
 
-    /// What is wrong with a rule's fields beside its meaning.
+    /// Validates a rule's fields without compiling it.
     fn form(&mut self, place: &Place<'_>, rule: &Json, path: &str) {
         let text = |key: &str| rule[key].as_str().unwrap_or_default();
         let blank =
@@ -204,7 +204,7 @@ impl Check {
         let at = format!("{path}.messageExpression");
         match compile_message(&env, message) {
             Err(why) => self.invalid(at, shown(rule), why),
-            // It is evaluated where a rule fails, which counts as once.
+            // As upstream, the cost is counted once, not multiplied by the cardinality.
             Ok(program) => {
                 let cost = program.estimate(&env).max;
                 self.cost("estimated messageExpression cost", cost, &at);
@@ -238,7 +238,7 @@ impl Check {
 }
 
 impl Place<'_> {
-    /// What an expression costs over all places where it is evaluated.
+    /// The cost of an expression over all occurrences of this node.
     fn cost(&self, once: u64, shape: &Shape) -> u64 {
         let most = self.cardinality.unwrap_or(REQUEST / (shape.declared.min_size + 1));
         once.saturating_mul(most)
@@ -270,7 +270,7 @@ fn shown(rule: &Json) -> Json {
     })
 }
 
-/// Whether a `fieldPath` leads to something: `.a.b`, `.a['b.c']`.
+/// Whether a `fieldPath` such as `.a.b` or `.a['b.c']` refers to a field of the schema.
 fn is_path(schema: &Json, path: &str) -> bool {
     let (mut at, mut rest) = (schema, path);
     while !rest.is_empty() {

@@ -1,4 +1,4 @@
-//! The estimate of costs, held against upstream's.
+//! Compares cost estimates with upstream's.
 
 use super::rule::{compile, env};
 use super::shape::shape;

@@ -1,8 +1,7 @@
-//! `x-kubernetes-validations`: rules of a CustomResourceDefinition, at any depth of its schema.
+//! `x-kubernetes-validations`: the CEL rules of a CustomResourceDefinition, at any depth of its schema.
 //!
-//! [`check`] tells what is wrong with the rules when a definition is written: syntax, types, costs.
-//! [`Rules`] holds them compiled, and objects against them. Both take the JSON of an
-//! `openAPIV3Schema` that is structural.
+//! [`check`] validates the rules' syntax, types and cost when a definition is written. [`Rules`] holds the compiled
+//! rules and validates objects against them. Both take a structural `openAPIV3Schema` as JSON.
 
 mod check;
 #[cfg(test)]
@@ -30,7 +29,7 @@ pub struct Rules {
     root: Node,
 }
 
-/// The rules at one place of a schema and below it.
+/// The rules of one schema node and its descendants.
 #[derive(Debug, Default)]
 struct Node {
     rules: Vec<Rule>,
@@ -39,11 +38,11 @@ struct Node {
     additional: Option<Box<Node>>,
     properties: BTreeMap<String, Node>,
     all_of: Vec<Node>,
-    /// The keys of a list of type map; only such items have an old self.
+    /// The keys of a list of type map. Only items of such lists have an `oldSelf`.
     keys: Option<Vec<String>>,
 }
 
-/// Where errors, warnings and costs of one validation go.
+/// Collects the errors, warnings and cost of one validation.
 struct Findings<'w> {
     errors: Vec<FieldError>,
     warnings: &'w mut Vec<String>,
@@ -52,7 +51,7 @@ struct Findings<'w> {
     over: bool,
 }
 
-/// Whether what is looked at, or else the nearest place above it that has an old value, equals that.
+/// Whether the value, or else its nearest ancestor that has an old value, equals the old value.
 type Kept = bool;
 
 impl Rules {
@@ -65,8 +64,8 @@ impl Rules {
         (!root.is_empty()).then_some(Rules { root })
     }
 
-    /// What is wrong with an object, and what was as wrong before: that goes to `warnings` if the
-    /// part of the object that the rule looks at has not changed.
+    /// Validates an object. With ratcheting, a failed rule goes to `warnings` instead if the value that it checks is
+    /// unchanged.
     pub fn validate(
         &self,
         new: &Json,
@@ -81,7 +80,7 @@ impl Rules {
     }
 }
 
-/// The rules of a schema, whose values have the shape of another or the same one.
+/// Compiles the rules of a schema. For an `allOf` branch, `shape` is that of the enclosing schema.
 fn node(
     schema: &Json,
     shape: Option<&Arc<Shape>>,
@@ -187,7 +186,7 @@ impl Node {
     }
 }
 
-/// The same for a part.
+/// Computes [`Unchanged`] for a child value.
 fn still_kept(kept: Kept, new: &Json, old: Option<&Json>) -> Kept {
     old.map_or(kept, |old| old == new)
 }
@@ -234,7 +233,7 @@ impl Findings<'_> {
     }
 }
 
-/// What stands in an error for a value: the value if it is short, else its type.
+/// The value to show in an error: the value itself if it is a scalar, otherwise its type.
 fn shown(value: &Json, type_name: &str) -> Json {
     match value {
         Json::Array(_) | Json::Object(_) | Json::Null => type_name.into(),
@@ -242,7 +241,7 @@ fn shown(value: &Json, type_name: &str) -> Json {
     }
 }
 
-/// A field below a path.
+/// Appends a field name to a path.
 fn child(path: &str, name: &str) -> String {
     if path.is_empty() { name.into() } else { format!("{path}.{name}") }
 }

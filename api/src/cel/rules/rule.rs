@@ -1,4 +1,4 @@
-//! One rule: compiled, evaluated, and the error of an object that breaks it.
+//! Compiles and evaluates one validation rule, and builds its field error.
 
 use super::EXTENSION;
 use super::shape::Shape;
@@ -10,7 +10,7 @@ use rkube_cel::{
 use serde_json::Value as Json;
 use std::sync::Arc;
 
-/// The longest message that an expression may give, in bytes.
+/// The maximum size of a `messageExpression` result, in bytes.
 const MAX_MESSAGE: usize = 5 * 1024;
 
 /// A rule of a schema.
@@ -22,24 +22,24 @@ pub struct Rule {
     message: String,
     reason: String,
     field_path: String,
-    /// It looks at the old value.
+    /// Whether it is a transition rule, that is, references `oldSelf`.
     pub transition: bool,
     optional_old: bool,
 }
 
-/// What became of a rule.
+/// The result of evaluating a rule.
 pub enum Outcome {
-    /// It holds or does not apply.
+    /// The rule passed or does not apply.
     Holds,
-    /// It does not, with what is to be said.
+    /// The rule failed, with this message.
     Fails(String),
-    /// It could not be told.
+    /// Evaluation failed.
     Error(EvalError),
-    /// There was nothing left to evaluate it with.
+    /// The cost budget is exhausted.
     NoBudget,
 }
 
-/// The environment of the rules at a place.
+/// The environment for the rules of one schema node.
 pub fn env(shape: &Shape, table: &Arc<dyn ObjectTypes>, optional_old: bool) -> Env {
     let declared = &shape.declared;
     let ty = declared.ty.clone();
@@ -54,7 +54,7 @@ pub fn env(shape: &Shape, table: &Arc<dyn ObjectTypes>, optional_old: bool) -> E
 /// Compiles a rule's expression.
 ///
 /// # Errors
-/// Why not, as it stands behind `Invalid value`.
+/// The detail for an `Invalid value` field error.
 pub fn compile(env: &Env, text: &str) -> Result<Program, String> {
     let failed = |e: CompileError| match e.text.starts_with("program instantiation failed") {
         true => e.text,
@@ -67,10 +67,10 @@ pub fn compile(env: &Env, text: &str) -> Result<Program, String> {
     }
 }
 
-/// Compiles the expression of a message.
+/// Compiles a `messageExpression`.
 ///
 /// # Errors
-/// Why not, as it stands behind `Invalid value`.
+/// The detail for an `Invalid value` field error.
 pub fn compile_message(env: &Env, text: &str) -> Result<Program, String> {
     let program = Program::compile(env, text)
         .map_err(|e| format!("messageExpression compilation failed: {e}"))?;
@@ -80,7 +80,7 @@ pub fn compile_message(env: &Env, text: &str) -> Result<Program, String> {
     }
 }
 
-/// The rules that stand at a place of a schema.
+/// Compiles the rules of one schema node.
 pub fn compile_rules(schema: &Json, shape: &Shape, table: &Arc<dyn ObjectTypes>) -> Vec<Rule> {
     let rules = schema[EXTENSION].as_array().into_iter().flatten();
     let rules = rules.filter(|rule| rule["rule"].as_str().is_some_and(|r| !r.trim().is_empty()));
@@ -106,12 +106,12 @@ impl Rule {
         }
     }
 
-    /// How errors name it.
+    /// The text that identifies the rule in errors.
     pub fn shown(&self) -> &str {
         if self.message.is_empty() { &self.text } else { &self.message }
     }
 
-    /// Whether it holds.
+    /// Evaluates the rule for a value and its old value.
     pub fn evaluate(&self, this: &Value, old: Option<&Value>, budget: &mut Budget) -> Outcome {
         let program = match &self.program {
             Ok(program) => program,
@@ -140,7 +140,7 @@ impl Rule {
         }
     }
 
-    /// What is said of an object that breaks it.
+    /// The message for a value that fails the rule.
     fn say(&self, activation: &Activation<'_>, budget: &mut Budget) -> String {
         let made = self.message_program.as_ref().map(|p| run(p, activation, budget));
         if let Some(Ok(Some(Value::String(text)))) = made {
@@ -155,7 +155,7 @@ impl Rule {
         }
     }
 
-    /// The field that its error names.
+    /// The field path of the rule's error.
     pub fn place(&self, path: &str) -> String {
         match self.field_path.strip_prefix('.') {
             Some(below) if path.is_empty() => below.into(),
@@ -163,7 +163,7 @@ impl Rule {
         }
     }
 
-    /// The error of an object that breaks it.
+    /// Builds the field error for the rule's `reason`.
     pub fn error(&self, path: String, value: Json, detail: String) -> FieldError {
         match self.reason.as_str() {
             "FieldValueForbidden" => FieldError::Forbidden { path, detail },
@@ -179,7 +179,7 @@ fn normalized(path: &str) -> String {
     path.replace("['", ".").replace("']", "")
 }
 
-/// One evaluation within its own limit and the object's budget; `None` if that is used up.
+/// Evaluates a program within the per-call limit and the object's budget; `None` if the budget is exhausted.
 fn run(
     program: &Program,
     activation: &Activation<'_>,

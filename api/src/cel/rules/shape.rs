@@ -1,4 +1,4 @@
-//! A structural schema as CEL sees it: types with sizes, and how JSON becomes a value of them.
+//! Maps a structural schema to CEL types with size estimates, and converts JSON to values of those types.
 
 use rkube_cel::escape::escape;
 use rkube_cel::library::time::parse_timestamp;
@@ -8,7 +8,7 @@ use serde_json::Value as Json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The largest request, by which sizes without a bound are estimated. In bytes.
+/// The maximum request size, used to estimate unbounded sizes.
 const REQUEST: u64 = 3 * 1024 * 1024;
 
 /// One node of a schema.
@@ -41,8 +41,8 @@ enum Kind {
     Int,
 }
 
-/// The shape of a schema; `None` if expressions can't see such values. `name` is the type's name, and
-/// `table` gets the structures in it.
+/// The shape of a schema; `None` if its values are not accessible from CEL. `name` is the type's name. Object types are
+/// added to `table`.
 pub fn shape(schema: &Json, root: bool, name: &str, table: &mut ObjectTable) -> Option<Arc<Shape>> {
     if schema["x-kubernetes-int-or-string"] == true {
         let most = bytes_of(&schema["maxLength"]).unwrap_or(REQUEST - 2);
@@ -69,7 +69,7 @@ fn bound(value: &Json) -> Option<u64> {
     value.as_i64().map(|n| u64::try_from(n).unwrap_or(0))
 }
 
-/// The most bytes of so many characters.
+/// The maximum UTF-8 size of a string with this many characters.
 fn bytes_of(value: &Json) -> Option<u64> {
     bound(value).map(|n| n.saturating_mul(4))
 }
@@ -136,7 +136,8 @@ fn map(schema: &Json, name: &str, table: &mut ObjectTable) -> Option<Arc<Shape>>
     Some(Arc::new(Shape { kind: Kind::Map(value), declared, type_name: "object".into() }))
 }
 
-/// The properties of a schema; an object of its own kind has its name and type always.
+/// The properties of a schema. A resource root always has `apiVersion`, `kind`, `metadata.name` and
+/// `metadata.generateName`.
 fn properties(schema: &Json, root: bool) -> serde_json::Map<String, Json> {
     let mut all = schema["properties"].as_object().cloned().unwrap_or_default();
     if root {
@@ -176,7 +177,7 @@ fn object(schema: &Json, root: bool, name: &str, table: &mut ObjectTable) -> Opt
 }
 
 impl Shape {
-    /// What a list holds or the values of a map.
+    /// The shape of a list's items or a map's values.
     pub fn element(&self) -> Option<&Arc<Shape>> {
         match &self.kind {
             Kind::List { item, .. } => Some(item),
@@ -193,7 +194,7 @@ impl Shape {
         }
     }
 
-    /// The value of a JSON value. What doesn't fit the schema becomes what it looks like.
+    /// Converts JSON to a CEL value. A value that does not match the schema is converted by its JSON type.
     pub fn value(&self, json: &Json) -> Value {
         match (&self.kind, json) {
             (Kind::List { item, kind }, Json::Array(items)) => {

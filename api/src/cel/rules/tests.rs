@@ -1,4 +1,4 @@
-//! Rules of definitions and of objects, with upstream's words.
+//! Tests of rule validation and evaluation, against upstream's messages.
 
 use super::*;
 use serde_json::json;
@@ -84,7 +84,7 @@ fn definitions_are_checked() {
         if words.is_empty() {
             assert!(found.is_empty(), "{rule}: {found:?}");
         } else {
-            // What is too expensive alone is too expensive for the whole too.
+            // A rule over the per-rule limit also exceeds the total limit.
             let expected = if words.contains("more than 100x") { 3 } else { 1 };
             assert_eq!(found.len(), expected, "{rule}: {found:?}");
             assert!(found[0].starts_with(&at) && found[0].contains(words), "{rule}: {}", found[0]);

@@ -53,7 +53,7 @@ fn managers(object: &Value) -> Vec<&str> {
     entries.into_iter().flatten().map(|e| e["manager"].as_str().unwrap()).collect()
 }
 
-/// As a real API server recorded it.
+/// The expected value was recorded from kube-apiserver.
 #[test]
 fn create_owns_what_is_set() {
     let mut created = updated(
@@ -351,7 +351,7 @@ proptest! {
         for entry in decode(&raw_entries(Some(&three))) {
             let mut outside = entry.set.clone();
             outside.subtract(&whole);
-            // The path of a structure or list may stay owned when it is emptied or held by value.
+            // The path of a struct or list may remain owned after it is emptied, or if the struct is not a pointer.
             prop_assert!(outside.paths().iter().all(|p| !p.ends_with("image") && !p.ends_with("value")), "{:?}", outside.paths());
         }
     }

@@ -1,4 +1,5 @@
-//! Between autoscaling/v2 and v1. What v1 has no field for stands in annotations, as JSON.
+//! Converts HorizontalPodAutoscalers between autoscaling/v2 and v1. Fields that v1 lacks are stored in annotations, as
+//! JSON.
 
 use crate::registry::access::{child, existing, get, int, remove, text};
 use serde_json::{Map, Value, json};
@@ -9,10 +10,10 @@ const CURRENT_METRICS: &str = "autoscaling.alpha.kubernetes.io/current-metrics";
 const CONDITIONS: &str = "autoscaling.alpha.kubernetes.io/conditions";
 const BEHAVIOR: &str = "autoscaling.alpha.kubernetes.io/behavior";
 
-/// Where a value stands in v2 and in v1.
+/// The location of a value in v2 and in v1.
 type Place = (&'static str, &'static str);
 
-/// A metric as v1's annotations have it: each type, its field, and the places of its values.
+/// For each metric type: its field, and the mapping of its values to the form in v1's annotations.
 const PLACES: &[(&str, &str, &[Place])] = &[
     (
         "Resource",
@@ -80,7 +81,7 @@ fn is_cpu(metric: &Value) -> bool {
         && metric.pointer("/resource/name").is_some_and(|n| n == "cpu")
 }
 
-/// From the form that is kept to v1's.
+/// Converts from the storage version to v1.
 pub(super) fn to_v1(mut object: Value) -> Value {
     object["apiVersion"] = "autoscaling/v1".into();
     let mut notes = Map::new();
@@ -134,7 +135,7 @@ pub(super) fn to_v1(mut object: Value) -> Value {
     object
 }
 
-/// From v1's form to the one that is kept.
+/// Converts from v1 to the storage version.
 pub(super) fn to_v2(mut object: Value) -> Value {
     object["apiVersion"] = "autoscaling/v2".into();
     let mut note = |key: &str| {
@@ -186,7 +187,7 @@ pub(super) fn to_v2(mut object: Value) -> Value {
     object
 }
 
-/// Takes a list away from where it stands.
+/// Removes a list field and returns its items.
 fn taken(value: &mut Value, key: &str) -> Vec<Value> {
     match remove(value, key) {
         Some(Value::Array(list)) => list,
@@ -194,7 +195,7 @@ fn taken(value: &mut Value, key: &str) -> Vec<Value> {
     }
 }
 
-/// v1 writes the two ways of a behavior with capitals.
+/// v1 capitalizes `ScaleUp` and `ScaleDown`.
 fn behavior_to_v1(behavior: Value) -> Value {
     renamed(behavior, &[("scaleUp", "ScaleUp"), ("scaleDown", "ScaleDown")])
 }
@@ -212,7 +213,7 @@ fn renamed(mut value: Value, names: &[(&str, &str)]) -> Value {
     value
 }
 
-/// `side` is `target` for what is wanted and `current` for what was measured.
+/// `side` is `target` for the spec and `current` for the status.
 fn to_v1_metric(metric: &Value, side: &str) -> Value {
     let kind = text(metric, "type");
     let Some((_, key, places)) = PLACES.iter().find(|(k, ..)| *k == kind) else {

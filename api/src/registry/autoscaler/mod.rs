@@ -1,4 +1,4 @@
-//! HorizontalPodAutoscaler: autoscaling/v2 is kept, autoscaling/v1 is a view of the same objects.
+//! HorizontalPodAutoscaler: autoscaling/v2 is the storage version, and autoscaling/v1 is a view of the same objects.
 
 mod convert;
 mod print;
@@ -11,10 +11,9 @@ use super::{Conversion, Kind};
 use k8s_openapi::api::autoscaling::{v1, v2};
 use serde_json::{Value, json};
 
-/// The utilization in percent of the requested CPU that is aimed at if nothing is said.
+/// The default target CPU utilization, in percent of the request.
 const TARGET_CPU: i64 = 80;
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     vec![current(), view()]
 }

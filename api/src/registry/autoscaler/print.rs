@@ -1,4 +1,4 @@
-//! The row of a HorizontalPodAutoscaler, in autoscaling/v2's form.
+//! The table row of an autoscaling/v2 HorizontalPodAutoscaler.
 
 use crate::registry::access::{get, int, items, text};
 use crate::registry::rules::{spec, status};
@@ -35,7 +35,7 @@ fn metrics(spec: &Value, status: &Value) -> String {
     }
 }
 
-/// What a metric is and what it should be.
+/// A metric's current and target values.
 fn metric(wanted: &Value, current: &Value) -> String {
     let key = match text(wanted, "type") {
         "External" => "external",

@@ -1,4 +1,4 @@
-//! Faults of a HorizontalPodAutoscaler, in autoscaling/v2's form.
+//! Validates an autoscaling/v2 HorizontalPodAutoscaler.
 
 use crate::registry::access::{get, int, items, len, text};
 use crate::registry::fault::{Faults, Path};
@@ -12,7 +12,7 @@ const SELECT: &[&str] = &["Disabled", "Max", "Min"];
 const TARGETS: &[&str] = &["AverageValue", "Utilization", "Value"];
 const MAX_PERIOD: i64 = 1800;
 const MAX_WINDOW: i64 = 3600;
-/// Each type of a metric, and the field in which its source stands.
+/// Each metric type with the field of its source.
 const SOURCES: &[(&str, &str)] = &[
     ("ContainerResource", "containerResource"),
     ("External", "external"),
@@ -21,7 +21,7 @@ const SOURCES: &[(&str, &str)] = &[
     ("Resource", "resource"),
 ];
 
-/// The faults of the spec.
+/// Validates the spec.
 pub(super) fn check(faults: &mut Faults, object: &Value) {
     let spec = spec(object);
     let least = int(spec, "minReplicas").unwrap_or(1);
@@ -64,7 +64,7 @@ pub(super) fn check(faults: &mut Faults, object: &Value) {
     }
 }
 
-/// The faults of a change of the status.
+/// Validates a status update.
 pub(super) fn check_status(faults: &mut Faults, new: &Value, _old: &Value) {
     let status = crate::registry::rules::status(new);
     let root = Path::root("status");

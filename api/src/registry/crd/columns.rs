@@ -1,4 +1,4 @@
-//! Printer columns and the scale subresource of a version: where their JSON paths may point.
+//! Validates the printer columns and the scale subresource of a CRD version.
 
 use super::super::access::{get, items, text};
 use super::super::fault::{Faults, Path};
@@ -9,7 +9,7 @@ const FORMATS: &[&str] =
     &["int32", "int64", "float", "double", "byte", "date", "date-time", "password"];
 const NO_DOT: &str = "must be a simple json path starting with .";
 
-/// The faults of a version's columns.
+/// Validates a version's printer columns.
 pub(super) fn check(faults: &mut Faults, path: &Path<'_>, version: &Value) {
     let list = path.field("additionalPrinterColumns");
     for (index, column) in items(version, "additionalPrinterColumns") {
@@ -30,7 +30,7 @@ pub(super) fn check(faults: &mut Faults, path: &Path<'_>, version: &Value) {
             faults.invalid(&path.field("format"), format, detail);
         }
         let json_path = text(column, "jsonPath");
-        // One that can't be read otherwise makes no column, as upstream: the kind is of use without it.
+        // As upstream, other invalid paths are accepted and yield no column: the kind is usable without it.
         if json_path.is_empty() {
             faults.required(&path.field("JSONPath"), "");
         } else if !json_path.starts_with('.') {
@@ -39,7 +39,7 @@ pub(super) fn check(faults: &mut Faults, path: &Path<'_>, version: &Value) {
     }
 }
 
-/// The faults of a version's scale.
+/// Validates a version's scale subresource.
 pub(super) fn check_scale(faults: &mut Faults, path: &Path<'_>, version: &Value) {
     let Some(scale) = version.get("subresources").and_then(|s| get(s, "scale")) else { return };
     let path = path.field("subresources");

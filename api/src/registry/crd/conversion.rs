@@ -1,15 +1,15 @@
-//! How a definition says that objects go from one version to another.
+//! Validates the `spec.conversion` of a CustomResourceDefinition.
 
 use super::super::access::{get, items, text};
 use super::super::fault::{Faults, Path};
 use super::SPEC;
 use serde_json::Value;
 
-/// The versions of the review that can be sent.
+/// The supported ConversionReview versions.
 const REVIEWS: &[&str] = &["v1", "v1beta1"];
 
-/// The faults of a definition's conversion. A change is not stopped by review versions that nobody
-/// understood before.
+/// Validates `spec.conversion`. An unchanged conversion is skipped, so that unsupported review versions do not block
+/// other updates.
 pub(super) fn check(faults: &mut Faults, spec: &Value, old: Option<&Value>) {
     let path = SPEC.field("conversion");
     let Some(conversion) = get(spec, "conversion") else {

@@ -26,10 +26,9 @@ use serde_json::{Value, json};
 pub const GROUP: &str = "apiextensions.k8s.io";
 /// The plural of the kind.
 pub const PLURAL: &str = "customresourcedefinitions";
-/// Holds a definition that is going away until its objects are gone.
+/// The finalizer that keeps a terminating definition until its objects are deleted.
 pub const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     let definition = define::<CustomResourceDefinition>()
         .needs_revision()
@@ -49,7 +48,7 @@ pub fn storage_version(definition: &Value) -> &str {
     storage.next().map_or("", |(_, v)| text(v, "name"))
 }
 
-/// Adds the storage version to those that objects may be stored in.
+/// Adds the storage version to `status.storedVersions`.
 fn note_storage_version(definition: &mut Value) {
     let version = storage_version(definition).to_owned();
     let Some(status) = child(definition, "status") else { return };
@@ -61,7 +60,7 @@ fn note_storage_version(definition: &mut Value) {
     }
 }
 
-/// Marks a definition that is to be deleted: first its objects go.
+/// Marks a definition as terminating, so that its objects are deleted first.
 pub fn mark_deleted(definition: &mut Value, now: &str) {
     let held = definition["metadata"]["finalizers"].as_array().cloned().unwrap_or_default();
     if !held.iter().any(|f| f == CLEANUP) {

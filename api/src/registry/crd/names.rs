@@ -1,15 +1,16 @@
-//! Which of the names that a definition asks for it gets, and the conditions that say so.
+//! Resolves name conflicts between CustomResourceDefinitions, and sets `status.acceptedNames` and the related
+//! conditions.
 
 use super::super::access::{get, items, text};
 use super::GROUP;
 use crate::meta::metadata_str;
 use serde_json::{Value, json};
 
-/// The names of a group that are taken, and by whom.
+/// The names in use in one API group.
 #[derive(Debug, Default)]
 pub struct Names(Vec<(String, Sort)>);
 
-/// Resources and kinds don't meet: a kind may be called as a resource is.
+/// Resource names and kind names do not conflict with each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Sort {
     Resource,
@@ -17,7 +18,7 @@ enum Sort {
 }
 
 impl Names {
-    /// Adds what a definition was given.
+    /// Adds a definition's accepted names.
     pub fn add_accepted(&mut self, definition: &Value) {
         let given = definition.get("status").and_then(|s| get(s, "acceptedNames"));
         for (name, sort) in given.into_iter().flat_map(all) {
@@ -25,7 +26,7 @@ impl Names {
         }
     }
 
-    /// Adds the names of a kind that is compiled in.
+    /// Adds the names of a built-in kind.
     pub fn add_kind(&mut self, kind: &super::Kind) {
         let resources = [&kind.plural, &kind.singular].into_iter().chain(&kind.short_names);
         self.0.extend(resources.map(|name| (name.clone(), Sort::Resource)));
@@ -38,7 +39,7 @@ impl Names {
     }
 }
 
-/// All names in one set of names, with what they are.
+/// All names in a `names` object, with their types.
 fn all(names: &Value) -> Vec<(&str, Sort)> {
     let mut list = vec![
         (text(names, "plural"), Sort::Resource),
@@ -52,8 +53,8 @@ fn all(names: &Value) -> Vec<(&str, Sort)> {
     list
 }
 
-/// The status of a definition whose group has these names taken by others: accepted names, and the
-/// condition that says whether all were. `now` is an RFC 3339 time.
+/// Returns the definition with its accepted names and conditions updated, given the names that others in its group use.
+/// `now` is an RFC 3339 time.
 pub fn accepted(definition: &Value, taken: &Names, now: &str) -> Value {
     let mut new = definition.clone();
     let requested = &definition["spec"]["names"];
@@ -120,7 +121,7 @@ fn take(given: &mut Value, requested: &Value, field: &str) {
     }
 }
 
-/// Groups of the project itself say who approved their APIs.
+/// The API approval condition, which applies only to protected groups.
 fn approval(definition: &Value) -> Option<Value> {
     const KIND: &str = "KubernetesAPIApprovalPolicyConformant";
     let group = text(&definition["spec"], "group");
@@ -143,7 +144,7 @@ fn approval(definition: &Value) -> Option<Value> {
 /// The annotation that names the approval.
 pub(super) const APPROVED: &str = "api-approved.kubernetes.io";
 
-/// A group that belongs to the project itself.
+/// Whether the group belongs to the Kubernetes project.
 pub(super) fn is_protected(group: &str) -> bool {
     group == "k8s.io"
         || group == "kubernetes.io"
@@ -157,7 +158,7 @@ pub fn condition(kind: &str, holds: bool, reason: &str, message: &str) -> Value 
     json!({"type": kind, "status": status, "reason": reason, "message": message})
 }
 
-/// Puts a condition in the place of the one of its type; its time moves when its status does.
+/// Adds or replaces a condition. `lastTransitionTime` changes only if the status does.
 pub fn set_condition(definition: &mut Value, mut condition: Value, now: &str) {
     if !definition["status"].is_object() {
         definition["status"] = json!({});

@@ -1,4 +1,4 @@
-//! What holds for a definition: names, versions, and what its versions declare.
+//! Validates a CustomResourceDefinition: its names, its versions and their contents.
 
 use super::super::access::{equivalent, flag, get, items, text};
 use super::super::fault::{Faults, Path};
@@ -12,7 +12,7 @@ use serde_json::Value;
 const LABEL_1035: &str = "a DNS-1035 label must consist of lower case alphanumeric characters or '-', start with an alphabetic character, and end with an alphanumeric character (e.g. 'my-name',  or 'abc-123', regex used for validation is '[a-z]([-a-z0-9]*[a-z0-9])?')";
 const STATUS: Path<'static> = Path::root("status");
 
-/// The faults of a new definition.
+/// Validates a new definition.
 pub(super) fn of_new(object: &Value) -> Vec<FieldError> {
     let found = metadata::validate(object, shape::dns_subdomain);
     let mut faults = metadata::with_any_finalizers(found);
@@ -22,7 +22,7 @@ pub(super) fn of_new(object: &Value) -> Vec<FieldError> {
     faults.0
 }
 
-/// The faults of a change.
+/// Validates an update.
 pub(super) fn of_change(target: Target, new: &Value, old: &Value) -> Vec<FieldError> {
     let mut faults = metadata::with_any_finalizers(metadata::validate_update(new, old));
     let spec = new.get("spec").unwrap_or(&Value::Null);
@@ -78,7 +78,7 @@ fn spec(faults: &mut Faults, object: &Value, spec: &Value, old: Option<&Value>) 
             items(old, "versions").map(|(_, v)| v).find(same)
         });
         if before.is_some_and(|before| before == version) {
-            // It was accepted as it is; rules that came later don't stop other changes.
+            // The version is unchanged, so stricter validation must not block other updates.
             continue;
         }
         one_version(faults, &path, version);
@@ -167,7 +167,7 @@ fn one_version(faults: &mut Faults, path: &Path<'_>, version: &Value) {
     selectable::check(faults, path, version, schema.unwrap_or(&Value::Null));
 }
 
-/// The shapes of names, wherever they stand.
+/// Validates the format of names, in the spec or the status.
 fn word_shapes(faults: &mut Faults, path: &Path<'_>, names: &Value) {
     for (key, mixed) in [("plural", false), ("singular", false), ("kind", true), ("listKind", true)]
     {

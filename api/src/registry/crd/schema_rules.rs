@@ -1,4 +1,4 @@
-//! What a version's schema may say: the part of OpenAPI 3 that is served, and defaults that fit.
+//! Validates the schema of a CRD version: the supported subset of OpenAPI 3, and its defaults.
 
 use super::super::access::{fields, flag, get, items, text};
 use super::super::fault::{Faults, Path};
@@ -8,10 +8,10 @@ use crate::error::FieldError;
 use crate::schema::structural::{Node, unknown};
 use serde_json::Value;
 
-/// Deeper schemas are refused.
+/// Deeper schemas are rejected.
 const MAX_DEPTH: usize = 64;
 
-/// The faults of a schema that stands at `path`.
+/// Validates the schema at `path`.
 pub(super) fn check(faults: &mut Faults, path: &Path<'_>, schema: &Value) {
     let before = faults.0.len();
     if too_deep(schema, 0) {
@@ -36,7 +36,7 @@ fn too_deep(schema: &Value, depth: usize) -> bool {
     }
 }
 
-/// Goes through a schema and all that it consists of.
+/// Validates a schema and, recursively, its subschemas.
 fn one(faults: &mut Faults, path: &Path<'_>, schema: &Value) {
     unsupported(faults, path, schema);
     extensions(faults, path, schema);
@@ -231,7 +231,7 @@ fn set_items(faults: &mut Faults, path: &Path<'_>, item: &Value) {
     }
 }
 
-/// Defaults must stand under their own schema.
+/// Defaults must be valid against their own schema.
 fn defaults(faults: &mut Faults, path: &Path<'_>, schema: &Value) {
     if let Some(default) = get(schema, "default") {
         let path = path.field("default");
@@ -246,13 +246,13 @@ fn defaults(faults: &mut Faults, path: &Path<'_>, schema: &Value) {
     for (name, inner) in get(schema, "properties").into_iter().flat_map(fields) {
         defaults(faults, &list.key(name), inner);
     }
-    // Upstream looks for none among the values of a map.
+    // Upstream does not check defaults under `additionalProperties`.
     if let Some(inner) = get(schema, "items").filter(|v| v.is_object()) {
         defaults(faults, &path.field("items"), inner);
     }
 }
 
-/// A fault of a default, at the place of the default.
+/// Prefixes the path of an error in a default with the default's path.
 fn below(path: &Path<'_>, mut fault: FieldError) -> FieldError {
     let place = fault.path_mut();
     *place = match place.as_str() {

@@ -1,4 +1,4 @@
-//! Which fields of a version may stand in a field selector.
+//! Validates the `selectableFields` of a CRD version.
 
 use super::super::access::{get, items, text};
 use super::super::fault::{Faults, Path};
@@ -6,7 +6,6 @@ use serde_json::Value;
 
 const MAX: usize = 8;
 
-/// The faults of a version's selectable fields.
 pub(super) fn check(faults: &mut Faults, path: &Path<'_>, version: &Value, schema: &Value) {
     let list = path.field("selectableFields");
     let count = items(version, "selectableFields").count();

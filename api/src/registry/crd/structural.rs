@@ -1,5 +1,5 @@
-//! What makes a schema structural: types said once, outside of the conditions that values have to
-//! meet, and every field that a condition names declared there too.
+//! Checks that a schema is structural: types are specified once, outside of `allOf`, `anyOf`, `oneOf` and `not`, and
+//! every field that those name is also declared outside.
 
 use super::super::access::{fields, flag, get, items, text};
 use super::super::fault::{Faults, Path};
@@ -17,7 +17,7 @@ enum Level {
     Field,
 }
 
-/// The faults of a whole schema.
+/// Validates a whole schema.
 pub(super) fn check(faults: &mut Faults, path: &Path<'_>, schema: &Value) {
     invariants(faults, path, schema, Level::Root);
     completeness(faults, path, schema);
@@ -85,7 +85,7 @@ fn types(faults: &mut Faults, path: &Path<'_>, schema: &Value, level: Level) {
     }
 }
 
-/// What holds for the root and for embedded objects: they have apiVersion, kind and metadata.
+/// Checks the root and embedded resources, which have `apiVersion`, `kind` and `metadata`.
 fn whole_objects(faults: &mut Faults, path: &Path<'_>, schema: &Value, level: Level) {
     let embedded = flag(schema, EMBEDDED);
     if embedded && get(schema, "additionalProperties").is_some() {
@@ -124,7 +124,7 @@ fn whole_objects(faults: &mut Faults, path: &Path<'_>, schema: &Value, level: Le
     }
 }
 
-/// `anyOf: [{type: integer}, {type: string}]`, which may say types.
+/// `anyOf: [{type: integer}, {type: string}]`, the only junctor that may specify types.
 fn is_either(schema: &Value) -> bool {
     let either = json!([{"type": "integer"}, {"type": "string"}]);
     schema.get("anyOf") == Some(&either)
@@ -136,7 +136,7 @@ fn conditions(faults: &mut Faults, path: &Path<'_>, schema: &Value) {
     alternatives(faults, path, schema, is_either(schema), first_free);
 }
 
-/// `free`: the schema's `anyOf` may say types; `first_free`: that of its first `allOf`.
+/// `free`: the schema's `anyOf` may specify types. `first_free`: so may that of its first `allOf`.
 fn alternatives(
     faults: &mut Faults,
     path: &Path<'_>,
@@ -160,7 +160,7 @@ fn alternatives(
     }
 }
 
-/// A condition may not say what a value is. `free`: its `anyOf` may.
+/// A schema inside a junctor may not specify types. `free`: its `anyOf` may.
 fn nested(faults: &mut Faults, path: &Path<'_>, schema: &Value, free: bool) {
     alternatives(faults, path, schema, free, false);
     if let Some(inner) = get(schema, "items") {
@@ -201,8 +201,8 @@ fn nested(faults: &mut Faults, path: &Path<'_>, schema: &Value, free: bool) {
     }
 }
 
-/// Every field and list that a condition at the root speaks of is declared outside of conditions.
-/// Upstream doesn't ask that of conditions further down.
+/// Checks that every field and list named in a junctor at the root is also declared outside of junctors. Upstream does
+/// not require that of deeper junctors.
 fn completeness(faults: &mut Faults, path: &Path<'_>, schema: &Value) {
     for key in ["allOf", "anyOf", "oneOf"] {
         let list = path.field(key);
@@ -241,7 +241,7 @@ fn declared(faults: &mut Faults, path: &Path<'_>, nested: &Value, outer: &Value)
     }
 }
 
-/// The fault stands where the declaration should: at the schema that holds the conditions.
+/// Reports the error where the declaration is missing: on the schema that contains the junctor.
 fn missing(faults: &mut Faults, path: &Path<'_>, what: &str) {
     let shown = path.to_string();
     let mut place = String::new();

@@ -1,4 +1,4 @@
-//! Which schemas a definition may have: what upstream takes is taken.
+//! Tests that CRD schemas which upstream accepts are accepted.
 
 use super::Rules;
 use crate::registry::Strategy;
@@ -18,7 +18,7 @@ fn definition(version: Value) -> Value {
     definition
 }
 
-/// What is wrong with a definition whose objects have these fields; `more` goes into the schema's root.
+/// The errors of a definition with these properties. `more` is added to the schema's root.
 fn faults(properties: Value, more: Value) -> Vec<String> {
     let mut schema = json!({"type": "object", "properties": properties});
     schema.as_object_mut().unwrap().extend(more.as_object().cloned().unwrap());

@@ -1,4 +1,4 @@
-//! What the server needs to know of a custom kind beyond its entry.
+//! The details of a custom kind that its registry entry does not cover.
 
 use crate::jsonpath::{Template, text_of};
 use crate::schema::Schema;
@@ -6,20 +6,20 @@ use crate::schema::structural::Node;
 use serde_json::Value;
 use std::sync::Arc;
 
-/// What the server needs to know of a custom kind beyond its entry.
+/// The schema, conversion and storage details of one version of a custom kind.
 pub struct Custom {
     /// The definition's name.
     pub definition: String,
-    /// The types that the kind's own refers to.
+    /// The types that the kind's type refers to.
     pub schema: Schema,
     /// The schema as it was declared.
     pub declared: Value,
-    /// Another one if what was declared is another.
+    /// A hash of the declared schema.
     pub digest: u64,
-    /// Another one if the definition is another or says anything else of its kinds: what was made
-    /// by the old one is not to be shown any more.
+    /// A hash that changes if the definition is recreated or changes its kinds. Output derived from the previous
+    /// definition must then be discarded.
     pub form: u64,
-    /// What was declared, read.
+    /// The parsed schema.
     pub node: Arc<Node>,
     /// The kind of a list.
     pub list_kind: String,
@@ -29,30 +29,30 @@ pub struct Custom {
     pub stored_selectable: Arc<[Template]>,
     /// The webhook that converts objects; without one only their `apiVersion` changes.
     pub webhook: Option<Arc<Webhook>>,
-    /// The definition is going away: nothing new is made.
+    /// The definition is being deleted, so creates are rejected.
     pub terminating: bool,
-    /// Where `/scale` finds its numbers.
+    /// The field paths of `/scale`.
     pub scale: Option<ScalePaths>,
-    /// Objects that were written after this revision, in this version, are what a client gets to
-    /// see; older ones may lack defaults or have fields that are known no more.
+    /// Objects written in this version after this revision can be served as stored. Older ones may lack defaults or
+    /// have fields that are no longer declared.
     pub since: u64,
 }
 
 /// `spec.conversion.webhook` of a definition.
 pub struct Webhook {
-    /// Where it is: `url` or `service`, and `caBundle`.
+    /// `url` or `service`, and `caBundle`.
     pub client_config: Value,
-    /// The versions of the review that it understands, best first.
+    /// The ConversionReview versions that the webhook supports, preferred first.
     pub review_versions: Vec<String>,
 }
 
-/// Paths of names, as in `["spec", "replicas"]`.
+/// Field paths, such as `["spec", "replicas"]`.
 pub struct ScalePaths {
-    /// Of the wanted number.
+    /// The desired replica count.
     pub spec_replicas: Vec<String>,
-    /// Of the present number.
+    /// The current replica count.
     pub status_replicas: Vec<String>,
-    /// Of the selector, as a text.
+    /// The label selector, as a string.
     pub selector: Option<Vec<String>>,
 }
 
@@ -62,7 +62,7 @@ impl Custom {
         selected(&self.stored_selectable, object)
     }
 
-    /// Whether a stored object is what a client of this kind gets to see, judging by its bytes.
+    /// Whether a stored object can be served as is, judged from its revision and bytes.
     pub fn is_current(&self, api_version: &str, json: &[u8], revision: u64) -> bool {
         let rest = json.strip_prefix(b"{\"apiVersion\":\"");
         revision > self.since

@@ -1,4 +1,4 @@
-//! Kinds that a CustomResourceDefinition makes: one for each version that is served.
+//! Builds the kinds of a CustomResourceDefinition, one per served version.
 
 mod details;
 mod strategy;
@@ -146,14 +146,14 @@ fn schema_digest(declared: &Value) -> u64 {
     hasher.finish()
 }
 
-/// Another one if [`kinds`] would give anything else.
+/// A hash that changes whenever the result of [`kinds`] would.
 pub fn digest(definition: &Value) -> u64 {
     let mut hasher = DefaultHasher::new();
     (form(definition), established(definition), is_terminating(definition)).hash(&mut hasher);
     hasher.finish()
 }
 
-/// Of what makes kinds, and of nothing that only tells how they are.
+/// A hash of the parts that define the kinds, excluding conditions.
 fn form(definition: &Value) -> u64 {
     let mut hasher = DefaultHasher::new();
     for part in ["/metadata/uid", "/spec", "/status/acceptedNames"] {
@@ -183,7 +183,7 @@ fn warning(group: &str, kind: &str, version: &Value) -> Option<String> {
     })
 }
 
-/// Fields as selectors name them, and how to find them.
+/// The names of the selectable fields, and their JSON paths.
 fn selectable(version: &Value) -> (Vec<String>, Arc<[Template]>) {
     let paths = items(version, "selectableFields").map(|(_, f)| text(f, "jsonPath"));
     let (names, found): (Vec<_>, Vec<_>) = paths

@@ -1,4 +1,4 @@
-//! The rules of a custom kind.
+//! The defaulting, validation and table cells of a custom kind.
 
 use super::super::access::{carry_over, fields, get, items, name_cell, remove, text};
 use super::super::age::{age_cell, since};
@@ -23,13 +23,13 @@ pub(super) struct Rules {
     pub selectable: Arc<[Template]>,
 }
 
-/// How a column's cells are made.
+/// The JSON path and type of a printer column.
 pub(super) struct Cell {
     path: Template,
     ty: String,
 }
 
-/// The columns of a version, and their cells behind the name's.
+/// The columns of a version, and the cells after the name.
 pub(super) fn columns(version: &Value) -> (Vec<Column>, Vec<Cell>) {
     const NAME: &str = "Name must be unique within a namespace.";
     let mut columns = vec![column("Name", "string", "name", NAME, 0)];
@@ -87,7 +87,7 @@ impl Cell {
     }
 }
 
-/// Whether a fault keeps rules from being evaluated.
+/// Whether this error prevents the CEL rules from being evaluated.
 fn blocks_rules(fault: &FieldError) -> bool {
     use FieldError::{NotSupported, Required, TooLong, TooMany, TypeInvalid};
     matches!(
@@ -101,7 +101,7 @@ fn blocks_rules(fault: &FieldError) -> bool {
 }
 
 impl Rules {
-    /// What the schema and its rules say. Rules are asked about objects of the right form only.
+    /// Validates against the schema and its CEL rules. The rules run only on structurally valid objects.
     fn content(&self, new: &Value, old: Option<&Value>, faults: &mut Vec<FieldError>) {
         faults.extend(self.node.validate(new, old));
         let Some(rules) = &self.cel else { return };

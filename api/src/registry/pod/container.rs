@@ -1,4 +1,4 @@
-//! Faults of containers: names, images, ports, environment, mounts, probes, resources.
+//! Validates containers: names, images, ports, environment, mounts, probes and resources.
 
 use super::volume::Volumes;
 use super::{resources, restart, security};
@@ -29,7 +29,7 @@ const RESOURCE_FIELDS: &[&str] = &[
     "requests.ephemeral-storage",
     "requests.memory",
 ];
-/// What a container that only looks into a running pod can't have, beside resources.
+/// The fields that an ephemeral container may not set, besides `resources`.
 const NOT_EPHEMERAL: &[&str] = &[
     "lifecycle",
     "livenessProbe",
@@ -45,13 +45,13 @@ const BYTE_DIVISORS: &[&str] =
 const ONE_HANDLER: &str = "may not specify more than 1 handler type";
 const ONE_SOURCE: &str = "may not have more than one field specified at a time";
 
-/// What all containers of a pod share while they are checked.
+/// The pod-level context for validating its containers.
 pub(super) struct Context<'a> {
     /// The names that mounts may use.
     pub volumes: &'a Volumes<'a>,
     /// The spec of the pod.
     pub spec: &'a Value,
-    /// Not a template: those keep host ports unset.
+    /// False for a template, which may leave host ports unset.
     pub is_pod: bool,
 }
 
@@ -78,7 +78,7 @@ pub(super) fn main_containers(
     host_port_conflicts(faults, path, items(spec, "containers"));
 }
 
-/// Containers that run before the main ones; with `restartPolicy: Always` they stay (sidecars).
+/// Validates init containers, including sidecars (`restartPolicy: Always`).
 pub(super) fn init_containers(
     faults: &mut Faults,
     context: &Context<'_>,
@@ -94,7 +94,7 @@ pub(super) fn init_containers(
         if !name.is_empty() && !names.insert(name) {
             faults.duplicate(&path.field("name"), name);
         }
-        // They run one after the other, so each may have the ports of another.
+        // Init containers run one at a time, so they may reuse each other's host ports.
         host_port_conflicts(faults, list, std::iter::once((index, container)));
         if text(container, "restartPolicy") == "Always" {
             handlers(faults, context, &path, container);
@@ -113,7 +113,7 @@ fn init_only(faults: &mut Faults, path: &Path<'_>, container: &Value) {
     }
 }
 
-/// Containers that are added to a running pod.
+/// Validates ephemeral containers.
 pub(super) fn ephemeral_containers(
     faults: &mut Faults,
     context: &Context<'_>,
@@ -307,7 +307,7 @@ fn value_from(faults: &mut Faults, path: &Path<'_>, source: &Value, value: &str)
     }
 }
 
-/// A field of the pod itself, with `metadata.labels['x']` and `metadata.annotations['x']`.
+/// Validates a `fieldRef`, including `metadata.labels['x']` and `metadata.annotations['x']`.
 pub(super) fn field_ref(faults: &mut Faults, path: &Path<'_>, field: &Value, known: &[&str]) {
     let name = text(field, "fieldPath");
     if text(field, "apiVersion").is_empty() {
@@ -334,7 +334,7 @@ pub(super) fn field_ref(faults: &mut Faults, path: &Path<'_>, field: &Value, kno
     }
 }
 
-/// Fields of a pod that have a name for clients, though not everywhere.
+/// The pod field paths that upstream recognizes. Each use supports only a subset.
 const KNOWN_LABELS: &[&str] = &[
     "metadata.annotations",
     "metadata.labels",
@@ -353,7 +353,7 @@ const KNOWN_LABELS: &[&str] = &[
     "status.podIPs",
 ];
 
-/// A request or limit of a container.
+/// Validates a `resourceFieldRef`.
 pub(super) fn resource_ref(faults: &mut Faults, path: &Path<'_>, field: &Value, in_volume: bool) {
     let resource = text(field, "resource");
     if in_volume && text(field, "containerName").is_empty() {

@@ -1,4 +1,4 @@
-//! What a pod's or pod template's unset fields become.
+//! The defaults of pods and pod templates.
 
 use crate::amounts::amounts;
 use crate::quota::container_total;
@@ -14,7 +14,7 @@ const FILE_MODE: i64 = 420;
 pub(super) const CONTAINER_LISTS: [&str; 3] =
     ["initContainers", "containers", "ephemeralContainers"];
 
-/// Fills a pod's spec; beside the template's fields those that only a pod has.
+/// Defaults a pod's spec: the template's defaults plus those that apply only to pods.
 pub(super) fn pod(spec: &mut Value) {
     template(spec);
     default_to(spec, "enableServiceLinks", true);
@@ -33,7 +33,7 @@ pub(super) fn pod(spec: &mut Value) {
     pod_level_requests(spec);
 }
 
-/// A pod with limits requests what its containers request, or else its limits.
+/// If a pod has pod-level limits, its requests default to its containers' total, or else to the limits.
 fn pod_level_requests(spec: &mut Value) {
     let Some(limits) = get(&spec["resources"], "limits").cloned() else { return };
     let totals = container_total(spec, "requests");
@@ -43,7 +43,7 @@ fn pod_level_requests(spec: &mut Value) {
     fields(&limits).for_each(|(name, limit)| default_to(requests, name, limit.clone()));
 }
 
-/// Fills the spec of a pod or of a pod template.
+/// Defaults the spec of a pod or pod template.
 pub(in crate::registry) fn template(spec: &mut Value) {
     default_to(spec, "dnsPolicy", "ClusterFirst");
     default_to(spec, "restartPolicy", "Always");

@@ -29,7 +29,6 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
-/// The entries of this module.
 pub(super) fn entries() -> Vec<Kind> {
     let stream = &["create", "get"];
     let pod = define::<Pod>()
@@ -103,7 +102,7 @@ impl Strategy for PodRules {
             }]);
         }
         if let Some(spec) = existing(object, "spec") {
-            // What admission leaves unset: no priority class, and the namespace's own account.
+            // Defaults for what admission left unset: no priority class, and the namespace's default service account.
             default_to(spec, "preemptionPolicy", "PreemptLowerPriority");
             default_to(spec, "priority", 0);
             default_to(spec, "serviceAccountName", "default");
@@ -127,7 +126,7 @@ impl Strategy for PodRules {
             Target::Main | Target::Finalize | Target::Approval => {
                 carry_over(new, old, "status");
                 if let (Some(spec), Some(old)) = (existing(new, "spec"), old.get("spec")) {
-                    // Containers are added to a running pod by their own subresource only.
+                    // Ephemeral containers can be added only through their subresource.
                     carry_over(spec, old, "ephemeralContainers");
                     // Admission set these at creation, and they cannot change.
                     for key in ["priority", "preemptionPolicy"] {
@@ -218,7 +217,7 @@ impl Strategy for PodRules {
     }
 }
 
-/// What upstream warns of in the spec of a pod or template at `path`.
+/// Upstream's warnings for the spec of a pod or template at `path`.
 pub(super) fn template_warnings(warnings: &mut Vec<String>, path: &str, spec: &Value) {
     use super::access::{get, int, items};
     if get(spec, "serviceAccount").is_some() && get(spec, "serviceAccountName").is_none() {
@@ -262,7 +261,7 @@ pub(super) fn template_warnings(warnings: &mut Vec<String>, path: &str, spec: &V
     }
 }
 
-/// The faults of a pod template whose pods must restart always.
+/// Validates a pod template that requires `restartPolicy: Always`.
 pub(super) fn validate_template(faults: &mut Faults, path: &Path<'_>, template: &Value) {
     validate_any_template(faults, path, template);
     let spec_path = path.field("spec");
@@ -272,7 +271,7 @@ pub(super) fn validate_template(faults: &mut Faults, path: &Path<'_>, template: 
     }
 }
 
-/// The faults of a pod template: its metadata and its spec.
+/// Validates a pod template's metadata and spec.
 pub(super) fn validate_any_template(faults: &mut Faults, path: &Path<'_>, template: &Value) {
     let none = Value::Null;
     let meta = template.get("metadata").unwrap_or(&none);

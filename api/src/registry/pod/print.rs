@@ -6,13 +6,13 @@ use crate::registry::print::or_none;
 use jiff::Timestamp;
 use serde_json::Value;
 
-/// What a walk over a pod's containers tells.
+/// The summary of a pod's container statuses.
 struct Summary {
     reason: String,
     ready: usize,
     total: usize,
     restarts: i64,
-    /// RFC 3339; empty if nothing ended yet.
+    /// RFC 3339; empty if no container has terminated yet.
     last_restart: String,
 }
 
@@ -97,7 +97,7 @@ fn add_restarts(summary: &mut Summary, container: &Value) {
     }
 }
 
-/// Walks the init containers up to the one that is at work; true if there is one.
+/// Walks the init containers up to the first unfinished one, and returns whether there is one.
 fn init_containers(summary: &mut Summary, spec: &Value, status: &Value) -> bool {
     for (index, container) in items(status, "initContainerStatuses") {
         add_restarts(summary, container);
@@ -148,7 +148,7 @@ fn count_restarts(summary: &mut Summary, spec: &Value, status: &Value) {
     }
 }
 
-/// The first container that is not well gives the reason.
+/// The first waiting or terminated container provides the reason.
 fn main_containers(summary: &mut Summary, status: &Value) {
     let mut running = false;
     let statuses: Vec<&Value> = items(status, "containerStatuses").map(|(_, c)| c).collect();

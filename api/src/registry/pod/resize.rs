@@ -1,4 +1,4 @@
-//! `pods/resize`: other amounts of CPU and memory for the containers of a pod that runs.
+//! `pods/resize`: changes the CPU and memory of a running pod's containers.
 
 use super::default::{self, qos_class};
 use crate::registry::access::{
@@ -13,9 +13,8 @@ const LISTS: [&str; 2] = ["containers", "initContainers"];
 /// The resources that can be changed.
 const CHANGEABLE: [&str; 2] = ["cpu", "memory"];
 
-/// Makes `new` the old pod with nothing but the new resources of its containers. A list with other
-/// containers or another order, and changed pod-level resources, are kept as they were sent, so that
-/// validation rejects them.
+/// Resets `new` to the old pod, keeping only its containers' new resources. Changed container lists and changed
+/// pod-level resources are kept as sent, so that validation rejects them.
 pub(super) fn prepare(new: &mut Value, old: &Value) {
     let wanted = new.get("spec").cloned().unwrap_or_default();
     for half in ["spec", "status"] {
@@ -43,7 +42,7 @@ fn names<'a>(spec: &'a Value, list: &str) -> impl Iterator<Item = &'a str> {
     items(spec, list).map(|(_, container)| text(container, "name"))
 }
 
-/// The faults of a change of resources.
+/// Validates a resize.
 pub(super) fn faults(faults: &mut Faults, new: &Value, old: &Value) {
     if let Some(list) = LISTS.into_iter().find(|list| !names(new, list).eq(names(old, list))) {
         let path = SPEC.field(list);

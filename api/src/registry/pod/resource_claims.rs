@@ -1,4 +1,4 @@
-//! Faults of the resource claims that a pod names and its containers use.
+//! Validates the resource claims that a pod declares and its containers use.
 
 use crate::registry::access::{get, items, text};
 use crate::registry::device::unique_name;
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 const SOURCES: [&str; 2] = ["resourceClaimName", "resourceClaimTemplateName"];
 
-/// Of the spec of a pod or of a pod template.
+/// Validates the resource claims in the spec of a pod or pod template.
 pub(super) fn check(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
     let list = path.field("resourceClaims");
     let mut declared = Vec::new();

@@ -115,7 +115,7 @@ fn amount_faults(faults: &mut Faults, path: &Path<'_>, name: &str, amount: &Valu
     }
 }
 
-/// A quantity as it stands in JSON; what is none was refused by the schema already.
+/// Parses a quantity. The schema has already rejected invalid ones.
 pub(in crate::registry) fn quantity(value: &Value) -> Option<Quantity> {
     Quantity::from_value(value).ok()
 }

@@ -1,4 +1,4 @@
-//! Faults of what decides where a pod may run: affinity, tolerations, taints, topology spread.
+//! Validates scheduling constraints: affinity, tolerations, taints and topology spread.
 
 use crate::registry::access::{get, int, items, len, text};
 use crate::registry::fault::{Faults, Path};
@@ -51,7 +51,7 @@ fn node_affinity(faults: &mut Faults, path: &Path<'_>, affinity: &Value) {
     }
 }
 
-/// Terms of which a node has to match one.
+/// Validates a node selector.
 pub(in crate::registry) fn node_selector(faults: &mut Faults, path: &Path<'_>, selector: &Value) {
     let list = path.field("nodeSelectorTerms");
     if len(selector, "nodeSelectorTerms") == 0 {
@@ -127,7 +127,7 @@ fn pod_term(faults: &mut Faults, path: &Path<'_>, term: &Value) {
     faults.each(&path.field("topologyKey"), key, names::label_key(key));
 }
 
-/// What a pod puts up with.
+/// Validates a pod's tolerations.
 pub(in crate::registry) fn tolerations(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
     for (index, toleration) in items(spec, "tolerations") {
         self::toleration(faults, &path.index(index), toleration);
@@ -166,7 +166,7 @@ fn toleration(faults: &mut Faults, path: &Path<'_>, toleration: &Value) {
     }
 }
 
-/// What a node keeps pods away with.
+/// Validates a node's taints.
 pub(in crate::registry) fn taints(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
     let mut seen = Vec::new();
     for (index, taint) in items(spec, "taints") {
@@ -186,7 +186,7 @@ pub(in crate::registry) fn taints(faults: &mut Faults, path: &Path<'_>, spec: &V
     }
 }
 
-/// How evenly pods are to be spread.
+/// Validates topology spread constraints.
 pub(super) fn topology_spread(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
     let mut seen = Vec::new();
     for (index, constraint) in items(spec, "topologySpreadConstraints") {

@@ -191,7 +191,7 @@ pub(super) fn container(faults: &mut Faults, path: &Path<'_>, security: &Value, 
     common(faults, path, security, spec);
 }
 
-/// A user's or group's number.
+/// Validates a UID or GID.
 fn id(faults: &mut Faults, path: &Path<'_>, id: Option<i64>) {
     if let Some(id) = id.filter(|id| !(0..=2_147_483_647).contains(id)) {
         faults.invalid(path, id, "must be between 0 and 2147483647, inclusive");

@@ -1,4 +1,4 @@
-//! What may change of a pod once it exists.
+//! Validates pod updates: which fields of the spec are mutable.
 
 use super::default::CONTAINER_LISTS;
 use crate::registry::access::{
@@ -10,7 +10,7 @@ use serde_json::Value;
 const SPEC: Path<'static> = Path::root("spec");
 const OTHER_FIELDS: &str = "pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 
-/// The faults of a change of a pod's spec.
+/// Validates an update of a pod's spec.
 pub(super) fn spec(faults: &mut Faults, new: &Value, old: &Value) {
     for list in ["containers", "initContainers"] {
         let path = SPEC.field(list);
@@ -39,7 +39,7 @@ pub(super) fn spec(faults: &mut Faults, new: &Value, old: &Value) {
     }
 }
 
-/// Takes away what may change.
+/// Removes the mutable fields, so that the rest can be compared.
 fn blank(spec: &mut Value) {
     for list in CONTAINER_LISTS {
         for container in items_mut(spec, list) {
@@ -57,7 +57,7 @@ fn blank(spec: &mut Value) {
     }
 }
 
-/// A pod that no scheduler may place yet may still be confined further.
+/// A pod with scheduling gates may narrow its node selector and node affinity.
 fn gated(faults: &mut Faults, mut new: Value, mut old: Value) {
     for (key, value) in old.get("nodeSelector").into_iter().flat_map(fields) {
         if new.get("nodeSelector").and_then(|n| n.get(key)) != Some(value) {
@@ -127,7 +127,7 @@ fn tolerations(faults: &mut Faults, new: &Value, old: &Value) {
     }
 }
 
-/// Gates may only go; true if that is all that happened to them.
+/// Scheduling gates may only be removed. Returns whether none was added.
 fn gates(faults: &mut Faults, new: &Value, old: &Value) -> bool {
     let before: Vec<&Value> = items(old, "schedulingGates").map(|(_, g)| g).collect();
     let added: Vec<&str> = items(new, "schedulingGates")
@@ -142,7 +142,7 @@ fn gates(faults: &mut Faults, new: &Value, old: &Value) -> bool {
     added.is_empty()
 }
 
-/// The fields that differ, one a line: what was and what is wanted.
+/// A diff of the changed fields, with their old and new values.
 fn difference(new: &Value, old: &Value) -> String {
     let mut lines = Vec::new();
     let unset = Value::Null;
@@ -157,7 +157,7 @@ fn difference(new: &Value, old: &Value) -> String {
     lines.join("\n")
 }
 
-/// The faults of a change of a pod's ephemeral containers: those that are there stay as they are.
+/// Validates an update of ephemeral containers: existing ones may not be changed or removed.
 pub(super) fn ephemeral(faults: &mut Faults, new: &Value, old: &Value) {
     let path = SPEC.field("ephemeralContainers");
     for (_, before) in items(old, "ephemeralContainers") {

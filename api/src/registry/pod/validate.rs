@@ -1,4 +1,4 @@
-//! Faults of a pod's spec.
+//! Validates a pod's spec.
 
 use super::container::{Context, ephemeral_containers, init_containers, main_containers};
 use super::volume::volumes;
@@ -11,14 +11,14 @@ use serde_json::Value;
 const MAX_INT32: i64 = 2_147_483_647;
 const DNS_POLICIES: &[&str] = &["ClusterFirstWithHostNet", "ClusterFirst", "Default", "None"];
 const RESTART_POLICIES: &[&str] = &["Always", "OnFailure", "Never"];
-/// What the resolver of libc takes.
+/// The limits of libc's resolver.
 const MAX_NAMESERVERS: usize = 3;
 const MAX_SEARCH_PATHS: usize = 32;
 const MAX_SEARCH_BYTES: usize = 2048;
 /// The limit of the kernel.
 const MAX_HOSTNAME_BYTES: usize = 64;
 
-/// Everything that may be wrong with the spec of a pod or of a pod template.
+/// Validates the spec of a pod or pod template.
 pub(super) fn spec(faults: &mut Faults, path: &Path<'_>, spec: &Value, is_pod: bool) {
     let sound = volumes(faults, &path.field("volumes"), spec, is_pod);
     let context = Context { volumes: &sound, spec, is_pod };
@@ -167,7 +167,7 @@ fn host_aliases(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
     }
 }
 
-/// What holds for a pod but not for a template.
+/// The checks that apply to a pod but not to a template.
 pub(super) fn pod_only(faults: &mut Faults, object: &Value) {
     let annotations = object.get("metadata").and_then(|m| get(m, "annotations"));
     let mirror = annotations.and_then(|a| get(a, "kubernetes.io/config.mirror"));

@@ -1,4 +1,4 @@
-//! Faults of volumes.
+//! Validates a pod's volumes.
 
 use super::container::{field_ref, resource_ref};
 use crate::registry::access::{fields, get, int, items, text};
@@ -55,7 +55,7 @@ const HOST_PATH_TYPES: &[&str] = &[
     "Socket",
 ];
 
-/// Checks a pod's volumes and gives the names of those that have no fault.
+/// Validates a pod's volumes and returns the valid ones.
 pub(super) fn volumes<'a>(
     faults: &mut Faults,
     path: &Path<'_>,
@@ -88,7 +88,7 @@ pub(super) fn volumes<'a>(
 
 fn source(faults: &mut Faults, path: &Path<'_>, volume: &Value) {
     let mut seen = 0;
-    // In the order of upstream's checks for the usual sources; the others come as they stand.
+    // The common sources are checked in upstream's order; the others follow in key order.
     const FIRST: [&str; 2] = ["emptyDir", "hostPath"];
     let early = FIRST.iter().filter_map(|kind| get(volume, kind).map(|s| (*kind, s)));
     let late = fields(volume)
@@ -110,7 +110,7 @@ fn source(faults: &mut Faults, path: &Path<'_>, volume: &Value) {
     }
 }
 
-/// The faults of a volume's source of a kind, as far as they are known here.
+/// Validates a volume source of the given type, as far as rkube checks that type.
 pub(in crate::registry) fn one_source(
     faults: &mut Faults,
     path: &Path<'_>,
@@ -311,7 +311,7 @@ fn mode(faults: &mut Faults, path: &Path<'_>, mode: Option<i64>) {
     }
 }
 
-/// A path below some directory: relative, and without a step up. Empty is good.
+/// A relative path without `..` components. An empty path is valid.
 pub(super) fn local_path(faults: &mut Faults, path: &Path<'_>, at: &str) {
     if at.starts_with('/') {
         faults.invalid(path, at, "must be a relative path");

@@ -1,4 +1,4 @@
-//! Decoding: the faults that it finds and the words that it has for them.
+//! Tests of decoding and its error messages.
 
 use super::*;
 use crate::schema::builtin;

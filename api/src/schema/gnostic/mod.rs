@@ -1,5 +1,5 @@
-//! OpenAPI documents as gnostic's protobuf messages, which some clients ask for: kubectl before 1.27
-//! reads version 2 in no other form.
+//! Encodes OpenAPI documents as gnostic's protobuf messages, which some clients request. kubectl before 1.27 reads
+//! OpenAPI v2 only in this form.
 
 pub mod v2;
 pub mod v3;
@@ -49,8 +49,7 @@ fn vendor_extensions(w: &mut Writer, number: u32, value: &Value) {
     }
 }
 
-/// What a schema allows of values: in both versions these fields follow each other alike, from
-/// `multiple_of` on.
+/// Writes a schema's value constraints. Both versions number these fields in the same order, starting at `multiple_of`.
 fn bounds(w: &mut Writer, first: u32, s: &Value) {
     for (offset, key) in [(0, "multipleOf"), (1, "maximum"), (3, "minimum")] {
         if let Some(value) = s.get(key).and_then(Value::as_f64) {

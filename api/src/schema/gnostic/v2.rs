@@ -6,11 +6,11 @@ use serde_json::Value;
 
 /// What clients put into `Accept`.
 pub const ACCEPT: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
-/// The `Content-Type` to answer with: the `@` that is asked for is no token, and clients that parse
-/// the type fail at it.
+/// The response's `Content-Type`. The `@` in [`ACCEPT`] is not a valid token character, and clients that parse the type
+/// fail on it.
 pub const CONTENT_TYPE: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 
-/// The message of a document such as [`super::super::openapi::v2`] makes.
+/// Encodes a document from [`super::super::openapi::v2`].
 pub fn encode(document: &Value) -> Vec<u8> {
     let mut w = Writer::default();
     w.text(1, text(document, "swagger"));

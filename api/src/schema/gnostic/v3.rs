@@ -6,10 +6,10 @@ use serde_json::Value;
 
 /// What clients put into `Accept`.
 pub const ACCEPT: &str = "application/com.github.proto-openapi.spec.v3@v1.0+protobuf";
-/// The `Content-Type` to answer with, which has no `@` for the reason that version 2 tells.
+/// The response's `Content-Type`, without `@` for the same reason as in version 2.
 pub const CONTENT_TYPE: &str = "application/com.github.proto-openapi.spec.v3.v1.0+protobuf";
 
-/// The message of a document such as [`super::super::openapi::v3`] makes.
+/// Encodes a document from [`super::super::openapi::v3`].
 pub fn encode(document: &Value) -> Vec<u8> {
     let mut w = Writer::default();
     w.text(1, text(document, "openapi"));
@@ -163,7 +163,7 @@ mod tests {
         found
     }
 
-    /// What the numbers lead to from a message, by the first field of each.
+    /// Follows a path of field numbers, taking the first field with each number.
     fn at<'a>(message: &'a [u8], numbers: &[u32]) -> &'a [u8] {
         numbers.iter().fold(message, |inside, number| fields(inside, *number)[0])
     }

@@ -1,21 +1,21 @@
-//! Definitions of custom kinds: their schemas as declared, with what every object has.
+//! The OpenAPI definitions of custom kinds: their declared schemas plus `apiVersion`, `kind` and `metadata`.
 
 use super::{Form, definition_name, reference};
 use crate::registry::{Kind, custom::Custom};
 use serde_json::{Map, Value, json};
 
-/// Texts of the fields that every object has.
+/// The descriptions of the fields that every object has.
 pub(super) struct Common<'a> {
     pub api_version: &'a str,
     pub kind: &'a str,
     pub metadata: &'a str,
 }
 
-/// What is published of a kind's objects.
+/// The published definition of a kind.
 pub(super) fn object(kind: &Kind, custom: &Custom, form: Form, common: &Common<'_>) -> Value {
     let open = custom.node.preserve;
     let mut out = match (custom.declared.as_object(), form) {
-        // Clients that check by version 2 take any field named for the only one allowed.
+        // Clients that validate with OpenAPI v2 would treat the listed properties as the only ones allowed.
         (Some(_), Form::V2) if open => json!({"type": "object"}),
         (Some(_), _) => {
             let mut out = custom.declared.clone();
@@ -33,7 +33,7 @@ pub(super) fn object(kind: &Kind, custom: &Custom, form: Form, common: &Common<'
     out
 }
 
-/// What is published of lists.
+/// The published definition of a kind's list.
 pub(super) fn list(kind: &Kind, custom: &Custom, form: Form, common: &Common<'_>) -> Value {
     let item = reference(form, &kind.type_name);
     let metadata = reference(form, &definition_name("meta.v1.ListMeta"));
@@ -53,7 +53,7 @@ pub(super) fn list(kind: &Kind, custom: &Custom, form: Form, common: &Common<'_>
     out
 }
 
-/// A reference with a description; beside a reference version 3 allows nothing else.
+/// A reference with a description. OpenAPI v3 allows no siblings of `$ref`, so it is wrapped there.
 fn place(form: Form, reference: Value, text: &str) -> Value {
     match form {
         Form::V2 => {
@@ -97,7 +97,7 @@ fn embedded(schema: &mut Value, form: Form, common: &Common<'_>) {
     }
 }
 
-/// Takes out what version 2 lacks, and what its clients can't cope with.
+/// Removes what OpenAPI v2 lacks or its clients cannot handle.
 fn simplify(schema: &mut Value) {
     let Some(map) = schema.as_object_mut() else { return };
     for key in ["allOf", "oneOf", "anyOf", "not"] {

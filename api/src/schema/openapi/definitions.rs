@@ -1,4 +1,4 @@
-//! The documents' schemas: one a type, those that are reached from the paths.
+//! The schemas of an OpenAPI document: one for each type that is reachable from its paths.
 
 use super::custom::{self, Common};
 use super::descriptions::{COMMON, Descriptions};
@@ -151,8 +151,8 @@ impl<'a> Definitions<'a> {
         Value::Object(out)
     }
 
-    /// A schema in a place that may hold a reference. Beside a reference version 3 allows nothing
-    /// else, so it is wrapped; `zero` says that the value is never absent in Go.
+    /// A schema that may be a reference. OpenAPI v3 allows no siblings of `$ref`, so it is wrapped. `zero` means that
+    /// the value is never absent in Go.
     fn slot(&mut self, ty: &FieldType, zero: bool) -> Map<String, Value> {
         let Value::Object(inner) = self.type_schema(ty) else { return Map::new() };
         if self.form == Form::V2 || !inner.contains_key("$ref") {
@@ -179,7 +179,7 @@ impl<'a> Definitions<'a> {
                 json!({"type": "object", "additionalProperties": self.slot(value, zero)})
             }
             FieldType::Any => json!({"type": "object"}),
-            // As upstream: clients that check by the document can't tell more.
+            // As upstream: an empty schema, because clients cannot validate the union.
             FieldType::Either(_) => json!({}),
         }
     }

@@ -1,5 +1,5 @@
-//! Descriptions of types and fields. They come from `k8s-openapi`, are built for the asked kinds
-//! when a document is built, and are dropped with it: an idle server holds none.
+//! Descriptions of types and fields, from `k8s-openapi`. They are built for the requested kinds with each document and
+//! dropped with it, so an idle server holds none.
 
 use crate::registry::Kind;
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -8,14 +8,14 @@ use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Map, Value};
 use std::sync::Arc;
 
-/// Its texts of metadata serve for custom kinds too.
+/// The type whose descriptions of the common fields are reused for custom kinds.
 pub(super) const COMMON: &str = "core.v1.ConfigMap";
 
 /// Descriptions by definition name.
 pub(super) struct Descriptions(Map<String, Value>);
 
 impl Descriptions {
-    /// Of these kinds and all that they refer to.
+    /// The descriptions of these kinds and all types that they refer to.
     pub fn of(kinds: &[Arc<Kind>]) -> Self {
         let mut generator = SchemaGenerator::default();
         describe::<Status>(&mut generator);
@@ -30,13 +30,13 @@ impl Descriptions {
         Descriptions(generator.take_definitions(false))
     }
 
-    /// What a type is for; empty if unknown.
+    /// A type's description; empty if unknown.
     pub fn of_type(&self, definition: &str) -> &str {
         let found = self.0.get(definition).and_then(|d| d.get("description"));
         found.and_then(Value::as_str).unwrap_or_default()
     }
 
-    /// What a field is for; empty if unknown.
+    /// A field's description; empty if unknown.
     pub fn of_field(&self, definition: &str, field: &str) -> &str {
         self.0
             .get(definition)
@@ -63,8 +63,8 @@ mod tests {
         assert_eq!(texts.of_type("io.k8s.api.apps.v1.Deployment"), "");
     }
 
-    /// Fields that are not taken: upstream's server drops them too, unless feature gates are turned on.
-    /// `runningInUserNamespace` has no gate, but its number is not known yet.
+    /// Fields that are not supported. Upstream drops them too unless feature gates are enabled.
+    /// `runningInUserNamespace` has no gate, but its protobuf number is not known yet.
     const GATED: &str = "
         batch.v1.JobSpec scheduling
         core.v1.ClusterTrustBundleProjection user

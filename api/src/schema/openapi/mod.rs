@@ -1,6 +1,5 @@
-//! OpenAPI documents, built on demand from the schema and the registry: version 3 a group and
-//! version, version 2 for all in one. Nothing is kept; a server that caches them does so itself,
-//! under the key that [`hash`] gives without building anything.
+//! OpenAPI documents, built on demand from the schema and the registry: one v3 document per group version, and a single
+//! v2 document. Nothing is cached here. A server can cache them under [`hash`], which does not build a document.
 
 mod custom;
 mod definitions;
@@ -17,14 +16,14 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, LazyLock};
 
-/// Which of the two forms is written.
+/// The OpenAPI version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Form {
     V2,
     V3,
 }
 
-/// What `GET /openapi/v3` answers: where each group and version's document is.
+/// The response of `GET /openapi/v3`: the URL of each group version's document.
 pub fn v3_index(kinds: &[Arc<Kind>]) -> Value {
     let paths: Map<String, Value> = by_group_version(kinds)
         .into_iter()

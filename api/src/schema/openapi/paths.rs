@@ -1,4 +1,4 @@
-//! The documents' operations: which URL takes which method, with which parameters and bodies.
+//! The paths of an OpenAPI document: each URL's methods, parameters and bodies.
 
 use super::definitions::Definitions;
 use super::{Form, path_of};
@@ -10,7 +10,7 @@ use std::sync::Arc;
 const JSON: &str = "application/json";
 const YAML: &str = "application/yaml";
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
-/// Strategic merge is offered for compiled-in types only: clients take it as a promise.
+/// Strategic merge patch is advertised only for built-in types, because clients rely on this list.
 const PATCHES: [&str; 4] = [
     "application/json-patch+json",
     "application/merge-patch+json",
@@ -21,7 +21,7 @@ const PATCHES: [&str; 4] = [
 const CUSTOM_PATCHES: [&str; 3] =
     ["application/json-patch+json", "application/merge-patch+json", "application/apply-patch+yaml"];
 
-/// What a verb of discovery is in HTTP.
+/// The HTTP method and wording of a discovery verb.
 struct Method {
     verb: &'static str,
     http: &'static str,
@@ -68,7 +68,7 @@ pub(super) fn paths(
     Value::Object(out)
 }
 
-/// What an operation takes and gives.
+/// The request and response type of an operation.
 struct Target<'a> {
     gvk: (&'a str, &'a str, &'a str),
     ty: String,
@@ -233,7 +233,7 @@ impl Builder<'_, '_> {
         if self.kind.custom.is_some() { &CUSTOM_PATCHES } else { &PATCHES }
     }
 
-    /// The forms that objects are given in.
+    /// The media types of responses.
     fn forms(&self) -> &'static [&'static str] {
         if self.kind.custom.is_some() { &[JSON, YAML] } else { &[JSON, YAML, PROTOBUF] }
     }

@@ -1,4 +1,4 @@
-//! The OpenAPI documents: what clients read of them.
+//! Tests of the parts of the OpenAPI documents that clients read.
 
 use super::*;
 use crate::registry;
@@ -73,7 +73,7 @@ fn the_hash_follows_the_kinds() {
     assert_ne!(hash(kinds()), hash(&kinds()[1..]));
 }
 
-/// Writes the documents for a try with a real kubectl, where a folder for them is named.
+/// If `RKUBE_OPENAPI_DIR` is set, writes the documents there for manual tests with a real kubectl.
 #[test]
 fn documents_for_a_try() {
     let v2 = v2(builtin(), kinds());

@@ -1,4 +1,4 @@
-//! Protobuf: there and back, hostile bytes, a body that a real kubectl sent.
+//! Tests of protobuf: round trips, hostile input, and a body from a real kubectl.
 
 use super::*;
 use crate::schema::{builtin, check, transcode};
@@ -31,7 +31,7 @@ fn writes_the_bytes_that_go_writes() {
     assert_eq!(bytes, want);
 }
 
-/// Whether a value holds all of another: values that Go never lacks may have come in.
+/// Whether `value` contains all of `sent`. A round trip may add the values that Go always encodes.
 fn holds(value: &Value, sent: &Value) -> bool {
     match (value, sent) {
         (Value::Object(all), Value::Object(some)) => {
@@ -59,7 +59,7 @@ fn keeps_what_has_a_meaning() {
     assert!(holds(&back, &value), "{back}");
 }
 
-/// What null stands for in a list or map, and texts that say nothing.
+/// Covers nulls and empty strings in lists and maps.
 #[test]
 fn zero_values_within_lists_and_maps_are_sent() {
     let gvk = GroupVersionKind::new("authorization.k8s.io/v1", "SubjectAccessReview");
@@ -72,7 +72,7 @@ fn zero_values_within_lists_and_maps_are_sent() {
     assert_eq!(back["data"], json!({"a": "", "": ""}));
 }
 
-/// An explicit zero in JSON, and what is left of it after protobuf, which has no empty lists.
+/// An explicit zero in JSON, and what remains after protobuf, which cannot encode empty lists.
 #[test]
 fn an_explicit_zero_stays_where_go_can_tell_it_from_none() {
     let schema = builtin();
@@ -341,7 +341,7 @@ fn every_type_goes_round() {
     }
 }
 
-/// Also of what no decoder has seen: the server writes some objects itself.
+/// Also covers values that were never decoded, because the server builds some objects itself.
 #[test]
 fn json_becomes_the_same_message_without_a_tree() {
     let schema = builtin();

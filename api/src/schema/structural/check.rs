@@ -1,15 +1,15 @@
-//! What is wrong with a value under a structural schema, in upstream's words.
+//! Validates a value against a structural schema, with upstream's messages.
 
 use super::{Bounds, Checks, Node, Type, format};
 use crate::error::FieldError;
 use crate::schema::ListKind;
 use serde_json::{Map, Value};
 
-/// A fault that no field can be named for stands at this path, as upstream prints it.
+/// The path of an error that has no field, as upstream prints it.
 pub const NOWHERE: &str = "<nil>";
 
-/// All faults of an object. Unchanged parts of `old` have none: whoever changes something else must
-/// not be stopped by a rule that came later.
+/// Validates an object. Parts that are unchanged from `old` are skipped (ratcheting), so a stricter schema does not
+/// block unrelated updates.
 pub(super) fn faults(node: &Node, object: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut found = Found::default();
     value(node, object, old, "", &mut found);
@@ -17,7 +17,7 @@ pub(super) fn faults(node: &Node, object: &Value, old: Option<&Value>) -> Vec<Fi
     found.faults
 }
 
-/// What was found wrong, and how many conditions held: the best of several alternatives is shown.
+/// The errors, and the number of checks that passed, which selects the best alternative to report.
 #[derive(Default)]
 struct Found {
     faults: Vec<FieldError>,
@@ -94,7 +94,7 @@ fn value(node: &Node, value: &Value, old: Option<&Value>, path: &str, found: &mu
     }
 }
 
-/// The type that was wanted, if the value is of another one.
+/// The expected type, if the value has another one.
 fn unfit(node: &Node, value: &Value) -> Option<String> {
     if value.is_null() && node.nullable {
         return None;
@@ -131,7 +131,7 @@ fn type_name(value: &Value) -> &'static str {
     }
 }
 
-/// Equality for which 1 and 1.0 are one.
+/// Equality that treats 1 and 1.0 as equal.
 fn same(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Number(_), Value::Number(_)) => a.as_f64() == b.as_f64(),
@@ -182,7 +182,7 @@ fn alternatives(checks: &Checks, v: &Value, old: Option<&Value>, path: &str, fou
     }
 }
 
-/// How many of the schemas a value fits, and the faults under the one that it fits best.
+/// The number of schemas that a value matches, and the errors of the closest failing one.
 fn tried(nodes: &[Node], v: &Value, path: &str) -> (usize, Found) {
     let mut good = 0;
     let mut best: Option<Found> = None;
@@ -308,7 +308,7 @@ fn object(
     }
 }
 
-/// Embedded objects must say what they are.
+/// Embedded resources must set `apiVersion` and `kind`.
 fn embedded(node: &Node, value: &Value, path: &str, found: &mut Found) {
     match value {
         Value::Object(map) => {

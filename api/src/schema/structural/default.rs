@@ -1,9 +1,9 @@
-//! Defaults of a structural schema, and what becomes of nulls where there can be none.
+//! Applies the defaults of a structural schema, and drops nulls from non-nullable fields.
 
 use super::Node;
 use serde_json::Value;
 
-/// Fills what is absent, or null where that is no value, from the schema's defaults.
+/// Sets the schema's defaults for absent fields and for non-nullable fields that are null.
 pub fn apply_defaults(node: &Node, value: &mut Value) {
     match value {
         Value::Object(map) => {
@@ -37,7 +37,7 @@ fn item(node: &Node, value: &mut Value) {
     apply_defaults(node, value);
 }
 
-/// Takes out nulls of fields that can't be null and have no default.
+/// Removes nulls from non-nullable fields that have no default.
 pub fn drop_nulls(node: &Node, value: &mut Value) {
     match value {
         Value::Object(map) => {

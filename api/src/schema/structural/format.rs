@@ -1,4 +1,4 @@
-//! The formats of strings that upstream knows; any other says nothing.
+//! The string formats that upstream validates. Unknown formats accept any string.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -36,12 +36,12 @@ const KNOWN: &[&str] = &[
     "uuid5",
 ];
 
-/// Whether a format means anything for a string.
+/// Whether a string format is validated.
 pub fn is_known(format: &str) -> bool {
     KNOWN.contains(&format)
 }
 
-/// Expressions that stand for a format, by its name.
+/// The regular expression of each format that has one.
 const SHAPES: &[(&str, &str)] = &[
     ("bsonobjectid", "^[0-9a-fA-F]{24}$"),
     ("creditcard", r"^[0-9][0-9 -]{11,22}[0-9]$"),
@@ -71,11 +71,11 @@ const SHAPES: &[(&str, &str)] = &[
 ];
 
 static COMPILED: LazyLock<Vec<(&str, Regex)>> = LazyLock::new(|| {
-    // The expressions stand above, and a test compiles them.
+    // The expressions are constants, and a test checks that they all compile.
     SHAPES.iter().filter_map(|(name, text)| Some((*name, Regex::new(text).ok()?))).collect()
 });
 
-/// Whether a text has a format; it has any that is not known.
+/// Whether a string matches a format. An unknown format always matches.
 pub fn matches(format: &str, text: &str) -> bool {
     match format {
         "byte" => STANDARD.decode(text).is_ok(),
@@ -102,7 +102,7 @@ fn is_cidr(text: &str) -> bool {
     text.parse::<ipnet::IpNet>().is_ok()
 }
 
-/// RFC 3339, or one of the shorter forms that upstream takes.
+/// RFC 3339, or one of the shorter forms that upstream accepts.
 fn is_date_time(text: &str) -> bool {
     if !shaped("datetime", text) {
         return false;
@@ -115,7 +115,7 @@ fn is_date_time(text: &str) -> bool {
     local.parse::<jiff::civil::DateTime>().is_ok()
 }
 
-/// Go's durations, and the worded ones (`3 days`) that upstream takes too.
+/// Go's durations, and the spelled-out ones (`3 days`) that upstream also accepts.
 fn is_duration(text: &str) -> bool {
     if crate::duration::parse(text).is_some() {
         return true;

@@ -1,4 +1,4 @@
-//! Lists that are sets or maps: no item twice.
+//! Detects duplicate items in lists of type set or map.
 
 use super::Node;
 use crate::error::FieldError;
@@ -6,7 +6,7 @@ use crate::schema::ListKind;
 use serde_json::{Map, Value};
 use std::collections::HashSet;
 
-/// Adds the faults of all lists in an object, but for those that stand unchanged in `old`.
+/// Adds an error for each duplicate item in an object's lists, except in lists that are unchanged from `old`.
 pub(super) fn duplicates(
     node: &Node,
     object: &Value,

@@ -1,7 +1,6 @@
-//! Structural schemas: what a CustomResourceDefinition declares, read once, and what follows from
-//! it for a value: which fields stay, which are filled, what is wrong.
+//! The structural schema of a CustomResourceDefinition, parsed once and used for pruning, defaulting and validation.
 //!
-//! For decoding, patches and apply the same schema takes the form of the built-in types
+//! For decoding, patches and apply, the same schema is converted to the form of the built-in types
 //! ([`types::schema_of`]).
 
 mod check;
@@ -25,7 +24,7 @@ use std::collections::BTreeMap;
 /// `type`
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Type {
-    /// Not said.
+    /// Not specified.
     #[default]
     Any,
     /// `object`
@@ -67,22 +66,22 @@ pub struct Node {
     pub atomic: bool,
     /// `default`
     pub default: Option<Value>,
-    /// What else must hold.
+    /// The value validations.
     pub checks: Checks,
 }
 
-/// How the items of a list are told apart.
+/// How the items of a list are identified.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ListShape(Option<ListKind>);
 
 impl ListShape {
-    /// The kind; a list of which nothing is said is atomic.
+    /// The list type; atomic if unspecified.
     pub fn kind(&self) -> ListKind {
         self.0.clone().unwrap_or(ListKind::Atomic)
     }
 }
 
-/// Conditions on a value beside its type.
+/// The validations of a value besides its type.
 #[derive(Clone, Debug, Default)]
 pub struct Checks {
     /// `format`
@@ -115,17 +114,17 @@ pub struct Checks {
     pub not: Option<Box<Node>>,
 }
 
-/// A least and a greatest number.
+/// A minimum and a maximum.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Bounds {
-    /// Not fewer.
+    /// Inclusive.
     pub min: Option<u64>,
-    /// Not more.
+    /// Inclusive.
     pub max: Option<u64>,
 }
 
 impl Node {
-    /// Reads a schema that was found valid; what makes no sense is left out.
+    /// Parses a validated schema. Invalid parts are ignored.
     pub fn parse(schema: &Value) -> Node {
         let flag = |key: &str| schema.get(key).and_then(Value::as_bool).unwrap_or(false);
         let text = |key: &str| schema.get(key).and_then(Value::as_str).unwrap_or("");
@@ -133,7 +132,7 @@ impl Node {
         let preserve = flag("x-kubernetes-preserve-unknown-fields");
         let mut items = schema.get("items").filter(|v| v.is_object()).map(boxed);
         if preserve {
-            // A list keeps the unknown fields of its items, and so does one in it.
+            // A list preserves the unknown fields of its items, including those of nested lists.
             items.iter_mut().for_each(|item| item.keep_unknown());
         }
         Node {
@@ -171,7 +170,7 @@ impl Node {
             || self.items.as_deref().is_some_and(below)
     }
 
-    /// All faults of an object. What stands unchanged in `old` is not held against it.
+    /// Validates an object. Parts that are unchanged from `old` are skipped.
     pub fn validate(&self, object: &Value, old: Option<&Value>) -> Vec<FieldError> {
         let mut faults = check::faults(self, object, old);
         lists::duplicates(self, object, old, &mut faults);
@@ -212,7 +211,7 @@ impl Type {
         }
     }
 
-    /// Its name; empty if nothing is said.
+    /// The type's name; empty if unspecified.
     pub fn name(self) -> &'static str {
         match self {
             Type::Any => "",

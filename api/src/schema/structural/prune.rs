@@ -1,17 +1,17 @@
-//! Which fields of a value stay: those that the schema knows.
+//! Prunes the fields that a structural schema does not declare.
 
 use super::Node;
 use serde_json::{Map, Value};
 
-/// What every whole object has.
+/// The fields that every resource has.
 const OBJECT_KEYS: [&str; 3] = ["apiVersion", "kind", "metadata"];
 
-/// Takes unknown fields out of an object; its own apiVersion, kind and metadata stay.
+/// Removes unknown fields from an object, keeping its `apiVersion`, `kind` and `metadata`.
 pub fn prune(node: &Node, object: &mut Value) {
     walk(Some(node), object, true, &mut Path::default());
 }
 
-/// The paths of the fields that [`prune`] would take out of a value that is no whole object.
+/// The paths of the fields that [`prune`] would remove from a value that is not a whole resource.
 pub fn unknown(node: &Node, value: &Value) -> Vec<String> {
     let mut copy = value.clone();
     let mut path = Path::default();
@@ -46,7 +46,7 @@ impl Path {
     }
 }
 
-/// Without a schema only what has no parts stays.
+/// Without a schema, all fields of an object are pruned.
 fn walk(node: Option<&Node>, value: &mut Value, whole: bool, path: &mut Path) {
     match value {
         Value::Object(map) => walk_map(node, map, whole, path),

@@ -1,4 +1,4 @@
-//! A structural schema in the form of the built-in types: what decoding, patches and apply work on.
+//! Converts a structural schema to the form of the built-in types, which decoding, patches and apply use.
 
 use super::{Node, Type};
 use crate::schema::{
@@ -7,10 +7,10 @@ use crate::schema::{
 
 const METADATA: &str = "meta.v1.ObjectMeta";
 
-/// A schema with the type `name`, that of a whole object.
+/// Builds a schema whose root resource has the type `name`.
 pub fn schema_of(name: &str, root: &Node) -> Schema {
     let mut builder = Builder::default();
-    // The root's place comes first, so that nothing else takes the name.
+    // Reserve the root first, so that no other type takes its name.
     let id = builder.reserve(name);
     let def = builder.structure(name, root, true);
     builder.schema.types[id.0 as usize] = def;
@@ -79,12 +79,12 @@ impl Builder {
                 self.schema.types[id.0 as usize] = def;
                 FieldType::Struct(id)
             }
-            // Scalars, and what may hold anything. Whether a scalar fits is for validation to say.
+            // Scalars and free-form values. Validation checks the type of a scalar later.
             _ => FieldType::Any,
         }
     }
 
-    /// A built-in type with all that it refers to.
+    /// Copies a built-in type and all types that it refers to.
     fn borrow(&mut self, name: &str) -> TypeId {
         if let Some(id) = self.schema.id(name) {
             return id;
@@ -112,7 +112,7 @@ impl Builder {
     }
 }
 
-/// Anything may stand there, and of nothing is more known.
+/// Whether the node accepts any content and declares nothing about it.
 fn is_open(node: &Node) -> bool {
     node.preserve && node.properties.is_empty() && !node.embedded && !node.atomic
 }

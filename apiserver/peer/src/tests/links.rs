@@ -1,4 +1,4 @@
-//! What links do: order, bounds, replacement, loss.
+//! Tests of link ordering, limits, replacement and failure.
 
 use super::*;
 use crate::FRAME_BYTES;
@@ -75,7 +75,7 @@ async fn a_full_queue_drops_and_does_not_block() {
     two.fake.gate.forget_permits(Semaphore::MAX_PERMITS);
     one.knows(&[(2, &two.address)]);
     one.linked(2).await;
-    // The receiver takes nothing, so the windows on the way fill up, and the queue after them.
+    // The receiver consumes nothing, so the flow control windows fill up, and then the queue.
     let mut sent: u64 = 0;
     while one.metrics(2).frames_dropped < 5 {
         let mut frame = sent.to_le_bytes().to_vec();
@@ -200,7 +200,7 @@ async fn a_silent_member_is_noticed() {
             _ = copy_bidirectional(&mut near, &mut far) => {}
             _ = silent => {}
         }
-        // The sockets stay open, and nothing goes through.
+        // The sockets stay open, but no data passes.
         std::future::pending::<()>().await;
     }));
     one.knows(&[(2, &through)]);
@@ -260,7 +260,7 @@ async fn links_end_with_their_transport() {
 async fn a_member_that_has_moved_is_found_where_it_says() {
     let ca = Ca::new();
     let (mut one, mut two) = (Node::start(&ca, 1).await, Node::start(&ca, 2).await);
-    // Nobody is where it was.
+    // Nothing listens at the old address.
     let before = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
     one.knows(&[(2, &before.to_string())]);
     let moved = Hello { address: two.address.clone(), ..hello(2, 1, 1) };

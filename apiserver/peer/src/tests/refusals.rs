@@ -1,17 +1,17 @@
-//! Who is not let in, and what they are told.
+//! Tests of which peers are rejected and which errors they receive.
 
 use super::*;
 use crate::PeerError;
 use rustls::ClientConfig;
 use tonic::Code;
 
-/// How member 1 answers a link of someone with these certificates.
+/// The status with which member 1 rejects a link that uses these certificates.
 async fn answer(one: &Node, tls: &PeerTls, hello: Hello) -> Status {
     let raw = tokio::time::timeout(LIMIT, Raw::dial(tls, &one.address, hello)).await;
     raw.expect("a response").err().expect("a rejection")
 }
 
-/// What a dialler gets that looks for a member at an address.
+/// The TLS error from dialling a member at an address.
 async fn dialled(tls: &PeerTls, to: Identity, address: &str) -> String {
     match connect(tls, to, address).await {
         Err(PeerError::Connect { action: "TLS handshake", why, .. }) => why,
@@ -33,7 +33,7 @@ async fn another_cluster_is_refused() {
         "member 0000000000000002 belongs to cluster 00000000000000c2, this is cluster \
          00000000000000c1"
     );
-    // As a server it has another name than the dialler wants.
+    // As a server, its name differs from the one that the dialler expects.
     let tls = ca.member(other);
     let wanted = Identity { cluster_id: 0xc2, member_id: 1 };
     let why = dialled(&tls, wanted, &one.address).await;
@@ -73,7 +73,7 @@ async fn certificates_of_nodes_and_users_are_refused() {
         let status = answer(&one, &ca.named(common_name, &sans), hello(2, 1, 1)).await;
         assert_eq!(status.code(), Code::Unauthenticated, "{common_name} {sans:?}: {status}");
     }
-    // Nor is one taken for a member that answers where a member should be.
+    // A server with a node certificate is rejected too, even at a member's address.
     let node = ca.named("system:node:n1", std::slice::from_ref(&two));
     let node = Node::with(member(2), node, |_| {}).await;
     let why = dialled(&ca.member(member(1)), member(2), &node.address).await;
@@ -95,7 +95,7 @@ async fn who_shows_no_certificate_is_refused() {
     let tls = ca.member(member(2));
     tls.0.lock().client = Arc::new(client);
     Arc::get_mut(&mut tls.0.lock().client).unwrap().alpn_protocols = vec![b"h2".to_vec()];
-    // With TLS 1.3 the refusal comes with the first answer.
+    // With TLS 1.3 the rejection arrives with the first response.
     answer(&one, &tls, hello(2, 1, 1)).await;
     assert!(one.peers.metrics().is_empty());
 }
@@ -106,7 +106,7 @@ async fn another_ca_is_refused_by_both_ends() {
     let one = Node::start(&ca, 1).await;
     let why = dialled(&foreign.member(member(2)), member(1), &one.address).await;
     assert!(why.contains("invalid peer certificate"), "{why}");
-    // One that believes our server all the same.
+    // A client with a foreign certificate that trusts our server.
     let (certificate, key) = foreign.pair("rkube-member", &[peer_name(member(2))]);
     let tls = PeerTls::new(&ca.certificate, vec![certificate], key).unwrap();
     answer(&one, &tls, hello(2, 1, 1)).await;
@@ -133,7 +133,7 @@ async fn who_is_not_known_yet_tries_again() {
     let status = answer(&one, &ca.member(member(2)), hello(2, 1, 1)).await;
     assert_eq!(Refusal::of(&status), Some(Refusal::Unknown));
     two.knows(&[(1, &one.address)]);
-    // Frames for a link that is refused are dropped.
+    // Frames for a rejected link are dropped.
     while two.metrics(1).frames_dropped < 3 {
         two.send(1, "too early");
         tokio::time::sleep(Duration::from_millis(1)).await;
@@ -141,7 +141,7 @@ async fn who_is_not_known_yet_tries_again() {
     one.fake.refused.lock().clear();
     two.linked(1).await;
     two.send(1, "known");
-    // What waited when the link came about comes first.
+    // Frames that were queued when the link was established arrive first.
     while one.frame(2).await != "known" {}
     assert_eq!(two.metrics(1).breaks, 0, "there was no link that could break");
 }

@@ -1,4 +1,4 @@
-//! Where members stand, asked of all at once.
+//! Tests of concurrent status requests.
 
 use super::*;
 use crate::PeerError;
@@ -7,7 +7,7 @@ use crate::PeerError;
 async fn all_are_asked_and_nobody_holds_up_the_others() {
     let ca = Ca::new();
     let (one, two) = (Node::start(&ca, 1).await, Node::start(&ca, 2).await);
-    // It takes connections and never says a word.
+    // Accepts connections and never responds.
     let mute = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mute_address = mute.local_addr().unwrap().to_string();
     let gone = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();

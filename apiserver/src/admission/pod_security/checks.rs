@@ -1,24 +1,24 @@
-//! The checks of the three levels, in upstream's order and words. Pure.
+//! The checks of the Pod Security Standards, with upstream's order and messages. Pure.
 //!
-//! A policy has the version of a release, 1.N, and so has each check: what a namespace was held to
-//! stays what it was when a later release asks for more.
+//! Policies and checks are versioned by Kubernetes release (1.N), so a namespace that pins a version is not affected
+//! when a later release adds checks.
 
 use serde_json::Value;
 use std::fmt;
 
-/// How much a pod may do, most first.
+/// A Pod Security Standards level, from least to most restrictive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
-    /// Everything.
+    /// Unrestricted.
     Privileged,
-    /// What gives no known way to more rights.
+    /// Prevents known privilege escalations.
     Baseline,
-    /// What hardened pods do.
+    /// Enforces pod hardening best practices.
     Restricted,
 }
 
 impl Level {
-    /// From a label's value.
+    /// Parses a label value.
     pub fn parse(word: &str) -> Option<Self> {
         match word {
             "privileged" => Some(Level::Privileged),
@@ -39,7 +39,7 @@ impl fmt::Display for Level {
     }
 }
 
-/// What is wrong, in a few words, and where.
+/// A short reason and its details.
 pub type Violation = (&'static str, String);
 
 /// The N of a policy's version 1.N.
@@ -50,8 +50,8 @@ pub const LATEST: Minor = Minor::MAX;
 /// A check of a pod with its containers, as of a version.
 type Check = fn(&Value, &[&Value], Minor) -> Option<Violation>;
 
-/// Of the baseline: the first version that has the check, and the first one whose restricted level
-/// says it more strictly.
+/// The baseline checks, each with the first version that has it and the first version in which a restricted check
+/// replaces it.
 const BASELINE: [(Minor, Minor, Check); 12] = [
     (0, LATEST, app_armor),
     (0, 22, |_, all, _| {
@@ -71,7 +71,7 @@ const BASELINE: [(Minor, Minor, Check); 12] = [
     (0, LATEST, sysctls),
     (0, LATEST, host_process),
 ];
-/// Of the restricted level: the first version that has the check.
+/// The restricted checks, each with the first version that has it.
 const RESTRICTED: [(Minor, Check); 7] = [
     (8, privilege_escalation),
     (22, restricted_capabilities),
@@ -97,7 +97,7 @@ const DEFAULT_CAPABILITIES: [&str; 13] = [
     "SETUID",
     "SYS_CHROOT",
 ];
-/// Harmless ones, and since which version they are allowed.
+/// The safe sysctls, each with the first version that allows it.
 const SYSCTLS: [(Minor, &str); 12] = [
     (0, "kernel.shm_rmid_forced"),
     (0, "net.ipv4.ip_local_port_range"),
@@ -119,11 +119,11 @@ const SE_LINUX_TYPES: [(Minor, &str); 5] = [
     (0, "container_kvm_t"),
     (31, "container_engine_t"),
 ];
-/// From here on pods that say that they are Windows' are spared what means nothing there.
+/// From this version on, Windows pods are exempt from Linux-only checks.
 const WINDOWS: Minor = 25;
-/// Annotations of old that name a seccomp profile.
+/// The deprecated annotation that sets a pod's seccomp profile.
 pub const SECCOMP_OF_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
-/// Before the container's name.
+/// The prefix of the same annotation for a container; the container name follows.
 pub const SECCOMP_OF_CONTAINER: &str = "container.seccomp.security.alpha.kubernetes.io/";
 const VOLUMES: [&str; 8] = [
     "configMap",
@@ -136,7 +136,7 @@ const VOLUMES: [&str; 8] = [
     "secret",
 ];
 
-/// How a pod, or a template of one, violates a level as of a version.
+/// The violations of a level, at a given version, by a pod or pod template.
 pub fn violations(level: Level, minor: Minor, pod: &Value) -> Vec<Violation> {
     let fields = ["containers", "initContainers", "ephemeralContainers"];
     let list = |field: &&str| pod["spec"][*field].as_array().into_iter().flatten();
@@ -286,7 +286,7 @@ fn host_ports(_: &Value, all: &[&Value], _: Minor) -> Option<Violation> {
     })
 }
 
-/// Hosts that the agent would connect to in the pod's name.
+/// Forbids `host` in probes and lifecycle hooks, because the kubelet would connect there on the pod's behalf.
 fn probed_hosts(_: &Value, all: &[&Value], _: Minor) -> Option<Violation> {
     fn hosts(container: &Value) -> impl Iterator<Item = &str> {
         let probes = ["livenessProbe", "readinessProbe", "startupProbe"].map(|p| &container[p]);
@@ -352,7 +352,7 @@ fn se_linux(pod: &Value, all: &[&Value], minor: Minor) -> Option<Violation> {
     Some(("seLinuxOptions", format!("{who} set forbidden securityContext.seLinuxOptions: {how}")))
 }
 
-/// Before there was a field for it, an annotation named the profile.
+/// Before 1.19, the seccomp profile was set by annotations.
 fn baseline_seccomp(pod: &Value, all: &[&Value], minor: Minor) -> Option<Violation> {
     if minor >= 19 {
         return unconfined(pod, all).map(|how| ("seccompProfile", how));

@@ -1,8 +1,8 @@
-//! PodSecurity: a namespace's labels say how much its pods may do.
+//! The PodSecurity plugin: applies the Pod Security Standards that a namespace's labels select.
 //!
-//! `enforce` refuses pods, `warn` tells whoever creates one or a workload with a template of one and
-//! is as strict as `enforce` where no label says otherwise; `audit` says the same to the audit
-//! log. Whoever makes a namespace stricter is told which of its pods would be refused now.
+//! `enforce` rejects pods. `warn` returns warnings for pods and for workloads with a pod template, and defaults to the
+//! `enforce` level. `audit` adds the violations to the audit event. An update that makes a namespace stricter returns
+//! warnings about the existing pods that violate the new level.
 
 mod checks;
 
@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 const PREFIX: &str = "pod-security.kubernetes.io/";
-/// Workloads by plural, and where their template's spec stands.
+/// Workload resources, each with the JSON pointer of its pod template.
 const TEMPLATES: [(&str, &str); 8] = [
     ("daemonsets", "/spec/template"),
     ("deployments", "/spec/template"),
@@ -30,10 +30,9 @@ const TEMPLATES: [(&str, &str); 8] = [
     ("cronjobs", "/spec/jobTemplate/spec/template"),
 ];
 
-/// More pods of a namespace are not looked at when its labels change, as upstream.
+/// The maximum number of existing pods checked when a namespace's labels change, as in upstream.
 const MOST_PODS: usize = 3000;
 
-/// See the module.
 pub struct PodSecurity;
 
 impl Plugin for PodSecurity {
@@ -91,7 +90,7 @@ impl Plugin for PodSecurity {
     }
 }
 
-/// Where a workload has its pods' template.
+/// The JSON pointer of the pod template, if the object is a workload.
 fn template(a: &Attributes<'_>) -> Option<&'static str> {
     let built_in = matches!(a.kind.group.as_str(), "" | "apps" | "batch");
     let found = TEMPLATES.iter().find(|(plural, _)| *plural == a.kind.plural);
@@ -115,7 +114,7 @@ struct Policy {
 }
 
 impl Policy {
-    /// What pods are held to. What makes no sense is taken as strictly as can be.
+    /// The enforced policy. An invalid level counts as `restricted`.
     fn enforce(labels: &Value) -> Self {
         let level = match label(labels, "enforce") {
             None => Level::Privileged,
@@ -124,13 +123,13 @@ impl Policy {
         Policy { level, minor: version(labels, "enforce-version").unwrap_or(LATEST) }
     }
 
-    /// What the audit log is told of.
+    /// The policy whose violations are audited.
     fn audit(labels: &Value) -> Self {
         let level = label(labels, "audit").and_then(Level::parse).unwrap_or(Level::Privileged);
         Policy { level, minor: version(labels, "audit-version").unwrap_or(LATEST) }
     }
 
-    /// What their makers are warned of. What makes no sense warns of nothing.
+    /// The policy whose violations cause warnings. An invalid level counts as `privileged`.
     fn warn(labels: &Value) -> Self {
         let own = version(labels, "warn-version");
         if let Some(word) = label(labels, "warn") {
@@ -142,7 +141,7 @@ impl Policy {
         Policy { level: enforced.unwrap_or(Level::Privileged), minor }
     }
 
-    /// How a pod violates it: `"baseline:latest": host namespaces (hostNetwork=true)`.
+    /// Describes how a pod violates the policy: `"baseline:latest": host namespaces (hostNetwork=true)`.
     fn fault(&self, pod: &Value) -> Option<String> {
         let found = violations(self.level, self.minor, pod);
         let parts: Vec<String> =
@@ -179,8 +178,7 @@ fn parse_version(text: &str) -> Option<Minor> {
     minor.parse().ok().filter(|minor| plain && *minor != LATEST)
 }
 
-/// Whether an update of a pod may make it violate what it did not: nothing else of a pod's spec that
-/// the checks look at ever changes.
+/// Whether a pod update needs to be checked again. All other fields that the checks read are immutable.
 fn is_significant(new: &Value, old: &Value) -> bool {
     fn containers<'a>(pod: &'a Value, list: &str) -> &'a [Value] {
         pod["spec"][list].as_array().map_or(&[], Vec::as_slice)
@@ -199,7 +197,7 @@ fn is_significant(new: &Value, old: &Value) -> bool {
         || lists.any(|(new, old)| new.len() != old.len() || new.iter().zip(old).any(differs))
 }
 
-/// What a namespace's pods are held to from now on, if that is more than before.
+/// The namespace's new enforced policy, if this update may make it stricter.
 fn stricter(a: &Attributes<'_>) -> Option<Policy> {
     if a.operation != Operation::Update {
         return None;
@@ -210,7 +208,7 @@ fn stricter(a: &Attributes<'_>) -> Option<Policy> {
     (new.level != Level::Privileged && !relaxed).then_some(new)
 }
 
-/// Which pods violate it, and how; those that do so alike are counted together.
+/// Warnings about the existing pods that violate the policy. Pods with the same violations are grouped.
 fn existing_pods(view: &View, namespace: &str, policy: &Policy) -> Vec<String> {
     let pods: Vec<_> = view.range(&Scope::namespace("pods", namespace), None).collect();
     let mut alike: BTreeMap<String, (String, usize)> = BTreeMap::new();
@@ -248,7 +246,7 @@ fn existing_pods(view: &View, namespace: &str, policy: &Policy) -> Vec<String> {
     warnings
 }
 
-/// A namespace's labels must make sense, unless they did not before.
+/// Validates a namespace's PodSecurity labels. An update that leaves the errors unchanged is allowed.
 fn check_labels(a: &Attributes<'_>) -> Result<(), ApiError> {
     let faults = label_faults(&a.object);
     if faults.is_empty() || a.operation == Operation::Update && faults == label_faults(a.old) {

@@ -1,4 +1,4 @@
-//! Policies and bindings as they are stored, what they match, and where parameters come from.
+//! Parses admission policies and their bindings, matches requests against them, and resolves their parameters.
 
 use super::super::attributes::Attributes;
 use super::super::webhook::hook::{Rule, in_namespaces, of_objects, readable};
@@ -13,9 +13,9 @@ use rkube_store::{Key, Object, Scope};
 use serde_json::{Map, Value};
 use std::sync::Arc;
 
-/// Which requests a policy or binding is for.
+/// The match constraints of a policy or binding.
 pub struct Match {
-    /// Rule and names; all objects where there are no names.
+    /// Each rule with its resource names. An empty list of names matches all objects.
     rules: Vec<(Rule, Vec<String>)>,
     excluded: Vec<(Rule, Vec<String>)>,
     equivalent: bool,
@@ -29,7 +29,7 @@ impl Match {
             let list = resources[key].as_array().into_iter().flatten();
             list.map(|rule| (Rule::parse(rule), names(rule))).collect()
         };
-        // A selector that isn't there asks for nothing.
+        // A missing selector matches everything.
         let selector = |key: &str| match &resources[key] {
             Value::Null => LabelSelector::from_value(&Value::Object(Map::new())),
             given => LabelSelector::from_value(given),
@@ -44,10 +44,12 @@ impl Match {
         }
     }
 
-    /// The kind in whose form the request is seen; None if it is not for this. No rules match all.
+    /// The kind (API version) in which the request matches, or `None` if it does not match. An empty list of rules
+    /// matches every request.
     ///
     /// # Errors
-    /// 500 for a selector that can't be read.
+    ///
+    /// 500 for an invalid selector.
     pub fn wants<'k>(
         &self,
         a: &Attributes<'k>,
@@ -79,9 +81,7 @@ fn names(rule: &Value) -> Vec<String> {
 
 /// A policy's expressions.
 pub enum Expressions {
-    /// Of a ValidatingAdmissionPolicy.
     Validating(Validating),
-    /// Of a MutatingAdmissionPolicy.
     Mutating(Mutating),
 }
 
@@ -96,7 +96,6 @@ pub struct Policy {
     param_kind: Option<(String, String)>,
 }
 
-/// A binding.
 pub struct Binding {
     pub name: String,
     pub matches: Match,
@@ -109,7 +108,7 @@ fn json(object: &Object) -> Value {
 }
 
 impl Policy {
-    /// All policies that are bound, from what is stored.
+    /// Parses the stored policies and returns those that have a binding.
     pub fn all(policies: &[&Object], bindings: &[&Object], mutating: bool) -> Vec<Policy> {
         let bindings: Vec<(String, Binding)> =
             bindings.iter().map(|b| Binding::parse(&json(b))).collect();
@@ -141,10 +140,11 @@ impl Policy {
         }
     }
 
-    /// The parameters of a binding, null where it takes none.
+    /// The parameters of a binding, or a single null if it takes none.
     ///
     /// # Errors
-    /// Why there are none: what is wrong with the policy (`true`) or with the binding.
+    ///
+    /// The reason, and whether the policy (`true`) or the binding is misconfigured.
     pub async fn params(
         &self,
         context: &PluginContext,
@@ -222,7 +222,7 @@ impl Binding {
     }
 }
 
-/// Parameters as their kind shows them.
+/// Converts stored parameter objects to the version of `kind`.
 async fn shown(
     context: &PluginContext,
     kind: &Kind,

@@ -1,4 +1,4 @@
-//! What expressions see of a request, and the conditions of webhooks.
+//! Builds the variables of CEL admission expressions, and evaluates the match conditions of webhooks.
 
 use super::super::attributes::Attributes;
 use super::super::webhook::{Conditions, review};
@@ -15,10 +15,10 @@ use serde_json::Value;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-/// How many sets of conditions are kept compiled.
+/// The maximum number of compiled condition sets in the cache.
 const MOST_KEPT: usize = 256;
 
-/// The server's own rules, asked about whoever makes the request.
+/// Implements the CEL `authorizer` variable for the requesting user.
 struct Rules {
     authorizer: authz::Authorizer,
     identity: Identity,
@@ -51,8 +51,8 @@ impl Decide for Rules {
     }
 }
 
-/// What a request's expressions see of it, when the object is seen as `kind`. The namespace and the
-/// parameter are still to be put in.
+/// The CEL variables for a request whose objects are in the version of `kind`. The caller still has to set the
+/// namespace and the parameters.
 pub fn input(
     context: &PluginContext,
     a: &Attributes<'_>,
@@ -65,7 +65,7 @@ pub fn input(
         for hidden in ["uid", "object", "oldObject"] {
             fields.remove(hidden);
         }
-        // What an AdmissionRequest leaves out of its JSON is empty here, not missing.
+        // Fields that an AdmissionRequest omits from its JSON are empty here, not missing.
         for text in ["name", "namespace", "subResource", "requestSubResource"] {
             fields.entry(text).or_insert_with(|| "".into());
         }
@@ -92,10 +92,10 @@ pub fn input(
     }
 }
 
-/// By names and expressions.
+/// Compiled conditions, keyed by their names and expressions.
 type Compiled = HashMap<Vec<(String, String)>, Arc<policy::Conditions>>;
 
-/// Conditions in CEL, kept compiled.
+/// Evaluates match conditions and caches their compiled form.
 #[derive(Default)]
 pub struct CelConditions {
     known: Mutex<Compiled>,

@@ -1,6 +1,5 @@
-//! ValidatingAdmissionPolicy and MutatingAdmissionPolicy: rules in CEL that the server itself
-//! evaluates. Policies are never held against policies or webhooks' configurations, so that a bad one
-//! can always be removed.
+//! The ValidatingAdmissionPolicy and MutatingAdmissionPolicy plugins, which evaluate CEL in the server. Policies never
+//! apply to policies or webhook configurations, so that a bad one can always be removed.
 
 mod binding;
 mod input;
@@ -25,17 +24,17 @@ const GROUP: &str = "admissionregistration.k8s.io";
 /// The audit annotation for bindings with the action `Audit`.
 const FAILURES: &str = "validation.policy.admission.k8s.io/validation_failure";
 
-/// One of the two plugins.
+/// The mutating or the validating policy plugin.
 pub struct Policies {
     mutating: bool,
-    /// The policies as they were read last, and from what.
+    /// The compiled policies and the revisions that they were compiled from.
     known: Mutex<Known>,
 }
 
 /// Names and revisions of policies and bindings, and the policies compiled.
 type Known = (Vec<(String, u64)>, Arc<Vec<Policy>>);
 
-/// What speaks against a request: the policy, the binding if it is its affair, and why.
+/// A denied request: the policy, the binding if it is involved, and the reason.
 struct Refusal {
     policy: String,
     binding: Option<String>,
@@ -43,12 +42,12 @@ struct Refusal {
 }
 
 impl Policies {
-    /// The plugin of mutating policies, or of validating ones.
+    /// Creates the mutating or the validating plugin.
     pub fn new(mutating: bool) -> Self {
         Policies { mutating, known: Mutex::default() }
     }
 
-    /// All bound policies, by name. They are compiled again when one or a binding has changed.
+    /// All bound policies, ordered by name. They are recompiled when a policy or binding changes.
     fn policies(&self, context: &PluginContext) -> Arc<Vec<Policy>> {
         let (policies, bindings) = match self.mutating {
             true => ("mutatingadmissionpolicies", "mutatingadmissionpolicybindings"),
@@ -195,7 +194,7 @@ async fn namespace(context: &PluginContext, a: &Attributes<'_>) -> Result<Option
     }
 }
 
-/// What expressions see of the request when its objects are seen as `kind`.
+/// The CEL variables for the request, with its objects converted to `kind`.
 async fn seen_as(
     context: &PluginContext,
     a: &Attributes<'_>,
@@ -204,12 +203,12 @@ async fn seen_as(
 ) -> Result<Input, ApiError> {
     let (object, old) = shown(context, a, kind).await?;
     let input = input::input(context, a, kind, (&object, &old));
-    // A Namespace is in none.
+    // A Namespace is not itself in a namespace.
     let namespace = namespace.filter(|_| a.kind.namespaced);
     Ok(Input { namespace: namespace.unwrap_or(&Value::Null).into(), ..input })
 }
 
-/// Does with denials what the binding says.
+/// Applies the binding's `validationActions` to the denials.
 fn act(
     a: &Attributes<'_>,
     policy: &Policy,
@@ -247,7 +246,7 @@ fn act(
 }
 
 impl Refusal {
-    /// A policy or binding that can't be used; None if that is to be passed over.
+    /// The rejection for a misconfigured policy or binding, or `None` if the policy fails open.
     fn configuration(
         policy: &Policy,
         binding: &Binding,
@@ -285,7 +284,7 @@ impl Refusal {
     }
 }
 
-/// Carries out a policy's mutations for one parameter; whether the object has changed.
+/// Applies a policy's mutations for one parameter and returns whether the object changed.
 async fn change(
     context: &PluginContext,
     a: &mut Attributes<'_>,
@@ -324,7 +323,7 @@ async fn mutations(
     (param, namespace): (&Value, Option<&Value>),
 ) -> Result<(), String> {
     for place in 0..expressions.len() {
-        // Each mutation sees what the one before it has made.
+        // Each mutation sees the result of the previous one.
         let seen = seen_as(context, a, kind, namespace).await.map_err(|e| e.message)?;
         let input = Input { params: param.into(), ..seen };
         if place == 0 && !expressions.wants(&input)? {
@@ -365,7 +364,7 @@ fn patched(
             };
             match id {
                 Some(id) => structured::merge(types, id, &mut object, &config),
-                // Without a schema lists are one value each.
+                // Without a schema, lists are atomic.
                 None => merge::apply(&mut object, &config),
             }
             Ok(object)

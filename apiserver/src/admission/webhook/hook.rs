@@ -1,4 +1,4 @@
-//! One webhook of a configuration, and whether a request is for it.
+//! Parses the webhooks of a configuration and matches requests against them.
 
 use super::super::attributes::{Attributes, Operation};
 use crate::outbound::webhook_client::{CallError, Target};
@@ -9,25 +9,23 @@ use rkube_store::Object;
 use serde_json::Value;
 use std::time::Duration;
 
-/// A webhook, read.
+/// A parsed admission webhook.
 pub struct Hook {
-    /// Configuration, name and place: what tells it from all others.
+    /// A unique ID made of the configuration name, the webhook name and its index.
     pub id: String,
-    /// Its name.
     pub name: String,
-    /// Where it is.
+    /// The webhook's endpoint.
     pub target: Result<Target, CallError>,
-    /// A failed call lets the request pass.
+    /// Whether `failurePolicy` is `Ignore`.
     pub ignores_failure: bool,
-    /// It may be called again if something has changed behind it.
+    /// Whether it is called again if a later plugin changes the object.
     pub reinvocable: bool,
-    /// Calling it on a dry run does no harm.
+    /// Whether it has no side effects on a dry run.
     pub dry_run_safe: bool,
-    /// How long a call may take.
     pub timeout: Duration,
-    /// The versions of reviews that it reads, in its order.
+    /// The AdmissionReview versions that it accepts, in order of preference.
     pub versions: Vec<String>,
-    /// Conditions in CEL: name and expression.
+    /// The CEL match conditions, as name and expression.
     pub conditions: Vec<(String, String)>,
     rules: Vec<Rule>,
     equivalent: bool,
@@ -54,7 +52,6 @@ fn has(list: &[String], word: &str) -> bool {
 }
 
 impl Rule {
-    /// From its JSON.
     pub fn parse(rule: &Value) -> Self {
         Rule {
             operations: words(&rule["operations"]),
@@ -76,7 +73,7 @@ impl Rule {
 
     fn in_scope(&self, a: &Attributes<'_>) -> bool {
         match self.scope.as_str() {
-            // A Namespace is an object of the cluster.
+            // A Namespace counts as cluster-scoped.
             "Namespaced" => a.kind.namespaced,
             "Cluster" => !a.kind.namespaced,
             _ => true,
@@ -90,7 +87,7 @@ fn covers_resource(pattern: &str, plural: &str, subresource: &str) -> bool {
 }
 
 impl Hook {
-    /// The webhooks of a stored configuration; none if it can't be read.
+    /// The webhooks of a stored configuration; empty if it cannot be parsed.
     pub fn all(object: &Object) -> Vec<Hook> {
         let config: Value = serde_json::from_slice(&object.json()).unwrap_or_default();
         let list = config["webhooks"].as_array().cloned().unwrap_or_default();
@@ -121,11 +118,12 @@ impl Hook {
         }
     }
 
-    /// The kind in whose form the webhook wants to see the request; None if it wants nothing of it.
-    /// `others` are the kinds that show the same objects in other versions or groups.
+    /// The kind (API version) in which the request matches the webhook, or `None` if it does not match. `others`
+    /// returns the equivalent kinds in other versions or groups.
     ///
     /// # Errors
-    /// 500 for a selector that can't be read.
+    ///
+    /// 500 for an invalid selector.
     pub fn wants<'k>(
         &self,
         a: &Attributes<'k>,
@@ -144,7 +142,7 @@ impl Hook {
         Ok(fits.then_some(kind))
     }
 
-    /// Whether the webhook asks for anything of a namespace.
+    /// Whether the webhook has a namespace selector that needs the namespace's labels.
     pub fn selects_namespaces(&self) -> bool {
         !matches!(&self.namespaces, Ok(selector) if selector.selects_everything())
     }
@@ -160,11 +158,11 @@ pub(in crate::admission) fn in_namespaces(
     selector: &LabelSelector,
     labels: Option<&Value>,
 ) -> bool {
-    // What is in no namespace is selected by all.
+    // A cluster-scoped object matches every namespace selector.
     selector.selects_everything() || labels.is_none_or(|l| matches(selector, l))
 }
 
-/// As upstream: one of the object's two states is enough.
+/// As in upstream, the selector matches if either the old or the new object does.
 pub(in crate::admission) fn of_objects(selector: &LabelSelector, a: &Attributes<'_>) -> bool {
     let labelled = |v: &Value| v.is_object() && matches(selector, &v["metadata"]["labels"]);
     selector.selects_everything() || labelled(&a.object) || labelled(a.old)

@@ -1,8 +1,8 @@
-//! MutatingAdmissionWebhook and ValidatingAdmissionWebhook: servers that are asked about a request.
+//! The MutatingAdmissionWebhook and ValidatingAdmissionWebhook plugins.
 //!
-//! Mutating webhooks are called one after the other, by the names of their configurations, each with
-//! what the one before it has made of the object; validating ones all at once. Configurations of
-//! webhooks and policies are never sent to a webhook, so that a bad one can always be removed.
+//! Mutating webhooks are called serially, ordered by configuration name, each with the result of the previous one.
+//! Validating webhooks are called in parallel. Webhook configurations and policies are never sent to a webhook, so that
+//! a bad one can always be removed.
 
 pub(super) mod hook;
 pub(super) mod review;
@@ -28,13 +28,14 @@ use std::sync::{Arc, OnceLock};
 
 const GROUP: &str = "admissionregistration.k8s.io";
 
-/// What evaluates conditions in CEL.
+/// Evaluates CEL match conditions.
 pub trait Conditions: Send + Sync {
-    /// Whether all conditions (name, expression) hold for a request. One that is false decides, even
-    /// if others can't be evaluated.
+    /// Whether all conditions (name, expression) are true for a request. One false condition decides the result, even
+    /// if others fail to evaluate.
     ///
     /// # Errors
-    /// Why it can't be told; the failure policy decides then.
+    ///
+    /// If evaluation fails. The failure policy then applies.
     fn hold<'a>(
         &'a self,
         context: &'a PluginContext,
@@ -43,22 +44,22 @@ pub trait Conditions: Send + Sync {
     ) -> BoxFuture<'a, Result<bool, String>>;
 }
 
-/// One of the two plugins.
+/// The mutating or the validating webhook plugin.
 pub struct Webhooks {
     mutating: bool,
     conditions: Arc<dyn Conditions>,
-    /// The webhooks as they were read last, and from what.
+    /// The parsed webhooks and the revisions that they were parsed from.
     known: Mutex<Known>,
 }
 
 /// Names and revisions of configurations, and their webhooks.
 type Known = (Vec<(String, u64)>, Arc<Vec<Hook>>);
 
-/// A webhook that wants a request, and the kind in whose form.
+/// A matching webhook, and the kind (API version) in which it receives the request.
 type Invocation<'h, 'k> = (&'h Hook, &'k Kind);
 
 impl Webhooks {
-    /// The plugin of mutating webhooks, or of validating ones.
+    /// Creates the mutating or the validating plugin.
     pub fn new(mutating: bool, conditions: Arc<dyn Conditions>) -> Self {
         Webhooks { mutating, conditions, known: Mutex::default() }
     }
@@ -81,7 +82,7 @@ impl Webhooks {
         Arc::clone(&known.1)
     }
 
-    /// The kind in whose form a webhook is to be asked; None if it is not.
+    /// The kind in which to send the request to the webhook, or `None` if its rules or match conditions do not match.
     async fn wanted<'k>(
         &self,
         context: &PluginContext,
@@ -188,7 +189,7 @@ impl Plugin for Webhooks {
     }
 }
 
-/// The other kinds that show a kind's objects, looked up when they are first asked for.
+/// The equivalent kinds in other versions or groups, looked up on first use.
 #[derive(Default)]
 pub(super) struct Forms(OnceLock<Vec<Arc<Kind>>>);
 
@@ -208,10 +209,11 @@ impl Forms {
     }
 }
 
-/// An object of one kind in the form of another that is stored alike.
+/// Converts an object between two kinds that share their storage.
 ///
 /// # Errors
-/// 500 if a custom object can't be converted.
+///
+/// 500 if a custom object cannot be converted.
 pub(super) async fn convert(
     context: &PluginContext,
     from: &Kind,
@@ -234,7 +236,7 @@ pub(super) async fn convert(
     })
 }
 
-/// The labels of the request's namespace: those that a Namespace is to have, or those that it has.
+/// The labels of the request's namespace. For a write of a Namespace, its new labels.
 async fn namespace_labels(
     context: &PluginContext,
     a: &Attributes<'_>,
@@ -246,7 +248,7 @@ async fn namespace_labels(
     Ok(Some(namespace_object(context, a).await?["metadata"]["labels"].clone()))
 }
 
-/// The request's namespace: as a Namespace is to be, or as it is.
+/// The request's namespace. For a write of a Namespace, the new object.
 pub(super) async fn namespace_object(
     context: &PluginContext,
     a: &Attributes<'_>,
@@ -264,7 +266,7 @@ pub(super) async fn namespace_object(
     serde_json::from_slice(&object.json()).map_err(ApiError::internal)
 }
 
-/// Asks a webhook; None if the call failed and that is to be ignored.
+/// Calls a webhook. Returns `None` if the call failed and the webhook fails open.
 async fn call(
     context: &PluginContext,
     a: &Attributes<'_>,
@@ -316,7 +318,7 @@ async fn try_call(
         .map_err(|why| format!("received invalid webhook response: {why}"))
 }
 
-/// The object as it shall be and as it stands, as `kind` shows them.
+/// The new and the old object, converted to `kind`.
 pub(super) async fn shown(
     context: &PluginContext,
     a: &Attributes<'_>,
@@ -329,7 +331,7 @@ pub(super) async fn shown(
     Ok((convert(context, a.kind, kind, new).await?, convert(context, a.kind, kind, old).await?))
 }
 
-/// Carries out a webhook's patch and gives the object its defaults again; whether it has changed.
+/// Applies a webhook's patch, reapplies defaults, and returns whether the object changed.
 async fn patch(
     context: &PluginContext,
     a: &mut Attributes<'_>,
@@ -354,7 +356,7 @@ async fn patch(
     replace(a, back)
 }
 
-/// Puts a changed object in the place of the request's, with its defaults; whether it differs.
+/// Replaces the request's object with a mutated one, applies defaults, and returns whether it differs.
 pub(super) fn replace(a: &mut Attributes<'_>, mut object: Value) -> Result<bool, ApiError> {
     let own = a.object_kind.kind == a.kind.kind;
     if let Some(id) = a.object_type {

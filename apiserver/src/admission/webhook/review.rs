@@ -1,4 +1,4 @@
-//! AdmissionReview: what a webhook is asked, and what its answer means.
+//! Builds AdmissionReview requests and parses the responses.
 
 use super::super::attributes::Attributes;
 use crate::ids;
@@ -9,22 +9,21 @@ use rkube_api::{ApiError, Reason};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// What a webhook has answered.
+/// A webhook's response.
 #[derive(Debug, PartialEq)]
 pub struct Verdict {
-    /// It passes.
     pub allowed: bool,
-    /// Why not, as the webhook's `Status`.
+    /// The `Status` that explains a denial.
     pub status: Value,
     /// A JSON patch, empty for none.
     pub patch: Vec<u8>,
-    /// For the client.
+    /// Warnings for the client.
     pub warnings: Vec<String>,
-    /// For the audit log.
+    /// Audit annotations.
     pub annotations: BTreeMap<String, String>,
 }
 
-/// The review of a request for a webhook that sees it as `kind`, in a version of reviews.
+/// Builds an AdmissionReview of the given version, with the objects as `kind`. Returns its UID and its body.
 pub fn request(
     a: &Attributes<'_>,
     kind: &Kind,
@@ -33,7 +32,7 @@ pub fn request(
 ) -> (String, Value) {
     let uid = ids::uuid();
     let asked = &a.object_kind;
-    // What a subresource takes is the same whatever version its resource is seen in.
+    // The object of a subresource does not depend on the version of its parent resource.
     let own = asked.kind == a.kind.kind && asked.group == a.kind.group;
     let seen = match own {
         true => json!({"group": kind.group, "version": kind.version, "kind": kind.kind}),
@@ -69,10 +68,11 @@ pub fn request(
     (uid, review)
 }
 
-/// Reads an answer.
+/// Parses a webhook's response.
 ///
 /// # Errors
-/// Why it is none, in upstream's words.
+///
+/// Upstream's message for an invalid response.
 pub fn verdict(
     uid: &str,
     version: &str,
@@ -127,7 +127,7 @@ fn check_patch(patch: &[u8], patch_type: &str, mutating: bool) -> Result<(), Str
     }
 }
 
-/// The refusal of a webhook, with the status that it gave.
+/// The error for a webhook's denial, with the status that the webhook returned.
 pub fn denied(name: &str, given: &Value) -> ApiError {
     let text = |key: &str| given[key].as_str().filter(|t| !t.is_empty());
     let head = format!("admission webhook {name:?} denied the request");
@@ -150,7 +150,7 @@ pub fn denied(name: &str, given: &Value) -> ApiError {
     error
 }
 
-/// A call that failed, where that is the end of the request.
+/// The error for a failed call to a webhook that fails closed.
 pub fn failed(name: &str, why: &str) -> ApiError {
     ApiError::internal(format!("failed calling webhook {name:?}: {why}"))
 }

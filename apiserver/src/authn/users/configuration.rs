@@ -1,5 +1,5 @@
-//! The form of an `AuthenticationConfiguration`. Unknown fields are refused: a misspelt rule would let
-//! everybody in.
+//! The schema of an `AuthenticationConfiguration`. Unknown fields are rejected, because a misspelt rule would admit
+//! every user.
 
 use serde::Deserialize;
 use serde::de::IgnoredAny;

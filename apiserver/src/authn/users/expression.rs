@@ -1,4 +1,4 @@
-//! Expressions in CEL over a token's `claims`, or over the `user` that was made of them.
+//! CEL expressions over a token's `claims`, or over the `user` mapped from them.
 
 use rkube_cel::ast::{Expr, ExprKind};
 use rkube_cel::{Activation, Budget, Env, ObjectTable, Program, Type};
@@ -16,13 +16,13 @@ pub struct Expression {
 }
 
 impl Expression {
-    /// One that gives one of these types.
+    /// Compiles an expression over `claims` that must return one of the given types.
     pub fn of_claims(source: &str, results: &[Type]) -> Result<Self, String> {
         let env = Env::default().with(CLAIMS, Type::map(Type::String, Type::Dyn));
         Self::compile(&env, CLAIMS, source, results)
     }
 
-    /// A condition.
+    /// Compiles a boolean expression over `user`.
     pub fn of_user(source: &str) -> Result<Self, String> {
         let fields = [
             ("username".into(), Type::String),
@@ -50,7 +50,7 @@ impl Expression {
         }
     }
 
-    /// Its value for a value of its variable.
+    /// Evaluates the expression with `input` as its variable.
     pub fn evaluate(&self, input: &Value) -> Result<Value, String> {
         let activation = Activation::default().with(self.variable, input.into());
         let value = self.program.evaluate(&activation, &mut Budget::new(rkube_cel::PER_CALL_LIMIT));

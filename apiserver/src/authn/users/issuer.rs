@@ -1,4 +1,4 @@
-//! An issuer of OpenID Connect: its keys, found by discovery, and the users that its tokens stand for.
+//! An OpenID Connect issuer: discovers its signing keys and authenticates its tokens.
 
 use super::configuration::{Authenticator, Configuration, KIND, VERSIONS};
 use super::jwt::Jwt;
@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
-/// So long a key that the issuer has withdrawn may still count.
+/// How often the keys are fetched. A key that the issuer has withdrawn may be accepted for this long.
 const REFRESH: Duration = Duration::from_secs(300);
-/// Between two looks at least, whatever tokens strangers show.
+/// The minimum time between fetches, whatever tokens unauthenticated clients present.
 const PAUSE: Duration = Duration::from_secs(1);
 const DEADLINE: Duration = Duration::from_secs(10);
 
@@ -27,21 +27,21 @@ pub struct Issuer {
     audiences: Vec<String>,
     mapping: Mapping,
     keys: watch::Sender<Keys>,
-    /// A token came that none of the keys has signed.
+    /// Notified when a token is not signed by any known key.
     missed: Notify,
 }
 
 #[derive(Default)]
 struct Keys {
-    /// They stay while the issuer is away.
+    /// The last fetched keys. They are kept while the issuer is unreachable.
     known: Vec<Value>,
-    /// When the last look began, and why it failed.
+    /// When the last fetch began, and its error if it failed.
     looked: Option<Instant>,
     fault: Option<String>,
 }
 
 impl Issuer {
-    /// Those of an `AuthenticationConfiguration`.
+    /// Parses the issuers of an `AuthenticationConfiguration`.
     pub fn all(text: &str) -> Result<Vec<Self>, String> {
         let file: Configuration = file::of_kind(text, KIND, &VERSIONS)?;
         require(
@@ -95,18 +95,18 @@ impl Issuer {
         })
     }
 
-    /// Whether a token claims to be this one's.
+    /// Whether the token's `iss` claim names this issuer.
     pub fn is_named_in(&self, jwt: &Jwt<'_>) -> bool {
         jwt.claims["iss"] == self.url
     }
 
-    /// The user of such a token, or why there is none.
+    /// Verifies a token of this issuer and returns its user.
     pub async fn identify(&self, jwt: &Jwt<'_>) -> Result<Identity, String> {
         let (came, algorithm) = (Instant::now(), jwt.algorithm()?);
         jwt.check(&self.audiences, Timestamp::now().as_duration().as_secs_f64())?;
         let is_signed = |keys: &Keys| jwt.is_signed(algorithm, &keys.known);
         if !is_signed(&self.keys.borrow()) {
-            // The key may be new. Only a look that began after the token came can say that it is not.
+            // The key may be new. Only a fetch that began after the token arrived can rule that out.
             self.missed.notify_one();
             let is_settled = |keys: &Keys| keys.looked > Some(came) || is_signed(keys);
             let _ = timeout(DEADLINE, self.keys.subscribe().wait_for(is_settled)).await;
@@ -120,7 +120,7 @@ impl Issuer {
         self.mapping.identity(&jwt.claims)
     }
 
-    /// Looks for its keys now, from time to time, and whenever one is missed.
+    /// Fetches the keys now, periodically, and whenever a token has an unknown key.
     pub async fn follow_keys(&self, client: &WebhookClient) {
         loop {
             let looked = Some(Instant::now());

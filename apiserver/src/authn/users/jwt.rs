@@ -1,4 +1,4 @@
-//! Signed tokens of others (RFC 7515, 7519) and the keys that they are held against (RFC 7517). Pure.
+//! Verifies JWTs of external issuers (RFC 7515, 7519) against JSON Web Keys (RFC 7517). Pure.
 
 use crate::config::file::require;
 use base64::Engine;
@@ -12,7 +12,7 @@ use serde_json::Value;
 /// Seconds by which an issuer's clock may be ahead, as upstream.
 const LEEWAY: f64 = 300.0;
 
-/// A token taken apart; nothing in it is believed yet.
+/// A parsed token that is not verified yet.
 pub struct Jwt<'a> {
     head: Value,
     pub claims: Value,
@@ -20,18 +20,18 @@ pub struct Jwt<'a> {
     signature: Vec<u8>,
 }
 
-/// Those with public keys alone: by `none` or `HS256` anybody could sign.
+/// The supported algorithms. All are asymmetric: with `none` or `HS256`, anyone could sign a token.
 #[derive(Clone, Copy)]
 pub enum Algorithm {
     Rsa(&'static RsaParameters),
-    /// With the name of its curve.
+    /// The curve's name and the verification algorithm.
     Ecdsa(&'static str, &'static EcdsaVerificationAlgorithm),
     /// ECDSA on P-521, which ring lacks.
     Es512,
 }
 
 impl<'a> Jwt<'a> {
-    /// None if it is no JWT.
+    /// Returns `None` if the token is not a JWT.
     pub fn parse(token: &'a str) -> Option<Self> {
         let (signed, signature) = token.rsplit_once('.')?;
         let (head, claims) = signed.split_once('.')?;
@@ -40,7 +40,7 @@ impl<'a> Jwt<'a> {
         Some(Jwt { head: json(head)?, claims: json(claims)?, signed, signature })
     }
 
-    /// How it says that it is signed.
+    /// The signature algorithm that the header specifies.
     pub fn algorithm(&self) -> Result<Algorithm, String> {
         require(self.head["crit"].is_null(), "critical headers are not supported")?;
         Ok(match self.head["alg"].as_str().unwrap_or("") {
@@ -57,7 +57,7 @@ impl<'a> Jwt<'a> {
         })
     }
 
-    /// Whether it is for one of the audiences, at this second.
+    /// Checks the token's audience, and its validity period at `now`.
     pub fn check(&self, audiences: &[String], now: f64) -> Result<(), String> {
         let named = &self.claims["aud"];
         let named = named.as_array().map_or(std::slice::from_ref(named), Vec::as_slice);
@@ -69,7 +69,7 @@ impl<'a> Jwt<'a> {
         require(start.is_some_and(|start| start <= now + LEEWAY), "the token is not valid yet")
     }
 
-    /// Whether one of these JWKs has signed it.
+    /// Whether the signature verifies with one of these JWKs.
     pub fn is_signed(&self, algorithm: Algorithm, keys: &[Value]) -> bool {
         let is_meant = |key: &&Value| {
             self.head.get("kid").is_none_or(|id| *id == key["kid"])
@@ -80,7 +80,7 @@ impl<'a> Jwt<'a> {
     }
 
     fn verify(&self, algorithm: Algorithm, key: &Value) -> Option<()> {
-        // Some issuers pad, with `=` behind or a zero in front.
+        // Some issuers pad values with trailing `=` or a leading zero byte.
         let bytes =
             |name: &str| URL_SAFE_NO_PAD.decode(key[name].as_str()?.trim_end_matches('=')).ok();
         let number = |name| Some(bytes(name)?.into_iter().skip_while(|b| *b == 0).collect());

@@ -1,4 +1,5 @@
-//! From the claims of a verified token to a user: rules for the claims, mappings, rules for the user. Pure.
+//! Maps the claims of a verified token to a user: claim validation rules, claim mappings, then user validation rules.
+//! Pure.
 
 use super::configuration::{Authenticator, ClaimMapping, ClaimRule, ExtraMapping};
 use super::expression::{Expression, reads_claim};
@@ -8,10 +9,10 @@ use rkube_cel::Type;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// By this the audit log tells one token of a user from another.
+/// The extra key by which the audit log distinguishes a user's tokens.
 const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
 
-/// What is made of one issuer's claims.
+/// The compiled rules and mappings of one issuer.
 pub struct Mapping {
     claim_rules: Vec<Rule>,
     username: Source,
@@ -33,7 +34,7 @@ enum Source {
 }
 
 impl Mapping {
-    /// Checks and compiles; an error begins with its field.
+    /// Validates and compiles the configuration. An error begins with the field path.
     pub fn new(spec: &Authenticator) -> Result<Self, String> {
         let mappings = &spec.claim_mappings;
         let source = |field: &str, mapping, results: &[Type]| {
@@ -72,7 +73,7 @@ impl Mapping {
         })
     }
 
-    /// The user, or why there is none.
+    /// Applies the rules and mappings to the claims.
     pub fn identity(&self, claims: &Value) -> Result<Identity, String> {
         self.claim_rules.iter().try_for_each(|rule| rule.check(claims))?;
         if matches!(&self.username, Source::Claim { name, .. } if name == "email") {
@@ -99,7 +100,8 @@ impl Mapping {
     }
 }
 
-/// With many issuers anybody may enter any address as his own.
+/// Requires a check of `email_verified` if the username comes from `email`, because many issuers let users enter any
+/// address.
 fn check_email(spec: &Authenticator) -> Result<(), String> {
     let username = &spec.claim_mappings.username.expression;
     let rules = spec.claim_validation_rules.iter().map(|rule| &rule.expression);
@@ -111,7 +113,8 @@ fn check_email(spec: &Authenticator) -> Result<(), String> {
     )
 }
 
-/// Keys of Kubernetes' own say such things as which node a token is bound to.
+/// Validates an extra key. Kubernetes' domains are reserved, because their keys carry facts such as the node that a
+/// token is bound to.
 fn check_key(key: &str) -> Result<(), String> {
     let (domain, path) = key.split_once('/').unwrap_or_default();
     let is_plain = key.bytes().all(|b| b.is_ascii_graphic() && !b.is_ascii_uppercase());
@@ -211,7 +214,7 @@ impl Source {
     }
 }
 
-/// What is empty stays so: a prefix alone is nobody's name.
+/// Prefixes a string. An empty string stays empty, so that a bare prefix never becomes a name.
 fn prefixed(prefix: &str, value: &Value) -> Result<String, String> {
     match value.as_str() {
         Some("") => Ok(String::new()),

@@ -1,4 +1,4 @@
-//! Users whom others vouch for: issuers of OpenID Connect, and a webhook that reviews tokens.
+//! External authenticators: OpenID Connect issuers and the token review webhook.
 
 mod configuration;
 mod expression;
@@ -17,14 +17,14 @@ use jwt::Jwt;
 use std::path::Path;
 use token_webhook::TokenWebhook;
 
-/// Those who vouch.
+/// The configured external authenticators.
 pub struct Users {
     issuers: Vec<Issuer>,
     webhook: Option<TokenWebhook>,
 }
 
 impl Users {
-    /// Reads the settings. Nobody is called yet: an issuer may run in this very cluster.
+    /// Reads the configuration. Makes no calls yet, because an issuer may run in this cluster.
     pub fn open(config: &UsersConfig) -> Result<Self, SettingsError> {
         let issuers = |path: &Path| file::read("authentication configuration", path, Issuer::all);
         let webhook = |config: &TokenWebhookConfig| {
@@ -38,18 +38,18 @@ impl Users {
         })
     }
 
-    /// Whether there are keys to follow.
+    /// Whether any OIDC issuer is configured.
     pub fn has_issuers(&self) -> bool {
         !self.issuers.is_empty()
     }
 
-    /// Keeps the issuers' keys fresh, for ever.
+    /// Keeps the issuers' keys up to date. Runs forever.
     pub async fn follow_keys(&self, client: &WebhookClient) {
         futures::future::join_all(self.issuers.iter().map(|i| i.follow_keys(client))).await;
     }
 
-    /// Whose a token is and for which of the audiences it is good, or why it is not believed. `own` is
-    /// this server's audience.
+    /// The user of a token and the audiences for which it is valid, or the reason why it is rejected. `own` is this
+    /// server's audience.
     pub async fn identify(
         &self,
         client: &WebhookClient,
@@ -68,7 +68,7 @@ impl Users {
             (None, Some(webhook)) => webhook.review(client, token, audiences).await?,
             (None, None) => return Err("invalid bearer token".into()),
         };
-        // Who says nothing of audiences vouches to this server alone.
+        // If the authenticator returns no audiences, the token is valid for this server only.
         if good_for.is_empty() {
             good_for.push(own.into());
         }

@@ -1,4 +1,4 @@
-//! The webhook that is sent a TokenReview of each token that nobody else knows.
+//! Webhook token authentication: sends a TokenReview for each token that no other authenticator recognizes.
 
 use crate::config::access::TokenWebhookConfig;
 use crate::config::file::require;
@@ -15,25 +15,25 @@ use std::time::{Duration, Instant};
 use tokio::sync::{OnceCell, Semaphore};
 
 const DEADLINE: Duration = Duration::from_secs(10);
-/// Any stranger can have the webhook called, and an answer remembered.
+/// Limits on calls and cache entries, because any unauthenticated client can cause both.
 const MOST_CALLS: usize = 64;
 const MOST_REMEMBERED: usize = 4096;
 
-/// The user and the audiences that the webhook names, or why it refuses.
+/// The user and audiences that the webhook returned, or its reason for rejecting the token.
 type Verdict = Result<(Identity, Vec<String>), String>;
 
-/// Shared by all who show the same token; empty until the webhook has answered.
+/// A cached review, shared by all requests with the same token. Empty until the webhook responds.
 struct Question {
     asked: Instant,
     verdict: OnceCell<Verdict>,
 }
 
-/// See the module.
+/// The token webhook and its cache of reviews.
 pub struct TokenWebhook {
     target: Target,
     config: TokenWebhookConfig,
     calls: Semaphore,
-    /// By the digest of the review, so that no token is kept.
+    /// Keyed by the digest of the review, so that no token is stored.
     questions: Mutex<HashMap<[u8; 32], Arc<Question>>>,
 }
 
@@ -48,7 +48,7 @@ impl TokenWebhook {
         })
     }
 
-    /// What the webhook says of a token. A refusal is remembered too, a failure is not.
+    /// Reviews a token. Rejections are cached too, but failed calls are not.
     pub async fn review(
         &self,
         client: &WebhookClient,
@@ -59,7 +59,7 @@ impl TokenWebhook {
             "apiVersion": format!("authentication.k8s.io/{}", self.config.version),
             "kind": "TokenReview", "metadata": {}, "spec": {"token": token, "audiences": audiences},
         });
-        // What it says is logged, and it may quote the token.
+        // The webhook's error is logged, and it may quote the token.
         let hide = |why: String| why.replace(token, "[token]");
         let question = self.question(Sha256::digest(review.to_string()).into());
         let answer = question.verdict.get_or_try_init(|| self.ask(client, &review));
@@ -83,7 +83,7 @@ impl TokenWebhook {
             return Arc::clone(known);
         }
         if questions.len() >= MOST_REMEMBERED {
-            // Bad tokens go first: a flood of them must not push out the users.
+            // Evict invalid tokens first, so that a flood of them does not evict real users.
             let all = std::mem::take(&mut *questions).into_iter();
             let good = all.filter(|(_, q)| is_fresh(q) && matches!(q.verdict.get(), Some(Ok(_))));
             *questions = good.take(MOST_REMEMBERED / 2).collect();

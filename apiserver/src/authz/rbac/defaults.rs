@@ -1,25 +1,25 @@
-//! The roles and bindings that every cluster has: upstream's, from a table, and those by which nodes
-//! get their certificates.
+//! The default roles and bindings: upstream's, read from a table, and those that let nodes obtain their certificates.
 
 use crate::authz::rbac::Rule;
 use rkube_api::meta::metadata_str;
 use rkube_api::registry::rbac::{RBAC, gather};
 use serde_json::{Value, json};
 
-/// The annotation of an object that is not to be brought up to date, if it says so.
+/// The annotation that, when set to `false`, keeps a default object from being reconciled.
 pub const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
-/// A line without indent begins an object: its kind and name (`NAMESPACE/NAME` where it has one), and
-/// behind `=` the role of a binding; `controller X` is a ClusterRole for the ServiceAccount X in
-/// kube-system, and its binding. Below a role: `into X` labels it as part of the aggregated role X,
-/// `from X` gathers those parts, `urls PATHS VERBS` and `GROUPS RESOURCES [NAMES] VERBS` are rules
-/// (`core` is the group without a name). Below a binding: `to KIND NAME`.
+/// An unindented line begins an object: its kind and name (`NAMESPACE/NAME` if namespaced), and for a binding its role
+/// after `=`. `controller X` is a ClusterRole and its binding for the ServiceAccount X in kube-system.
+///
+/// Under a role, `into X` labels it for aggregation into X, `from X` aggregates the roles with that label, and `urls
+/// PATHS VERBS` and `GROUPS RESOURCES [NAMES] VERBS` are rules (`core` is the core group). Under a binding, `to KIND
+/// NAME` is a subject.
 const TABLE: &str = include_str!("defaults.tbl");
 const CONTROLLER: &str = "system:controller:";
 
 /// How deep the table's aggregated roles are nested: view, edit, admin.
 const DEPTH: usize = 3;
 
-/// All of them; what is put together out of others is so already.
+/// All default objects, with aggregated roles already resolved.
 pub fn objects() -> Vec<Value> {
     let mut objects = listed();
     for _ in 0..DEPTH {
@@ -44,7 +44,7 @@ fn listed() -> Vec<Value> {
                 if object["kind"].as_str().is_some_and(|k| k.ends_with("Binding"))
                     && words[0] != "to" =>
             {
-                // The role of a controller stands before its binding.
+                // A controller's role comes just before its binding.
                 let place = objects.len() - 2;
                 detail(&mut objects[place], &words);
             }
@@ -94,7 +94,7 @@ fn bind(binding: &mut Value, kind: &str, name: &str) {
     binding["roleRef"] = json!({"apiGroup": RBAC, "kind": kind, "name": name});
 }
 
-/// Adds to a list, which may have to be made.
+/// Appends to a list, creating it if necessary.
 pub fn push(object: &mut Value, key: &str, item: Value) {
     match object[key].as_array_mut() {
         Some(list) => list.push(item),
@@ -163,7 +163,7 @@ mod tests {
     use crate::authz::rbac::Rule;
     use rkube_api::meta::metadata_str;
 
-    /// What those who may view a namespace don't get to see. These `pods` are rkube's own view of them.
+    /// The namespaced resources that the `view` role cannot read. `pods` is the `rkube.dev` resource.
     const HIDDEN: [&str; 7] = [
         "podtemplates",
         "secrets",

@@ -1,6 +1,6 @@
-//! Nobody gives away more than he has: upstream's checks of writes to roles and bindings.
+//! Privilege escalation prevention, as in upstream: users can grant only the permissions that they hold.
 //!
-//! Who may `escalate` roles, or `bind` a role, is let through; so is `system:masters`.
+//! Users with the `escalate` verb on roles or the `bind` verb on the role are exempt, and so is `system:masters`.
 
 use super::rule::{missing, quoted};
 use super::{Index, Rule};
@@ -12,13 +12,14 @@ use rkube_api::registry::Kind;
 use rkube_api::registry::rbac::RBAC;
 use serde_json::Value;
 
-/// Whether the writer may do something else than what the request asks.
+/// Checks whether the requesting user has another permission.
 pub type Permits<'a> = dyn Fn(&Attributes<'_>) -> bool + 'a;
 
-/// Holds a write of a role or binding against what the writer may do.
+/// Checks a write of a role or binding against the user's own permissions.
 ///
 /// # Errors
-/// 403 in upstream's words; 404 for a binding to a role that there is not.
+///
+/// 403 with upstream's message, or 404 for a binding to a missing role.
 pub fn check(
     identity: &Identity,
     index: &Index,
@@ -35,8 +36,7 @@ pub fn check(
     if kind.kind.ends_with("Binding") { write.binding(new) } else { write.role(new, old) }
 }
 
-/// Whether nothing differs but owners and finalizers, which the garbage collector must be free to
-/// take away.
+/// Whether only owner references and finalizers differ, which the garbage collector must be able to remove.
 pub fn only_let_go(new: &Value, old: &Value) -> bool {
     let rest = |value: &Value| {
         let mut value = value.clone();

@@ -1,7 +1,7 @@
-//! Who holds which rules, made ready for requests.
+//! An index from subjects to their RBAC rules.
 //!
-//! The index is made anew when a role or binding was written, told by the store's trees; objects that
-//! did not change are not parsed again. A request looks up its user and groups and parses nothing.
+//! The index is rebuilt when the store's marks show that a role or binding was written. Unchanged objects are not
+//! parsed again. A request only looks up its user and groups.
 
 use super::{RESOURCES, Rule};
 use crate::authz::Attributes;
@@ -14,7 +14,7 @@ use serde_json::Value;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// What a binding gives, and to whom.
+/// A parsed RoleBinding or ClusterRoleBinding.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Binding {
     /// `ClusterRoleBinding "x" of ClusterRole "y"`
@@ -29,7 +29,7 @@ struct RoleRef {
     name: String,
 }
 
-/// Whom a binding means; a service account is the user that it authenticates as.
+/// A subject of a binding. A service account is represented by the user that it authenticates as.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Subject {
     User(String),
@@ -42,10 +42,10 @@ enum Parsed {
 }
 
 type ParsedObjects = HashMap<Key, (u64, Arc<Parsed>)>;
-/// A binding's place in the list, with the subject in words.
+/// A binding and the index of the matching subject in it.
 type Held = (Arc<Parsed>, usize);
 
-/// The rules of everybody at one state of roles and bindings.
+/// The rules of all subjects at one state of the roles and bindings.
 #[derive(Default)]
 pub struct Index {
     marks: [Mark; 4],
@@ -61,7 +61,7 @@ pub struct IndexCache {
 }
 
 impl IndexCache {
-    /// The index of a state; the last one if no role or binding was written since.
+    /// The index for a view. Reuses the cached index if no role or binding was written since.
     pub fn index(&self, view: &View) -> Arc<Index> {
         let marks = RESOURCES.map(|resource| view.mark(resource));
         let mut latest = self.latest.lock();
@@ -106,16 +106,17 @@ impl Index {
         }
     }
 
-    /// The rules of a role that a binding's `roleRef` names.
+    /// The rules of the role that a binding's `roleRef` names.
     ///
     /// # Errors
-    /// 404 without the role.
+    ///
+    /// 404 if the role does not exist.
     pub fn rules_of_role(&self, namespace: &str, role: &Value) -> Result<Arc<[Rule]>, ApiError> {
         self.role(namespace, &RoleRef::parse(role)).cloned()
     }
 
-    /// The bindings that mean a user, for the whole cluster and then for a namespace, each with the
-    /// subject in words and its namespace.
+    /// The bindings that apply to a user, cluster-wide and then in the namespace. Each comes with a description of the
+    /// matching subject and its namespace.
     fn bindings<'a>(
         &'a self,
         identity: &'a Identity,
@@ -138,10 +139,11 @@ impl Index {
         })
     }
 
-    /// Decides a request.
+    /// Authorizes a request.
     ///
     /// # Errors
-    /// Why not; empty if there is nothing to say but that no rule allows it.
+    ///
+    /// The roles that could not be resolved, or an empty string if simply no rule matches.
     pub fn authorize(&self, identity: &Identity, asked: &Attributes<'_>) -> Result<String, String> {
         let mut faults: Vec<String> = Vec::new();
         for (binding, subject, place) in self.bindings(identity, asked.namespace) {
@@ -161,8 +163,8 @@ impl Index {
         })
     }
 
-    /// All rules that a user holds in a namespace (empty: those for the whole cluster), with what
-    /// could not be found.
+    /// All rules that a user holds in a namespace (cluster-wide if it is empty), and the errors for roles that could
+    /// not be resolved.
     pub fn rules(&self, identity: &Identity, namespace: &str) -> (Vec<Rule>, Vec<String>) {
         let (mut all, mut faults) = (Vec::new(), Vec::new());
         for (binding, _, place) in self.bindings(identity, namespace) {
@@ -177,7 +179,7 @@ impl Index {
 
 #[cfg(test)]
 impl Index {
-    /// Of these roles and bindings.
+    /// Builds an index from these roles and bindings.
     pub fn of(objects: &[Value]) -> Self {
         let mut index = Index::default();
         for value in objects {
@@ -200,7 +202,7 @@ impl RoleRef {
 }
 
 fn parse(object: &Object) -> Arc<Parsed> {
-    // What the store holds was checked on its way in.
+    // Stored objects were validated when they were written.
     let value: Value = serde_json::from_slice(&object.json()).unwrap_or_default();
     Arc::new(parse_value(&object.key, &value))
 }

@@ -1,8 +1,7 @@
 //! Role-based access control over the roles and bindings in the store.
 //!
-//! `rule` says what one rule allows and covers, `index` finds the rules of a user, `escalation` keeps
-//! everybody from giving away more than he has, `defaults` are the roles that every cluster has,
-//! `aggregate` puts roles together out of others.
+//! `rule` matches and compares single rules, `index` finds the rules of a user, `escalation` prevents privilege
+//! escalation, and `defaults` defines the default roles and bindings.
 
 pub mod defaults;
 pub mod escalation;

@@ -1,4 +1,4 @@
-//! One rule of a role: what it allows, and what it covers of others.
+//! An RBAC `PolicyRule`: which requests it allows and which other rules it covers.
 
 use crate::authz::Attributes;
 use serde_json::{Value, json};
@@ -13,9 +13,9 @@ pub struct Rule {
     pub groups: Vec<String>,
     /// `pods`, `pods/log`, `*/scale`, or `*`.
     pub resources: Vec<String>,
-    /// The only names meant; all if empty.
+    /// The resource names that the rule is limited to; all if empty.
     pub names: Vec<String>,
-    /// Paths that are no resources, with a `*` at the end at most.
+    /// Non-resource URLs, optionally with a trailing `*`.
     pub urls: Vec<String>,
 }
 
@@ -32,7 +32,7 @@ fn url_covers(pattern: &str, url: &str) -> bool {
 }
 
 impl Rule {
-    /// Everything, of resources and of other paths: who holds both is all-mighty.
+    /// The two rules that together allow everything: all resources and all non-resource URLs.
     pub fn all() -> [Rule; 2] {
         let any = || vec!["*".to_owned()];
         [
@@ -41,7 +41,6 @@ impl Rule {
         ]
     }
 
-    /// From its JSON.
     pub fn parse(rule: &Value) -> Self {
         let words = |key: &str| {
             let list = rule[key].as_array().into_iter().flatten();
@@ -61,7 +60,6 @@ impl Rule {
         role["rules"].as_array().into_iter().flatten().map(Rule::parse).collect()
     }
 
-    /// As JSON.
     pub fn to_value(&self) -> Value {
         let mut rule = json!({"verbs": self.verbs});
         let rest = [
@@ -91,7 +89,7 @@ impl Rule {
             && (self.names.is_empty() || has(&self.names, asked.name))
     }
 
-    /// Whether it allows all that `other` does, where `other` names one thing of each sort.
+    /// Whether this rule allows everything that `other` does. `other` must have at most one value per field.
     fn covers(&self, other: &Rule) -> bool {
         let verbs = has(&self.verbs, "*") || has_all(&self.verbs, &other.verbs);
         let groups = has(&self.groups, "*") || has_all(&self.groups, &other.groups);
@@ -108,7 +106,7 @@ impl Rule {
         verbs && groups && resources && names && urls
     }
 
-    /// The same in rules that name one thing of each sort.
+    /// Splits the rule into equivalent rules with at most one value per field.
     fn broken_down(&self) -> Vec<Rule> {
         let mut parts = Vec::new();
         let no_name = [String::new()];
@@ -136,7 +134,7 @@ impl Rule {
         parts
     }
 
-    /// In upstream's compact words: `{APIGroups:[""], Resources:["pods"], Verbs:["get"]}`.
+    /// Upstream's compact format: `{APIGroups:[""], Resources:["pods"], Verbs:["get"]}`.
     fn compact(&self) -> String {
         let parts = [
             ("APIGroups", &self.groups),
@@ -167,8 +165,8 @@ fn resource_matches(pattern: &str, resource: &str, subresource: &str) -> bool {
     }
 }
 
-/// What of `wanted` is not covered by `held`, each in upstream's words; verbs of one resource are put
-/// together.
+/// The parts of `wanted` that `held` does not cover, in upstream's compact format. Verbs of the same resource are
+/// merged.
 pub fn missing(held: &[Rule], wanted: &[Rule]) -> BTreeSet<String> {
     let parts = wanted.iter().flat_map(Rule::broken_down);
     let mut missing: Vec<Rule> = Vec::new();
@@ -235,7 +233,7 @@ mod tests {
             (&scale, "get", "deployments/scale@apps", "", true),
             (&scale, "get", "deployments@apps", "", false),
             (&scale, "get", "deployments/status@apps", "", false),
-            // Upstream knows no such pattern.
+            // Upstream does not support this pattern.
             (&logs, "get", "pods/log", "", false),
             (&health, "get", "/healthz", "", true),
             (&health, "get", "/healthz/ping", "", true),
@@ -265,7 +263,7 @@ mod tests {
         let table = [
             (vec![pods(&["get", "list"], &[])], pods(&["get"], &[]), true),
             (vec![pods(&["get"], &[])], pods(&["get", "list"], &[]), false),
-            // Two halves make a whole.
+            // Several rules can cover one rule together.
             (vec![pods(&["get"], &[]), pods(&["list"], &[])], pods(&["get", "list"], &[]), true),
             (vec![pods(&["*"], &[])], pods(&["get"], &["a"]), true),
             (vec![pods(&["get"], &["a"])], pods(&["get"], &[]), false),

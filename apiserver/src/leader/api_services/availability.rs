@@ -1,4 +1,4 @@
-//! Whether the servers behind APIServices answer, as their conditions say. Done by the leader.
+//! Probes the servers behind APIServices and updates their `Available` conditions. Runs on the leader.
 
 use super::local::LOCAL;
 use crate::aggregation::fetch;
@@ -17,13 +17,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const RETRY: Duration = Duration::from_secs(1);
-/// A server's own health shows in no event: it is asked this often, and sooner while it is down.
+/// No watch event reports a server's health, so it is probed at this interval, and more often while it is down.
 const ASK_EVERY: Duration = Duration::from_secs(30);
 const ASK_AGAIN: Duration = Duration::from_secs(2);
 const ASK_DEADLINE: Duration = Duration::from_secs(5);
 const SLICES: &str = "endpointslices.discovery.k8s.io";
 
-/// Works as long as the term lasts.
+/// Runs for the leader's term.
 pub async fn run(api: &Arc<Core>, term: u64) {
     loop {
         let view = api.storage.view();
@@ -37,7 +37,7 @@ pub async fn run(api: &Arc<Core>, term: u64) {
     }
 }
 
-/// Looks again whenever something of concern has changed; ends when events were missed.
+/// Reconciles on every relevant change. Returns if a watch missed events.
 async fn follow(api: &Arc<Core>, term: u64, watches: &mut [Watch]) {
     loop {
         let pause = match look(api, term).await {
@@ -80,7 +80,7 @@ fn concerns(event: &Event, known: &[Remote]) -> bool {
     known.iter().any(|r| r.service == name && r.namespace == *key.namespace)
 }
 
-/// Brings all conditions up to date; says after what time to look again, if at all.
+/// Updates all conditions and returns the delay until the next probe, if one is needed.
 async fn look(api: &Arc<Core>, term: u64) -> Result<Option<Duration>, ApiError> {
     let all = Scope::all(STORED);
     let objects: Vec<_> = api.storage.view().range(&all, None).collect();
@@ -100,7 +100,7 @@ async fn look(api: &Arc<Core>, term: u64) -> Result<Option<Duration>, ApiError> 
     Ok(pause)
 }
 
-/// A condition `Available`.
+/// An `Available` condition.
 #[derive(Debug, PartialEq)]
 struct Condition {
     status: bool,
@@ -156,7 +156,7 @@ async fn ask(api: &Arc<Core>, remote: &Remote) -> Condition {
     Condition::bad("FailedDiscoveryCheck", why)
 }
 
-/// Writes a condition that is news.
+/// Writes the condition if it has changed.
 async fn write(
     api: &Arc<Core>,
     term: u64,
@@ -177,7 +177,7 @@ async fn write(
     }
 }
 
-/// Sets the condition; says whether it is another one than before.
+/// Sets the condition and returns whether it changed.
 fn set(service: &mut Value, condition: &Condition, now: Timestamp) -> bool {
     let word = if condition.status { "True" } else { "False" };
     let was = is_available(service);

@@ -1,7 +1,6 @@
-//! The APIServices of what CustomResourceDefinitions define: they come and go with the versions that
-//! are served. Done by the leader.
+//! Keeps one APIService for each group version that CustomResourceDefinitions serve. Runs on the leader.
 //!
-//! They bear a label; one without it is somebody else's and left alone, whatever its name.
+//! The managed APIServices have a label. An APIService without it is never touched, whatever its name.
 
 use super::local::{self, MANAGED};
 use crate::aggregation::remote::{RESOURCE, STORED};
@@ -20,13 +19,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const RETRY: Duration = Duration::from_secs(1);
-/// Upstream's numbers: custom groups come behind all others, their versions in their own order.
+/// Upstream's priorities: custom groups come after all others, and their versions are ordered by name.
 const GROUP_PRIORITY: i64 = 1000;
 const VERSION_PRIORITY: i64 = 100;
-/// The label's value on those that are kept here.
+/// The label value of the APIServices that this module manages.
 const ALWAYS: &str = "true";
 
-/// Works as long as the term lasts.
+/// Runs for the leader's term.
 pub(super) async fn run(api: &Arc<Core>, term: u64) {
     loop {
         let view = api.storage.view();
@@ -40,7 +39,7 @@ pub(super) async fn run(api: &Arc<Core>, term: u64) {
             continue;
         };
         tokio::select! {
-            // Whatever came, missed events too, the next round looks at everything.
+            // The next pass reconciles everything, so missed events do not matter.
             _ = definitions.next_batch() => {}
             _ = services.next_batch() => {}
             () = tokio::time::sleep(RETRY), if done.is_err() => {}
@@ -48,16 +47,16 @@ pub(super) async fn run(api: &Arc<Core>, term: u64) {
     }
 }
 
-/// What has to be done about one APIService.
+/// The action for one APIService.
 #[derive(Debug)]
 enum Step {
     Create(String, String),
-    /// Somebody has changed what it says.
+    /// Its spec was modified and must be reset.
     Restore(Arc<Object>, String, String),
     Remove(Arc<Object>),
 }
 
-/// Compares what is served with the APIServices that there are.
+/// Compares the served group versions with the existing APIServices.
 fn steps(served: &BTreeSet<(String, String)>, there: Vec<Arc<Object>>) -> Vec<Step> {
     let mut missing = served.clone();
     let mut steps = Vec::new();
@@ -132,7 +131,7 @@ async fn carry_out(api: &Arc<Core>, term: u64, step: Step) -> Result<(), ApiErro
             .await;
         }
     };
-    // What was refused has changed meanwhile and comes again in the next round.
+    // If the precondition failed, the object has changed and the next pass handles it.
     api.storage.propose(Some(term), vec![condition], vec![write]).await.map(drop)
 }
 

@@ -1,4 +1,4 @@
-//! The APIServices of what this server serves itself.
+//! Creates the `Local` APIServices of the built-in group versions.
 
 use crate::aggregation::remote::RESOURCE;
 use crate::core::Core;
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Groups in the order in which clients look for names, with upstream's numbers.
+/// Upstream's group priorities, which set the order in which clients resolve resource names.
 const PRIORITIES: [(&str, i64); 19] = [
     ("", 18000),
     ("apps", 17800),
@@ -34,16 +34,16 @@ const PRIORITIES: [(&str, i64); 19] = [
     ("discovery.k8s.io", 16200),
     ("flowcontrol.apiserver.k8s.io", 16100),
 ];
-/// The label of those that this server keeps, and how.
+/// The label that marks the APIServices that this server manages, and how it manages them.
 pub(super) const MANAGED: &str = "kube-aggregator.kubernetes.io/automanaged";
-/// Made when it is missing at a start, and then its owner's.
+/// The label value for an APIService that is created at startup if missing and not reconciled afterwards.
 const AT_START: &str = "onstart";
-/// What the condition of all of them says.
+/// The message of the `Available` condition of a local APIService.
 pub const LOCAL: &str = "Local APIServices are always available";
-/// A group that is not in the list.
+/// The priority of a group that is not in `PRIORITIES`.
 const OTHERS: i64 = 1000;
 
-/// What a version has in its group.
+/// The priority of a version within its group.
 fn version_priority(group: &str, version: &str) -> i64 {
     match (group, version) {
         ("", _) => 1,
@@ -52,10 +52,7 @@ fn version_priority(group: &str, version: &str) -> i64 {
     }
 }
 
-/// Makes the missing ones, all at one revision, with the condition that they will always have.
-///
-/// # Errors
-/// What refused them.
+/// Creates the missing APIServices in one transaction, already marked as available.
 pub async fn publish(api: &Arc<Core>, term: u64) -> Result<(), ApiError> {
     let kind = api.kind(RESOURCE)?;
     let kinds = api.registry.kinds.iter();
@@ -63,8 +60,8 @@ pub async fn publish(api: &Arc<Core>, term: u64) -> Result<(), ApiError> {
         kinds.map(|kind| (kind.group.as_str(), kind.version.as_str())).collect();
     let (view, now) = (api.storage.view(), Timestamp::now());
     let (mut preconditions, mut writes) = (Vec::new(), Vec::new());
-    // As upstream: the group of APIServices has none itself. That of metrics is free for who installs
-    // a server for it.
+    // As in upstream, the apiregistration group has no APIService. The metrics group has none either, so that a user
+    // can install a server for it.
     let has_one = |group: &str| ![RESOURCE.0, usage::GROUP].contains(&group);
     for (group, version) in versions.into_iter().filter(|(group, _)| has_one(group)) {
         let key = object::key_of(kind, "", &format!("{version}.{group}"));
@@ -91,13 +88,13 @@ pub async fn publish(api: &Arc<Core>, term: u64) -> Result<(), ApiError> {
     }
 }
 
-/// What a Local one says.
+/// The spec of a local APIService.
 pub(super) fn spec(group: &str, version: &str, minimum: i64, priority: i64) -> Value {
     json!({"group": group, "version": version, "groupPriorityMinimum": minimum,
         "versionPriority": priority})
 }
 
-/// A Local one, with the condition that it will always have.
+/// A local APIService with its permanent `Available` condition.
 pub(super) fn object(spec: &Value, managed: &str, now: Timestamp) -> Value {
     let time = now.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
     let text = |key: &str| spec[key].as_str().unwrap_or_default();

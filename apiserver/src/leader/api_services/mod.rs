@@ -1,5 +1,4 @@
-//! APIServices: those of this server are made, the others' conditions say whether who is behind them
-//! answers.
+//! Creates the local APIServices and reports the availability of aggregated ones.
 
 mod availability;
 mod custom;
@@ -10,7 +9,7 @@ use std::sync::Arc;
 
 pub use local::publish;
 
-/// Looks after APIServices as long as the term lasts.
+/// Reconciles APIServices for the leader's term.
 pub async fn run(api: &Arc<Core>, term: u64) {
     tokio::join!(availability::run(api, term), custom::run(api, term));
 }

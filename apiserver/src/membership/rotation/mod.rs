@@ -1,8 +1,8 @@
-//! `/rkube/v1/keys`: where the rotations of the shared keys stand, and their next step.
+//! `/rkube/v1/keys`: reports and advances the rotation of the shared keys.
 //!
-//! Any member takes a step, by writing the next generation into the store; each one saves that and says so.
-//! No step is taken before all have the last one, so two members are never more than a step apart, and one
-//! that is down or too old holds a rotation up instead of being locked out by it.
+//! Any member can advance a rotation by writing the next generation of keys to the store. Each member saves that
+//! generation and acknowledges it. The next step waits for all acknowledgements, so members are never more than one
+//! step apart, and a member that is down or too old blocks the rotation instead of being locked out by it.
 
 mod record;
 
@@ -24,30 +24,29 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::time::Duration;
 
-/// Where a GET gives the [`Status`] and a POST takes a [`Step`].
+/// A GET returns the [`Status`], and a POST takes a [`Step`].
 pub const PATH: &str = "/rkube/v1/keys";
 const RETRY: Duration = Duration::from_secs(1);
 
-/// What can be rotated.
+/// A key that can be rotated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum SharedKey {
     /// The certificate authority.
     Ca,
-    /// What signs the tokens of service accounts.
+    /// The service account signing key.
     TokenKey,
 }
 
-/// Asks for the next step.
+/// A request to advance a rotation by one step.
 #[derive(Serialize, Deserialize)]
 pub struct Step {
-    /// Of which key.
     pub key: SharedKey,
-    /// The generation that it starts from, so that a repeated request takes no second one.
+    /// The generation to advance from, so that a retried request does not take a second step.
     pub generation: u64,
 }
 
-/// Where the rotations stand; for the whole cluster if no member is behind.
+/// The state of the rotations. It holds for the whole cluster if no member is behind.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Status {
@@ -55,15 +54,15 @@ pub struct Status {
     pub generation: u64,
     /// None unless the CA is being rotated.
     pub ca: Option<Stage>,
-    /// Of the CA that signs, as in join tokens.
+    /// The hash of the signing CA, as in join tokens.
     pub ca_hash: String,
     /// None unless the token key is being rotated.
     pub token_key: Option<Stage>,
-    /// The names of those that lack the newest generation.
+    /// The names of the members that lack the newest generation.
     pub members_behind: Vec<String>,
 }
 
-/// Answers the request; the caller was authorized.
+/// Handles the request. The caller is already authorized.
 pub(crate) async fn answer(api: &Core, request: Request<RequestBody>) -> Response<Body> {
     let work = async {
         match *request.method() {
@@ -99,7 +98,7 @@ fn status(api: &Core, view: &View, keys: &SharedKeys) -> Result<Status, ApiError
     })
 }
 
-/// Takes a step and gives the generation that it makes.
+/// Advances a rotation by one step and returns the new generation.
 async fn take(api: &Core, step: &Step) -> Result<u64, ApiError> {
     let conflict = |why: &str| Err(ApiError::new(Reason::Conflict, why));
     let changed = "the keys were changed concurrently";
@@ -119,7 +118,8 @@ async fn take(api: &Core, step: &Step) -> Result<u64, ApiError> {
     let (unchanged, put) = record::replace_newest(&view, &next)?;
     let mut writes = vec![put];
     if step.key == SharedKey::Ca && status.ca.is_none() {
-        // They name the old CA, and who has that may have read one that buys the new one.
+        // Delete the join tokens. They pin the old CA, and anyone with the old CA's key may have read a token that
+        // would obtain the new one.
         let secrets = Scope::namespace("secrets", join_token::NAMESPACE);
         let prefix = join_token::secret_name("");
         let tokens = view.range(&secrets, None).filter(|o| o.key.name.starts_with(&prefix));
@@ -155,7 +155,7 @@ fn next(mut keys: SharedKeys, which: SharedKey, now: Timestamp) -> Result<Shared
     Ok(keys)
 }
 
-/// Adopts each generation that comes.
+/// Adopts each new generation of keys from the store.
 pub(crate) async fn follow(api: &Core) {
     loop {
         let revision = api.storage.view().revision();

@@ -1,8 +1,8 @@
-//! What the store holds of rotations, in a resource that no API serves: the newest keys, and which generation
-//! each member has.
+//! The rotation records in the store: the newest keys, and the generation that each member has. No API serves this
+//! resource.
 //!
-//! The keys are sealed under their own CA's key, which the generation before has too. So a snapshot gives none
-//! away, not even to who has a CA that was replaced.
+//! The keys are encrypted under their own CA's key, which the previous generation also has. So a snapshot reveals no
+//! keys, even to the holder of a replaced CA.
 
 use crate::ids::HexId;
 use crate::pki::shared_keys::SharedKeys;
@@ -15,11 +15,11 @@ use rkube_store::{Header, Key, NewObject, Precondition, Scope, View, Write};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-/// Without a dot, so no custom resource can be called so.
+/// Has no dot, so no custom resource can have this name.
 const RESOURCE: &str = "sharedkeys";
 const NEWEST: &str = "newest";
 
-/// All records. A restored cluster does without them: it has the keys that lie beside it.
+/// The scope of all records. A restored cluster drops them and uses the keys in its data directory.
 pub fn records() -> Scope {
     Scope::all(RESOURCE)
 }
@@ -70,12 +70,12 @@ fn cipher(ca_key: &str) -> Option<LessSafeKey> {
     Some(LessSafeKey::new(secret.expand(&[], &CHACHA20_POLY1305).ok()?.into()))
 }
 
-/// Of generation 0 if there is none.
+/// The newest record, or one of generation 0 if there is none.
 pub(super) fn newest(view: &View) -> Record {
     Record::read(view, NEWEST)
 }
 
-/// Puts these keys in the place of the view's.
+/// The precondition and write that replace the view's newest record with these keys.
 pub(super) fn replace_newest(
     view: &View,
     keys: &SharedKeys,
@@ -95,7 +95,7 @@ pub(super) fn held_by(view: &View, member: u64) -> u64 {
     Record::read(view, &HexId(member).to_string()).generation
 }
 
-/// Says that a member has saved it.
+/// The write that acknowledges that a member has saved a generation.
 pub(super) fn hold(member: u64, generation: u64) -> Result<Write, ApiError> {
     Record { generation, ..Record::default() }.put(&HexId(member).to_string())
 }

@@ -1,5 +1,4 @@
-//! HTML pages on their way through the proxy: links are rewritten as the page streams by, compressed
-//! or not, so that no page is held as a whole.
+//! Rewrites the links in proxied HTML pages, compressed or not. Pages are streamed and never buffered whole.
 
 use super::links::Links;
 use crate::http::body::BoxError;
@@ -16,11 +15,11 @@ use parking_lot::Mutex;
 use std::io::Write;
 use std::sync::Arc;
 
-/// A tag that takes more than this is passed on as it is, with all that follows.
+/// A tag larger than this is passed through unchanged, along with the rest of the page.
 const MOST_OF_A_TAG: usize = 1024 * 1024;
-/// How much is taken in at a time. Compressed, it may grow a thousandfold.
+/// How much input is processed at a time. Compressed input may expand a thousandfold.
 const PIECE: usize = 4096;
-/// A tag that has grown to this is looked at again only when it has doubled.
+/// An unfinished tag of this length is parsed again only when it has doubled.
 const LONG_TAG: usize = 256;
 
 /// The attributes that are links, by tag.
@@ -55,13 +54,11 @@ const LINKS: [(&str, &[&str]); 25] = [
 /// How a page is compressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Coding {
-    /// Not at all.
     Plain,
-    /// By gzip.
     Gzip,
 }
 
-/// The coding of an answer that is a page and can be read; None for any other.
+/// The coding of an HTML response, or `None` if it is not HTML or its encoding is unsupported.
 pub fn page(headers: &HeaderMap) -> Option<Coding> {
     let text = |name| headers.get(name).and_then(|v: &http::HeaderValue| v.to_str().ok());
     let media_type = text(header::CONTENT_TYPE)?.split(';').next()?.trim();
@@ -72,7 +69,7 @@ pub fn page(headers: &HeaderMap) -> Option<Coding> {
     }
 }
 
-/// What was written and not yet taken.
+/// The rewriter's pending output.
 #[derive(Clone, Default)]
 struct Written(Arc<Mutex<Vec<u8>>>);
 
@@ -88,14 +85,14 @@ impl lol_html::OutputSink for Written {
     }
 }
 
-/// Rewrites one page, piece by piece.
+/// Rewrites one page, chunk by chunk.
 struct Rewriter {
     unpack: Option<MultiGzDecoder<Vec<u8>>>,
-    /// None once a tag was too long: what follows is passed on as it is.
+    /// `None` after an oversized tag; the rest of the page is then passed through.
     html: Option<HtmlRewriter<'static, Written>>,
     written: Written,
-    /// How much of a tag has come whose end has not, and what came since the last look at it. A look
-    /// begins at the tag's begin, so one at every byte would cost the square of its length.
+    /// The length of the unfinished tag, and the input that has not been parsed yet. Parsing restarts at the beginning
+    /// of the tag, so parsing after every byte would take quadratic time.
     begun: usize,
     held: Vec<u8>,
     pack: Option<GzEncoder<Vec<u8>>>,
@@ -150,7 +147,7 @@ impl Rewriter {
             return Ok(());
         };
         match html.write(plain) {
-            // All that it held back has been written by now, this too.
+            // The rewriter has flushed everything that it buffered, including this input.
             Err(RewritingError::MemoryLimitExceeded(_)) => self.html = None,
             other => other?,
         }
@@ -172,7 +169,7 @@ impl Rewriter {
             return Ok(Bytes::new());
         }
         pack.write_all(&plain)?;
-        // Who sends a page bit by bit wants it seen so.
+        // Flush, so that a page that is sent incrementally also arrives incrementally.
         pack.flush()?;
         Ok(std::mem::take(pack.get_mut()).into())
     }
@@ -227,7 +224,7 @@ mod tests {
         Links { prefix: "/p".into(), backend: "10.0.0.1".into(), asked: "here".into() }
     }
 
-    /// Rewrites a page that comes in pieces of `size` bytes.
+    /// Rewrites a page that arrives in chunks of `size` bytes.
     fn rewritten(page: &[u8], size: usize, coding: Coding) -> Result<Vec<u8>, BoxError> {
         let pieces: Vec<_> = page.chunks(size).map(|c| Ok(Bytes::copy_from_slice(c))).collect();
         let stream = Box::pin(rewrite(futures::stream::iter(pieces), links(), coding));

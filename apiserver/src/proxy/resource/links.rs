@@ -1,14 +1,14 @@
-//! Links in what a proxied server answers: those that lead to it, by an absolute path, are put below
-//! the path by which it was asked, so that a browser's next request goes through the proxy too.
+//! Rewrites the links in a proxied response. Absolute links to the backend get the proxy's path as a prefix, so that a
+//! browser's next request goes through the proxy too.
 
-/// How links of one answer are rewritten.
+/// The rewriting rules for one response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Links {
-    /// The path of the proxy, without a slash at its end: `/api/v1/namespaces/ns/pods/p/proxy`.
+    /// The proxy's path, without a trailing slash: `/api/v1/namespaces/ns/pods/p/proxy`.
     pub prefix: String,
-    /// How the server is called where it was reached, `10.42.0.5:8080`.
+    /// The backend's address, such as `10.42.0.5:8080`.
     pub backend: String,
-    /// How the client calls this server (its `Host` header).
+    /// The `Host` header of the client's request.
     pub asked: String,
 }
 
@@ -42,7 +42,7 @@ fn is_scheme(text: &str) -> bool {
 }
 
 impl Links {
-    /// What a link becomes; None if it stays as it is.
+    /// The rewritten link, or `None` if it is unchanged.
     pub fn rewrite(&self, link: &str) -> Option<String> {
         let parts = Parts::of(link);
         let host = parts.host.filter(|host| !host.is_empty());
@@ -64,7 +64,7 @@ impl Links {
     }
 }
 
-/// A path without empty and dotted segments, which must not lead out of the prefix.
+/// Removes empty and dot segments, so that a path cannot escape the prefix.
 fn cleaned(path: &str) -> String {
     let kept = rkube_api::uri::resolved_segments(path);
     let mut text: String = kept.iter().flat_map(|segment| ["/", segment]).collect();
@@ -96,7 +96,7 @@ mod tests {
             ("http://localhost:8001/a", "http://localhost:8001P/a"),
             ("P/already", "P/already"),
             ("http://10.42.0.5:8080P/x", "P/x"),
-            // These stay.
+            // These are unchanged.
             ("http://example.com/a", "http://example.com/a"),
             ("//example.com/a", "//example.com/a"),
             ("a/b", "a/b"),

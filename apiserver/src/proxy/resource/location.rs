@@ -1,7 +1,7 @@
-//! Where `pods/{name}/proxy`, `services/{name}/proxy` and `nodes/{name}/proxy` lead.
+//! Resolves the targets of `pods/{name}/proxy`, `services/{name}/proxy` and `nodes/{name}/proxy`.
 //!
-//! The name may bring a scheme and a port along: `https:web:8443`. Only addresses that can belong to a
-//! pod or a node are gone to, never this machine's own or link-local ones, whatever a status claims.
+//! The name may include a scheme and a port: `https:web:8443`. Only addresses that can belong to a pod or a node are
+//! allowed, never loopback or link-local ones, whatever an object's status contains.
 
 use crate::http::request_info::RequestInfo;
 use crate::outbound::dial::{self, Endpoint};
@@ -11,28 +11,26 @@ use rkube_store::{Key, View};
 use serde_json::Value;
 use std::net::{IpAddr, SocketAddr};
 
-/// What a request is handed on to.
+/// The target of a proxied request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Location {
-    /// A port of any of these.
+    /// Any one of these pod endpoints.
     Pods {
-        /// It is spoken to by TLS.
+        /// Whether to connect with TLS.
         tls: bool,
-        /// In no order.
         endpoints: Vec<Endpoint>,
     },
     /// A port of a node.
     Node {
-        /// It is spoken to by TLS.
+        /// Whether to connect with TLS.
         tls: bool,
-        /// The node's.
         address: SocketAddr,
     },
-    /// The agent of a node.
+    /// The kubelet of a node.
     Kubelet(Kubelet),
 }
 
-/// A name with what may stand around it: `[scheme:]name[:port]`.
+/// A parsed `[scheme:]name[:port]`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Target<'a> {
     tls: bool,
@@ -54,7 +52,7 @@ impl<'a> Target<'a> {
         known.then_some(Target { tls: scheme == "https", name, port })
     }
 
-    /// The port as a number: the scheme's own if none is named.
+    /// The port number, defaulting to the scheme's port.
     fn number(&self) -> Option<u16> {
         match (self.port, self.tls) {
             ("", true) => Some(443),
@@ -64,10 +62,11 @@ impl<'a> Target<'a> {
     }
 }
 
-/// Finds out where a request leads, by the objects of a view.
+/// Resolves the target of a request.
 ///
 /// # Errors
-/// As upstream: 400 for a bad name or address, 404, 503 without endpoints.
+///
+/// As in upstream: 400 for an invalid name or address, 404 for a missing object, 503 without endpoints.
 pub fn locate(view: &View, info: &RequestInfo) -> Result<Location, ApiError> {
     let kind = info.resource.trim_end_matches('s');
     let invalid = || ApiError::bad_request(format!("invalid {kind} request {:?}", info.name));
@@ -85,7 +84,7 @@ fn read(view: &View, resource: &str, namespace: &str, name: &str) -> Result<Valu
     serde_json::from_slice(&object.json()).map_err(ApiError::internal)
 }
 
-/// None if the port is none.
+/// Returns `None` if the port is invalid.
 fn pod(view: &View, namespace: &str, target: Target<'_>) -> Result<Option<Location>, ApiError> {
     let pod = read(view, "pods", namespace, target.name)?;
     let ip = pod["status"]["podIP"].as_str().and_then(|ip| ip.parse().ok());
@@ -120,7 +119,7 @@ fn service(view: &View, namespace: &str, target: Target<'_>) -> Result<Location,
     Ok(Location::Pods { tls: target.tls, endpoints })
 }
 
-/// An endpoint counts only if it is the address of the pod of this namespace that it claims to be.
+/// Whether an endpoint has the address of the pod that it refers to, and that pod is in this namespace.
 fn is_of_its_pod(view: &View, namespace: &str, endpoint: &Endpoint) -> bool {
     let Some((_, of, name)) = endpoint.pod() else { return false };
     let address = endpoint.address().ip();
@@ -130,7 +129,7 @@ fn is_of_its_pod(view: &View, namespace: &str, endpoint: &Endpoint) -> bool {
     of == namespace && is_proxyable(&address) && own.any(|ip| ip == address)
 }
 
-/// None if the port is none.
+/// Returns `None` if the port is invalid.
 fn node(view: &View, target: Target<'_>) -> Result<Option<Location>, ApiError> {
     let kubelet = Kubelet::of_node(target.name, &read(view, "nodes", "", target.name)?)?;
     let Some(port) = target.number() else { return Ok(None) };
@@ -145,7 +144,7 @@ fn not_allowed() -> ApiError {
     ApiError::bad_request("address not allowed")
 }
 
-/// A global unicast address (in Go's meaning, which counts private ones in).
+/// Whether this is a global unicast address in Go's sense, which includes private addresses.
 fn is_proxyable(ip: &IpAddr) -> bool {
     let forbidden = match ip.to_canonical() {
         IpAddr::V4(ip) => ip.is_link_local() || ip.is_broadcast(),

@@ -1,9 +1,8 @@
-//! `pods/{name}/proxy`, `services/{name}/proxy` and `nodes/{name}/proxy`: requests that are handed on to
-//! HTTP servers inside the cluster, whatever their method, with their bodies as they come, upgrades too.
+//! The `proxy` subresources of pods, Services and nodes: proxies requests with any method, streaming bodies and
+//! upgrades to HTTP servers in the cluster.
 //!
-//! The other server learns nothing that this one is told in confidence: who asks stands in no header,
-//! and no token goes along. Its redirects are never followed here; they and the links of its pages are
-//! rewritten so that the client's next request comes this way again.
+//! The backend receives neither the client's identity nor its token. Redirects are never followed here. They and the
+//! links in HTML pages are rewritten, so that the client's next request goes through the proxy too.
 
 mod html;
 mod links;
@@ -39,11 +38,11 @@ const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(10);
 
 type Sender = http1::SendRequest<RequestBody>;
 
-/// Hands a request on and gives back what comes.
+/// Proxies a request and returns the response.
 ///
 /// # Errors
-/// As upstream: 400, 404 and 503 for what can't be found, 503 for who can't be reached, 500 for an
-/// upgrade that fails.
+///
+/// As in upstream: 400, 404 or 503 if the target cannot be resolved, 503 if it is unreachable, 500 if an upgrade fails.
 pub async fn proxy(
     api: &Arc<Core>,
     cx: &Cx,
@@ -57,7 +56,7 @@ pub async fn proxy(
     let location = location::locate(&view, &cx.info)?;
     let upgrades = is_upgrade(&parts.headers);
     if upgrades && matches!(location, Location::Kubelet(_)) {
-        // By its agent a node runs commands, and an upgrade that reads can do so too.
+        // The kubelet can run commands, and an upgraded GET is enough for that.
         authorize_create(api, cx)?;
     }
     let reads = matches!(parts.method, Method::GET | Method::HEAD);
@@ -95,7 +94,7 @@ fn is_upgrade(headers: &HeaderMap) -> bool {
     values.into_iter().any(|value| value.to_ascii_lowercase().contains("upgrade"))
 }
 
-/// Relative links of a page at `…/proxy` would lead above it.
+/// Redirects `…/proxy` to `…/proxy/`, because relative links would otherwise resolve outside the proxy.
 fn redirect_to_root(parts: &Parts) -> Response<Body> {
     let query = parts.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
     let mut response = Response::new(Body::Empty);
@@ -106,7 +105,7 @@ fn redirect_to_root(parts: &Parts) -> Response<Body> {
     response
 }
 
-/// The words of upstream, which differ for upgrades.
+/// Upstream's error for an unreachable backend, which differs for upgrades.
 fn unreachable(upgrades: bool, why: &str) -> ApiError {
     match upgrades {
         true => ApiError::new(Reason::Unknown, format!("error dialing backend: {why}")),
@@ -117,7 +116,7 @@ fn unreachable(upgrades: bool, why: &str) -> ApiError {
     }
 }
 
-/// A failure of the HTTP library with its cause, without which it says little.
+/// Formats a hyper error with its cause, without which it is uninformative.
 fn said(error: &hyper::Error) -> String {
     match std::error::Error::source(error) {
         Some(cause) => format!("{error}: {cause}"),
@@ -125,7 +124,7 @@ fn said(error: &hyper::Error) -> String {
     }
 }
 
-/// A connection that a request can go by, and the name that the server has there.
+/// Connects to the target. Also returns the backend's address as it appears in links.
 async fn connect(api: &Core, location: Location) -> Result<(Sender, String), String> {
     let (tls, stream, address) = match location {
         Location::Kubelet(kubelet) => {
@@ -166,7 +165,8 @@ async fn handshake(stream: Stream) -> Result<Sender, String> {
     Ok(sender)
 }
 
-/// TLS to a pod or to a port of a node: nobody vouches for it, and nothing is told to it in confidence.
+/// The TLS configuration for pods and node ports. The certificate is not verified, because no CA is known for it and no
+/// credentials are sent.
 fn client_config() -> Arc<ClientConfig> {
     static CONFIG: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| {
         let mut config = tls::client(Arc::new(Insecure)).with_no_client_auth();
@@ -176,7 +176,7 @@ fn client_config() -> Arc<ClientConfig> {
     CONFIG.clone()
 }
 
-/// An address as it stands in links: without the scheme's own port.
+/// An address as it appears in links, without the scheme's default port.
 fn address_text(address: SocketAddr, tls: bool) -> String {
     match (address, tls, address.port()) {
         (SocketAddr::V4(v4), false, 80) | (SocketAddr::V4(v4), true, 443) => v4.ip().to_string(),
@@ -201,7 +201,7 @@ fn outgoing(
     Ok(request)
 }
 
-/// A client's headers without what is between it and this server.
+/// The client's headers without hop-by-hop headers, credentials and identity headers.
 fn headers(parts: &Parts, upgrades: bool) -> HeaderMap {
     let mut headers = parts.headers.clone();
     let upgrade = headers.get(header::UPGRADE).cloned();
@@ -238,22 +238,22 @@ fn headers(parts: &Parts, upgrades: bool) -> HeaderMap {
     headers
 }
 
-/// How the client calls this server.
+/// The host that the client used for this server.
 fn asked(parts: &Parts) -> String {
     let host = parts.headers.get(header::HOST).and_then(|v| v.to_str().ok());
     let authority = || parts.uri.authority().map(|a| a.as_str());
     host.or_else(authority).unwrap_or("").to_owned()
 }
 
-/// The path up to the one that is the other server's, as it was sent.
+/// The part of the request path up to and including `proxy`, as it was sent.
 fn prefix(cx: &Cx, parts: &Parts) -> String {
-    // Up to and with `proxy`, behind a namespace or not.
+    // The number of segments depends on whether the path has a namespace.
     let segments = if cx.info.namespace.is_empty() { 6 } else { 8 };
     parts.uri.path().splitn(segments + 1, '/').take(segments).collect::<Vec<_>>().join("/")
 }
 
-/// The answer to an upgrade: a connection from here on, or a refusal. A refused upgrade's connection is
-/// used for nothing else.
+/// Handles the backend's response to an upgrade: joins the connections or returns the error. The connection of a
+/// rejected upgrade is never reused.
 fn upgraded(
     api: &Arc<Core>,
     on_upgrade: Option<OnUpgrade>,
@@ -279,7 +279,7 @@ fn pass_back(
     let (mut head, incoming) = answer.into_parts();
     let headers = &mut head.headers;
     strip_hop_headers(headers);
-    // Who may read this answer from another site's page is this server's to say.
+    // This server sets the CORS policy, not the backend.
     for name in [
         header::ACCESS_CONTROL_ALLOW_CREDENTIALS,
         header::ACCESS_CONTROL_ALLOW_HEADERS,

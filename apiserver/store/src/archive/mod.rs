@@ -30,8 +30,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 use undo::Undo;
 
-/// Most bytes of events that wait to be written; further ones are skipped, and the archive starts
-/// over after them.
+/// Maximum bytes of events that wait to be written. Further events are skipped, and the archive starts over after them.
 const PENDING_BYTES: usize = 8 << 20;
 /// Events are written in batches: after this many bytes or this time.
 const WRITE_BYTES: usize = 2 << 20;
@@ -51,7 +50,7 @@ const DIR: &str = "3";
 const EVENT_OVERHEAD: usize = 512;
 
 enum Task {
-    /// There are events after none, or enough for a write.
+    /// The first events are pending, or there are enough for a write.
     Events,
     Flush(oneshot::Sender<()>),
     Close,
@@ -226,7 +225,7 @@ fn read_span(database: &sled::Db) -> sled::Result<Span> {
     Ok(Span { complete_since: next(), last: next() })
 }
 
-/// Where the resource stands in a [`record_key`].
+/// The offset of the resource in a [`record_key`].
 const RESOURCE_AT: usize = 1 + size_of::<u64>();
 
 fn record_key(last: u64, resource: &str) -> Vec<u8> {

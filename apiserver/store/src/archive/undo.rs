@@ -16,7 +16,7 @@ use std::sync::Arc;
 /// A record ends with the revision that fills it. sled reads and writes sixteen at a time.
 const RECORD_BYTES: usize = 32 << 10;
 
-/// See the module.
+/// A compressed block of changes to one resource.
 pub(crate) struct Record {
     pub(crate) resource: Arc<str>,
     /// The revision of its last change; no other record of the resource has a change of it.
@@ -53,7 +53,7 @@ pub(crate) fn records(events: &[Arc<Event>]) -> Vec<Record> {
     records
 }
 
-/// Takes one resource of a state back to a revision.
+/// Rolls one resource of a state back to a revision.
 pub(crate) struct Undo<'a> {
     root: Root,
     resource: &'a str,
@@ -76,7 +76,7 @@ impl<'a> Undo<'a> {
             let revision = reader.u64().ok()?;
             let key = Key::new(self.resource, reader.text().ok()?, reader.text().ok()?);
             let before = reader.bytes().ok()?;
-            // A key's first change after the revision has what was there at the revision.
+            // A key's first change after the revision holds the object as it was at the revision.
             if revision > self.root.revision && self.undone.insert(key.clone()) {
                 let object = match before {
                     [] => None,

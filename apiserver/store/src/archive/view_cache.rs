@@ -21,7 +21,7 @@ const MAX_VIEWS: usize = 16;
 /// Views that were not used for this long are dropped.
 const MAX_UNUSED: Duration = Duration::from_secs(300);
 
-/// See the module.
+/// Recently used views of old revisions.
 #[derive(Default)]
 pub(crate) struct ViewCache {
     views: Mutex<VecDeque<CachedView>>,

@@ -11,15 +11,15 @@ use crate::error::StoreError;
 use std::io::Result;
 use std::path::Path;
 
-/// Directories and names. What it does lasts through a power loss only after [`Disk::sync_dir`].
+/// Operations on directories and file names. They survive a power loss only after [`Disk::sync_dir`].
 pub(crate) trait Disk: Send + Sync {
-    /// Makes the directory and its parents.
+    /// Creates the directory and its parents.
     fn create_dir(&self, dir: &Path) -> Result<()>;
     /// The names of the files in a directory, in no order.
     fn list(&self, dir: &Path) -> Result<Vec<String>>;
     /// Opens a file that exists to read and write.
     fn open(&self, path: &Path) -> Result<Box<dyn DiskFile>>;
-    /// Makes or empties a file and allocates `bytes` zeros for it.
+    /// Creates or truncates a file and allocates `bytes` zeros for it.
     fn create(&self, path: &Path, bytes: u64) -> Result<Box<dyn DiskFile>>;
     fn rename(&self, from: &Path, to: &Path) -> Result<()>;
     fn remove(&self, path: &Path) -> Result<()>;
@@ -59,7 +59,7 @@ pub(crate) fn replace(
         disk.rename(&temporary, path)
     };
     attempt().map_err(|source| {
-        // On a full disk it would keep the room that it got.
+        // On a full disk the temporary file would keep occupying space.
         let _ = disk.remove(&temporary);
         StoreError::io("write", &temporary, source)
     })

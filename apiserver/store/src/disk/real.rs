@@ -8,7 +8,7 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::Duration;
 
-/// Between two attempts to open a directory.
+/// The delay between two attempts to open a directory.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The file system of this machine. Files are readable by their owner alone: they hold Secrets.

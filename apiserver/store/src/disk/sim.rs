@@ -16,22 +16,22 @@ use std::sync::Arc;
 
 const SECTOR: usize = 512;
 
-/// What is to go wrong.
+/// A fault to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// The operation does nothing and says so, and every later one as well: the process is dead.
+    /// The operation and all later ones fail without effect, as if the process had died.
     Crash,
     /// The operation fails with EIO, once.
     Io,
 }
 
-/// A disk; clones mean the same one.
+/// A simulated disk. Clones share it.
 #[derive(Clone, Default)]
 pub(crate) struct SimDisk(Arc<Mutex<Inner>>);
 
 #[derive(Clone, Default)]
 struct Inner {
-    /// All files ever made, by number; names point here.
+    /// All files ever created, by number; names point here.
     files: BTreeMap<u64, SimFile>,
     names: BTreeMap<PathBuf, u64>,
     durable_names: BTreeMap<PathBuf, u64>,
@@ -45,7 +45,7 @@ struct Inner {
     fault: Option<(u64, Fault)>,
     failing_read: Option<u64>,
     crashed: bool,
-    /// Most bytes of all files together.
+    /// The maximum total size of all files.
     capacity: Option<u64>,
     /// The disk before each sync, if they are kept.
     before_syncs: Option<Vec<SimDisk>>,
@@ -66,7 +66,7 @@ struct SimFile {
 #[derive(Clone)]
 struct DirChange(Vec<(PathBuf, Option<u64>)>);
 
-/// A part of what was not synced that a power loss may keep or lose by itself.
+/// A part of the unsynced data that a power loss may keep or lose independently.
 #[cfg(test)]
 #[derive(Clone)]
 enum Unsynced {
@@ -76,12 +76,12 @@ enum Unsynced {
 }
 
 impl SimDisk {
-    /// Lets the operation with this number, counted from the making of the disk, go wrong.
+    /// Injects a fault into the operation with this number, counted from the disk's creation.
     pub(crate) fn fail_at(&self, operation: u64, fault: Fault) {
         self.0.lock().fault = Some((operation, fault));
     }
 
-    /// No operation goes wrong any more.
+    /// Cancels the pending fault.
     pub(crate) fn no_fault(&self) {
         self.0.lock().fault = None;
     }
@@ -91,7 +91,7 @@ impl SimDisk {
     }
 
     #[cfg(test)]
-    /// Lets the read with this number, counted from the making of the disk, fail with EIO.
+    /// Fails the read with this number, counted from the disk's creation, with EIO.
     pub(crate) fn fail_read(&self, read: u64) {
         self.0.lock().failing_read = Some(read);
     }
@@ -101,7 +101,7 @@ impl SimDisk {
         self.0.lock().reads
     }
 
-    /// Most bytes of all files together; None for no bound.
+    /// Sets the maximum total size of all files; `None` for no limit.
     pub(crate) fn limit(&self, bytes: Option<u64>) {
         self.0.lock().capacity = bytes;
     }
@@ -110,13 +110,13 @@ impl SimDisk {
         self.0.lock().used()
     }
 
-    /// The process dies and the machine goes on: everything written is there.
+    /// Simulates a process restart without a reboot: everything written is kept.
     pub(crate) fn restart(&self) {
         let mut inner = self.0.lock();
         (inner.crashed, inner.fault) = (false, None);
     }
 
-    /// The power fails: what was not synced is there, or not, or in part, as the seed says.
+    /// Simulates a power loss: unsynced data is kept, lost or torn, depending on the seed.
     pub(crate) fn power_loss(&self, seed: u64) {
         let mut random = StdRng::seed_from_u64(seed);
         let mut inner = self.0.lock();
@@ -131,15 +131,14 @@ impl SimDisk {
     }
 
     #[cfg(test)]
-    /// How many parts of what was not synced a power loss may keep or lose by itself: dirty
-    /// sectors, and changes of directories.
+    /// The number of unsynced parts that a power loss may keep or lose independently: dirty sectors and directory
+    /// changes.
     pub(crate) fn unsynced(&self) -> usize {
         self.0.lock().unsynced().len()
     }
 
     #[cfg(test)]
-    /// An independent disk as the power loss leaves it that keeps the parts for which `keep`,
-    /// asked with their number, says so.
+    /// An independent copy of the disk after a power loss that keeps the parts for whose number `keep` returns true.
     pub(crate) fn after_loss(&self, mut keep: impl FnMut(usize) -> bool) -> Self {
         let inner = self.0.lock();
         let parts = inner.unsynced();

@@ -9,7 +9,7 @@ use crate::wal::Room;
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-/// Who waits for a response.
+/// A caller that waits for a response.
 pub(crate) enum Caller {
     Propose(Proposer),
     Change(oneshot::Sender<Result<(), StoreError>>),
@@ -46,7 +46,7 @@ pub(crate) enum Input {
         room: Room,
     },
     Prepared(Result<Room, StoreError>),
-    /// A write waits until the disk has room.
+    /// A write is waiting for free disk space.
     LogFull,
     LogFailed(StoreError),
     Snapshot(Result<u64, StoreError>),
@@ -58,7 +58,7 @@ pub(crate) enum Input {
     /// Requests a copy of the whole state.
     Export(oneshot::Sender<ExportedState>),
     Removed,
-    /// Refuses new writes; the reply comes once the pending ones are done.
+    /// Rejects new writes; the reply comes once the pending ones are done.
     Drain(oneshot::Sender<()>),
     Shutdown(Option<oneshot::Sender<()>>),
 }

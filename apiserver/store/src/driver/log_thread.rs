@@ -1,9 +1,8 @@
 //! The thread that writes and syncs the log, one write after the other.
 //!
-//! If the disk is full, proposals are refused before they come here, but entries from another
-//! leader can't be. They wait until there is room and are not acknowledged before, so a member may
-//! close without them. The queue is unbounded, or a full disk would block the driver; the core
-//! limits how much may wait, see [`crate::core::Core::step`].
+//! If the disk is full, proposals are rejected before they come here, but entries from another leader can't be. They
+//! wait for free space and are not acknowledged before, so a member may close without them. The queue is unbounded, or
+//! a full disk would block the driver; the core limits how much may wait, see [`crate::core::Core::step`].
 
 use crate::driver::input::Input;
 use crate::driver::shared::Shared;
@@ -17,10 +16,10 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc::UnboundedSender;
 
-/// How often a full disk is tried again: there is no notification when it has room.
+/// How often a full disk is tried again: there is no notification when space is freed.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What the log thread is asked to do.
+/// A task for the log thread.
 pub(crate) enum LogTask {
     Append(Box<LogWrite>),
     /// Create the next file.
@@ -83,7 +82,7 @@ struct Worker {
     shared: Arc<Shared>,
     inputs: UnboundedSender<Input>,
     waiting: VecDeque<LogWrite>,
-    /// There is no room for the first waiting write, and the driver was told.
+    /// The disk is too full for the first waiting write, and that was reported to the driver.
     full: bool,
 }
 
@@ -111,7 +110,7 @@ impl Worker {
         }
     }
 
-    /// Appends the waiting writes, as far as there is room.
+    /// Appends the waiting writes until the disk is full.
     fn append_all(&mut self) -> Result<(), StoreError> {
         while let Some(write) = self.waiting.pop_front() {
             match self.append(&write) {
@@ -151,7 +150,7 @@ impl Worker {
 
     fn compact(&mut self, index: u64) {
         if let Err(error) = self.wal.compact(index) {
-            // Old files only take room; the next compaction retries.
+            // Old files only take up space; the next compaction retries.
             tracing::warn!(%error, "failed to compact the Raft log");
         }
     }

@@ -43,10 +43,10 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 use tokio::sync::oneshot;
 use tokio::time::{Interval, MissedTickBehavior};
 
-/// Most inputs taken from the channel at once.
+/// Maximum number of inputs taken from the channel at once.
 const INPUTS: usize = 1024;
 
-/// See the module.
+/// The state of the thread that owns a member.
 pub(crate) struct Driver {
     pub(crate) config: StoreConfig,
     pub(crate) identity: Identity,
@@ -57,7 +57,7 @@ pub(crate) struct Driver {
     /// None until [`crate::Store::connect`].
     pub(crate) transport: Option<Box<dyn Transport>>,
     pub(crate) log: LogThread,
-    /// The log's current write waits until the disk has room.
+    /// The log's current write is waiting for free disk space.
     pub(crate) log_full: bool,
     pub(crate) receive: ReceiveThread,
     pub(crate) own_inputs: UnboundedSender<Input>,
@@ -65,7 +65,7 @@ pub(crate) struct Driver {
     pub(crate) log_bytes: LogBytes,
     pub(crate) snapshot: Option<JoinHandle<()>>,
     pub(crate) closing: Option<Closing>,
-    /// To be told once no write is pending, see [`Input::Drain`].
+    /// Notified once no write is pending, see [`Input::Drain`].
     pub(crate) drained: Vec<oneshot::Sender<()>>,
     /// Held until the driver is dropped.
     pub(crate) _lock: DirLock,
@@ -73,7 +73,7 @@ pub(crate) struct Driver {
     pub(crate) inputs: UnboundedReceiver<Input>,
 }
 
-/// Who waits for the driver to stop, and for how many ticks it has been closing.
+/// The callers that wait for the driver to stop, and for how many ticks it has been closing.
 #[derive(Default)]
 pub(crate) struct Closing {
     replies: Vec<oneshot::Sender<()>>,
@@ -102,7 +102,7 @@ impl Driver {
         let mut inputs = Vec::with_capacity(INPUTS);
         let mut clock = ticking(TICK);
         loop {
-            // A single member needs ticks only to check whether a full disk has room again.
+            // A single member needs ticks only to check whether a full disk has free space again.
             let ticks = !self.replica.core().is_single_member() || self.replica.is_disk_full();
             tokio::select! {
                 _ = self.inputs.recv_many(&mut inputs, INPUTS) => {}
@@ -202,15 +202,14 @@ impl Driver {
             Err(error) if !error.is_disk_full() => Err(error),
             prepared => {
                 self.replica.prepared(prepared);
-                // The status must say that the disk is full before a caller gets that error.
+                // The status must show that the disk is full before a caller gets that error.
                 self.update_status();
                 Ok(())
             }
         }
     }
 
-    /// Carries out the replica's effects until there are none. The next write starts before the
-    /// last one is applied.
+    /// Executes the replica's effects until there are none. The next write starts before the last one is applied.
     fn run_effects(&mut self) -> Result<(), StoreError> {
         while let Some(effect) = self.replica.step()? {
             match effect {
@@ -251,7 +250,7 @@ impl Driver {
     }
 
     fn respond(&self, caller: Caller, result: Result<WriteOutcome, StoreError>) {
-        // Sends fail if the caller is gone; nobody waits then.
+        // A send fails only if the caller has stopped waiting.
         match (caller, result) {
             (Caller::Propose(Proposer { reply, permit }), result) => {
                 let result = result.and_then(|done| match done {
@@ -355,7 +354,7 @@ impl Driver {
         let (core, shared) = (self.replica.core(), &self.shared);
         let state = core.state();
         let alone = core.is_only_voter() && core.is_established_leader();
-        // While closing, reads must go through the replica, which refuses them.
+        // While closing, reads must go through the replica, which rejects them.
         shared.local_reads.store(alone && self.closing.is_none(), Ordering::SeqCst);
         *shared.status.lock() = Status {
             node_id: self.identity.member_id,
@@ -391,7 +390,7 @@ impl Driver {
         may_end(&self.replica, closing.ticks, self.log_full) && self.snapshot.is_none()
     }
 
-    /// Closes the files and tells who waits for it.
+    /// Closes the files and notifies the callers that wait for the shutdown.
     fn finish(mut self) {
         let abandoned: Vec<_> = self.replica.abort_writes().collect();
         abandoned.into_iter().for_each(|(caller, error)| self.respond(caller, Err(error)));
@@ -401,15 +400,15 @@ impl Driver {
             self.shared.fail(error);
         }
         let replies = self.closing.take().unwrap_or_default().replies;
-        // Whoever is told may open the directory again.
+        // Release the directory first, because a notified caller may reopen it.
         drop(self);
         for reply in replies {
             let _ = reply.send(());
         }
     }
 
-    /// Stops after a fatal error: callers get it when their channels close. After a removal they
-    /// are told more: a write that was never sent may be retried elsewhere.
+    /// Stops after a fatal error: callers get it when their channels close. After a removal they get a more specific
+    /// error, because a write that was never sent may be retried elsewhere.
     fn stop(mut self, error: StoreError) {
         if matches!(error, StoreError::Removed) {
             let abandoned: Vec<_> = self.replica.abort_writes().collect();

@@ -22,13 +22,13 @@ pub(crate) struct Shared {
     /// Reads need no ReadIndex, since this member leads and is the only voter: `view` has every
     /// write that was acknowledged.
     pub(crate) local_reads: AtomicBool,
-    /// Of `view`.
+    /// The revision of `view`.
     pub(crate) revision: watch::Sender<u64>,
     pub(crate) leadership: watch::Sender<Leadership>,
     pub(crate) members: watch::Sender<Vec<Member>>,
-    /// Clients should use another member, see [`crate::Store::refuses_clients`].
+    /// Clients should use another member, see [`crate::Store::rejects_clients`].
     pub(crate) refuses_clients: watch::Sender<bool>,
-    /// How long a tick is to be.
+    /// The configured tick length.
     pub(crate) tick: Mutex<Duration>,
     /// The ids of removed members.
     pub(crate) removed: RwLock<BTreeSet<u64>>,

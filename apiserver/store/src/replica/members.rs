@@ -1,5 +1,5 @@
-//! Changes of the membership that nobody requests: a member publishes its own info, a leader
-//! promotes learners, and hands over before it stops or is removed.
+//! Automatic membership changes: a member publishes its own info, and a leader promotes learners and hands over before
+//! it stops or is removed.
 
 use super::{CAUGHT_UP, Replica};
 use crate::codec::change_item;
@@ -41,7 +41,7 @@ impl<T> Replica<T> {
         let ready = self.core.progress().into_iter().find(|progress| {
             self.core.conf_state().learners.contains(&progress.id)
                 && progress.active
-                // Raft counts a new member as active before it has heard from it.
+                // Raft counts a new member as active before it has responded.
                 && progress.matched > 0
                 && progress.matched + CAUGHT_UP >= self.core.last_index()
         });

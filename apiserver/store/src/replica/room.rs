@@ -1,5 +1,5 @@
-//! A member whose disk is full: a leader transfers the leadership to a member that may have room, a
-//! follower turns requests away. Both go back to normal once there is room.
+//! Handling of a full disk: a leader transfers the leadership to a member that may have free space, and a follower
+//! rejects requests. Both return to normal once space is freed.
 
 use super::{Effect, Replica};
 use crate::codec::request_id;
@@ -8,8 +8,7 @@ use crate::frame::Frame;
 use crate::wal::Room;
 use std::path::PathBuf;
 
-/// How often a full disk is tried again while there is no write that would show whether it has
-/// room.
+/// How often a full disk is tried again while there is no write that would show whether it has free space.
 const RETRY_TICKS: u64 = 10;
 /// The least time between two transfers, so that members that are all full don't pass the
 /// leadership around.
@@ -18,14 +17,14 @@ const YIELD_TICKS: u64 = 200;
 /// What is known of this member's disk.
 #[derive(Default)]
 pub(super) struct DiskState {
-    /// It had no room for the log when it was last tried.
+    /// The last attempt to extend the log failed for lack of space.
     full: bool,
     /// When the leadership was last transferred because of that.
     yielded_at: Option<u64>,
 }
 
 impl<T> Replica<T> {
-    /// The result of preparing room in the log, whether this replica asked for it or not.
+    /// The result of allocating log space, whether or not this replica requested it.
     pub(crate) fn prepared(&mut self, prepared: Result<Room, StoreError>) {
         let asked = std::mem::take(&mut self.preparing);
         match prepared {
@@ -40,14 +39,14 @@ impl<T> Replica<T> {
         }
     }
 
-    /// A write waits until the disk has room.
+    /// A write is waiting for free disk space.
     pub(crate) fn log_full(&mut self) {
         if !std::mem::replace(&mut self.disk.full, true) {
             tracing::warn!("cannot write the Raft log: the disk is full");
         }
     }
 
-    /// The log has this much room now.
+    /// Records the log's current free space.
     pub(super) fn set_room(&mut self, room: Room) {
         self.config.room = room;
         if self.disk.full && room.fits(self.config.entry_bytes) {
@@ -56,7 +55,7 @@ impl<T> Replica<T> {
         }
     }
 
-    /// The disk has no room for the log.
+    /// Whether the disk is too full for the log.
     pub(crate) fn is_disk_full(&self) -> bool {
         self.disk.full
     }
@@ -67,13 +66,13 @@ impl<T> Replica<T> {
         self.disk.full && !self.core.is_leader() && !self.core.is_only_voter()
     }
 
-    /// The error for requests that are turned away, if they are.
+    /// The error for requests, if this member rejects clients.
     pub(super) fn disk_full_error(&self) -> Option<StoreError> {
         let dir = || PathBuf::from("this member's data directory");
         self.refuses_clients().then(|| StoreError::DiskFull { dir: dir() })
     }
 
-    /// Fails waiting reads, and checks now and then whether there is room again.
+    /// Fails waiting reads, and periodically checks whether there is free space again.
     pub(super) fn tick_room(&mut self) {
         if !self.disk.full {
             return;

@@ -1,11 +1,10 @@
 //! The invariants of a run: there is one history, and it agrees with every response to a caller.
 //!
-//! The store gives each change a revision, so linearizability needs no search: the revisions are
-//! the order. A write that was acknowledged stands at its revision, once, and the state before it
-//! justifies it; a read names the revision that it saw. Real time is respected if each operation's
-//! revision is not before what any member had published when it was asked for. That is more than
-//! clients could see, and holds all the same: what is published is committed, and a read asks a
-//! quorum.
+//! The store gives each change a revision, so linearizability needs no search: the revisions are the order. An
+//! acknowledged write appears exactly once, at its revision, and the state before it justifies it; a read names the
+//! revision that it saw. Real time is respected if no operation's revision is older than what any member had published
+//! when the operation was requested. That is stricter than what clients could observe, but still holds: what is
+//! published is committed, and a read is confirmed by a quorum.
 
 use crate::command::{Command, Precondition, Write};
 use crate::event::{Event, EventKind};
@@ -13,7 +12,7 @@ use crate::object::{Key, Object, Scope};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// What every object's JSON has: the number of the operation that wrote it.
+/// Builds an object's JSON, which contains the number of the operation that wrote it.
 pub(super) fn json(number: u64, filler: u64) -> String {
     let filler = "f".repeat(filler as usize);
     format!(r#"{{"metadata":{{"n":{number},"f":"{filler}"}}}}"#)
@@ -49,24 +48,24 @@ pub(super) enum KnownOutcome {
 #[derive(Debug)]
 pub(super) struct Operation {
     pub(super) command: Command,
-    /// What was published when it was asked for first.
+    /// The newest published revision when the write was first requested.
     pub(super) floor: u64,
     pub(super) known: KnownOutcome,
-    /// Where it stands in the history.
+    /// Its revision in the history.
     pub(super) revision: Option<u64>,
 }
 
-/// See the module.
+/// Checks responses and published events against one history.
 #[derive(Default)]
 pub(super) struct Checker {
-    /// Of each revision from 1 on.
+    /// The changes of each revision from 1 on.
     history: Vec<Vec<Change>>,
     /// Each key's values, with the revision they are from.
     versions: BTreeMap<Key, Vec<(u64, Option<u64>)>>,
     pub(super) operations: Vec<Operation>,
-    /// Deletions that nobody was told of yet.
+    /// Deletions that have not been acknowledged to a caller yet.
     deletions: BTreeMap<Key, Vec<u64>>,
-    /// How often one of those may be what a caller was told of.
+    /// How many of those deletions may have been acknowledged by a repeated response.
     perhaps: BTreeMap<Key, usize>,
     /// The state's hash at each index.
     hashes: BTreeMap<u64, u64>,
@@ -75,7 +74,7 @@ pub(super) struct Checker {
     votes: BTreeMap<(u64, u64), u64>,
     /// The newest term of a write in a leader's scope.
     fence: u64,
-    /// Most objects in a namespace of `children`.
+    /// Maximum number of objects in a namespace of `children`.
     children: usize,
     counts: BTreeMap<Arc<str>, usize>,
     pub(super) acknowledged: u64,
@@ -94,7 +93,7 @@ impl Checker {
         self.history.len() as u64
     }
 
-    /// Notes a write that is about to be asked for; its number is in its objects.
+    /// Records a write that is about to be requested; its number is in its objects.
     pub(super) fn begin(&mut self, command: Command) -> usize {
         let floor = self.head();
         self.operations.push(Operation {
@@ -106,7 +105,7 @@ impl Checker {
         self.operations.len() - 1
     }
 
-    /// A member says what happened at a revision.
+    /// Checks the events that a member published for a revision.
     pub(super) fn published(&mut self, events: &[Arc<Event>]) -> Checked {
         let revision = events[0].revision;
         let mut changes = Vec::with_capacity(events.len());
@@ -146,7 +145,7 @@ impl Checker {
         Ok(())
     }
 
-    /// The operation stands here, once, and the state before justifies what it did.
+    /// Checks that the operation appears only at this revision, and that the state before justifies its changes.
     fn attribute(&mut self, number: u64, revision: u64, changes: &[Change]) -> Checked {
         let Some(operation) = self.operations.get(number as usize) else {
             return Err(format!("nobody asked for {number} at revision {revision}"));
@@ -220,7 +219,7 @@ impl Checker {
         }
     }
 
-    /// A caller was told that its write was applied.
+    /// Checks a response that a write was applied.
     pub(super) fn acknowledged(&mut self, number: usize, revision: u64, changed: bool) -> Checked {
         let head = self.head();
         let operation = &self.operations[number];
@@ -241,8 +240,8 @@ impl Checker {
         Ok(())
     }
 
-    /// A deletion of one key: it did something at its revision, or there was nothing to delete. A
-    /// repeated answer does not say which.
+    /// Checks the deletion of one key: it either took effect at its revision, or there was nothing to delete. A
+    /// repeated response does not show which.
     fn deleted(&mut self, key: &Key, revision: u64, changed: bool) -> Checked {
         if self.at(key, revision).is_some() {
             return Err(format!("{} is there at {revision}, yet deleted", key.name));
@@ -258,7 +257,7 @@ impl Checker {
         Ok(())
     }
 
-    /// A caller was told that a precondition did not hold.
+    /// Checks a response that a precondition failed.
     pub(super) fn refused(&mut self, number: usize, place: usize) -> Checked {
         let operation = &self.operations[number];
         if let Some(revision) = operation.revision {
@@ -273,7 +272,7 @@ impl Checker {
         Ok(())
     }
 
-    /// A caller was told that its write was not applied and never will be.
+    /// Checks a response that a write was not applied and never will be.
     pub(super) fn failed(&mut self, number: usize) -> Checked {
         if let Some(revision) = self.operations[number].revision {
             return Err(format!("{number} failed, they said, and stands at {revision}"));
@@ -341,7 +340,7 @@ impl Checker {
         }
     }
 
-    /// Who starts again knows whom it has voted for.
+    /// Checks that a restarted member remembers its vote.
     pub(super) fn remembers(&self, id: u64, term: u64, vote: u64) -> Checked {
         match self.votes.get(&(id, term)) {
             Some(to) if *to != vote => {
@@ -355,7 +354,7 @@ impl Checker {
         self.leaders.len()
     }
 
-    /// In the end no more happened than was asked for.
+    /// Checks at the end of a run that nothing happened that was not requested.
     pub(super) fn end(&self) -> Checked {
         for (key, open) in &self.deletions {
             let asked = |o: &&Operation| {

@@ -15,14 +15,14 @@ use crate::view::View;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// What a member is asked for.
+/// A request to a member.
 #[derive(Clone)]
 pub(super) enum Request {
     /// An item with its request id.
     Write(Vec<u8>),
     /// Linearizable.
     Read(Vec<Key>),
-    /// As the member has it.
+    /// A read of the member's local state.
     Stale(Vec<Key>),
     Change(MemberChange),
 }
@@ -30,7 +30,7 @@ pub(super) enum Request {
 /// A key's revision and value as seen.
 pub(super) type Seen = Vec<(Key, Option<(u64, u64)>)>;
 
-/// What came back.
+/// The response to a request.
 pub(super) enum Response {
     Written(Result<WriteOutcome, StoreError>),
     Read(Result<(u64, Seen), StoreError>),
@@ -43,13 +43,13 @@ pub(super) enum Response {
 /// A request under way.
 pub(super) struct Call {
     who: Who,
-    /// Whom it was given to: member and boot.
+    /// The member and boot that received the request.
     at: Option<(u64, u64)>,
     keys: Vec<Key>,
     /// What was published when it was sent.
     floor: u64,
     stale: bool,
-    /// A write that had been applied before it was asked for again.
+    /// The write had already been applied when it was retried.
     applied: bool,
 }
 
@@ -70,7 +70,7 @@ impl Call {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Who {
     Client(usize),
-    /// For a parent, on a member.
+    /// A controller, by member and parent.
     Controller(u64, u64),
     /// A write of the leader's scope.
     Lease(usize),
@@ -81,7 +81,7 @@ enum Who {
 #[derive(Default)]
 pub(super) struct Client {
     pending: Option<Pending>,
-    /// It asks this member only: the last part of a run.
+    /// The only member that this client sends to, in the last phase of a run.
     pub(super) probe: Option<u64>,
     /// What a probe has got so far: a write, a read.
     pub(super) got: (bool, bool),
@@ -91,10 +91,10 @@ pub(super) struct Client {
 struct Pending {
     token: u64,
     request: Request,
-    /// Of a write.
+    /// The operation's number, if it is a write.
     operation: Option<usize>,
     tries: u32,
-    /// A try before was lost sight of: it may have been applied.
+    /// The outcome of an earlier attempt is unknown: it may have been applied.
     unsure: bool,
 }
 
@@ -109,7 +109,7 @@ struct Creating {
     operation: usize,
     item: Vec<u8>,
     term: u64,
-    /// Nobody knows what came of the last try: it is made again.
+    /// The outcome of the last attempt is unknown, so it is retried.
     again: bool,
 }
 
@@ -189,7 +189,7 @@ impl World {
         Request::Write(item)
     }
 
-    /// A child that is there somewhere, to be deleted.
+    /// Picks an existing child to delete.
     fn some_child(&mut self) -> Option<Key> {
         let working = self.working();
         let id = self.random.pick(&working)?;
@@ -202,7 +202,7 @@ impl World {
 
     // Clients.
 
-    /// A client begins something.
+    /// Starts a client's next operation.
     pub(super) fn act(&mut self, client: usize) {
         let probe = self.clients[client].probe;
         if self.quiet || self.clients[client].pending.is_some() {
@@ -225,7 +225,7 @@ impl World {
         self.try_at(client);
     }
 
-    /// Sends what a client wants to some member.
+    /// Sends a client's pending request to some member.
     pub(super) fn try_at(&mut self, client: usize) {
         let ids: Vec<_> =
             self.machines.values().filter(|m| !m.gone && !m.damaged).map(|m| m.id).collect();
@@ -276,7 +276,7 @@ impl World {
         self.at(wait, SimEvent::Response { token, response });
     }
 
-    /// A read was confirmed, or not: the state is looked at now.
+    /// Serves a read from the current state if it was confirmed, and otherwise returns the error.
     pub(super) fn served(&mut self, token: u64, p: &Process, result: Result<(), StoreError>) {
         match result {
             Ok(()) => {
@@ -326,7 +326,7 @@ impl World {
         self.next(client);
     }
 
-    /// The client goes on to something else.
+    /// Schedules the client's next operation.
     fn next(&mut self, client: usize) {
         self.clients[client].pending = None;
         let wait = self.random.around(self.plan.think_time);
@@ -396,7 +396,7 @@ impl World {
         self.note(0, "outcome", operation as u64, 0);
         let checked = match outcome {
             Outcome::Applied { revision, objects } => {
-                // The response to a repeated request names what stands there now.
+                // The response to a repeated request contains the current objects.
                 let found = objects.first().and_then(|o| o.as_ref()).map(|o| o.revision);
                 self.check.acknowledged(operation, *revision, found == Some(*revision))
             }
@@ -446,7 +446,7 @@ impl World {
         }
     }
 
-    /// What leader scopes write all the time; nobody waits for it.
+    /// Renews a lease, as leader scopes do constantly. No caller waits for the result.
     fn put_lease(&mut self, id: u64, p: &mut Process, term: u64) {
         let number = self.check.operations.len();
         let request_id = self.request_id();
@@ -505,7 +505,7 @@ impl World {
 
     // The operator's calls.
 
-    /// Asks a member for a change of members.
+    /// Requests a membership change at a member.
     pub(super) fn ask_change(&mut self, to: u64, change: MemberChange) {
         self.tokens += 1;
         let token = self.tokens;

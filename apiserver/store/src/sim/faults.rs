@@ -9,12 +9,12 @@ use crate::disk::sim::Fault as DiskFault;
 pub(super) enum Repair {
     /// Frames pass again in this direction.
     Link(u64, u64),
-    /// The disk has room again.
+    /// The disk has free space again.
     Room(u64),
     Clock(u64),
-    /// None: the process dies, with the power or without.
+    /// Not a repair: the process dies, with a power loss if true.
     Death(u64, bool),
-    /// A link that comes and goes: so many times yet.
+    /// A flapping link, with the number of remaining flaps.
     Flap(u64, u64, u32),
 }
 
@@ -53,7 +53,7 @@ impl World {
         let working = self.working();
         let Some(mut id) = self.random.pick(&working) else { return false };
         if self.random.permille(400) {
-            // The leader is who matters most.
+            // Faults of the leader matter most.
             id = self.leader().filter(|id| working.contains(id)).unwrap_or(id);
         }
         self.note(id, "fault", fault as u64, 0);
@@ -90,7 +90,7 @@ impl World {
 
     // Processes.
 
-    /// A write begins: if that was to be the end it comes before the write's.
+    /// If the member is due to crash in its next write, schedules the crash before that write completes.
     pub(super) fn write_begins(&mut self, id: u64, boot: u64) {
         if let Some(power) = self.dying.remove(&id) {
             let soon = self.random.below(self.plan.disk.max(2) / 2);
@@ -105,8 +105,7 @@ impl World {
         }
     }
 
-    /// The process dies, perhaps in the middle of a write; with the power what was not synced is
-    /// lost as well.
+    /// Kills the process, possibly in the middle of a write. With a power loss, unsynced data is lost as well.
     pub(super) fn kill(&mut self, id: u64, power: bool) {
         let (within, seed) = (self.random.below(6), self.random.next());
         let (log, save, receive) =
@@ -114,7 +113,7 @@ impl World {
         let Some(machine) = self.machines.get_mut(&id) else { return };
         let Some(mut process) = machine.process.take() else { return };
         let disk = machine.disk.clone();
-        // One thread at a time gets somewhere.
+        // Only one of the threads makes progress before the crash.
         let mut working = true;
         if log && !process.log.tasks.is_empty() {
             process.log.die_within(within);
@@ -130,7 +129,7 @@ impl World {
         if working {
             self.count("death in a write");
         }
-        // What is dropped may clean up, which a dead process does not.
+        // Destructors may clean up files, which a dead process would not.
         disk.fail_at(disk.operations() + 1, DiskFault::Crash);
         self.process_ended(id, &process, !power);
         drop(process);
@@ -150,7 +149,7 @@ impl World {
         self.at(wait, SimEvent::Resume(id));
     }
 
-    /// The leader is silent, and those who vote for another die meanwhile and come back.
+    /// Pauses the leader, and kills and restarts the other members during the election.
     fn election(&mut self, working: &[u64]) -> bool {
         let Some(leader) = self.leader().filter(|id| working.contains(id)) else { return false };
         self.pause(leader);
@@ -184,7 +183,7 @@ impl World {
                     }
                 }
             }
-            // Nobody sees all: each member is cut from one other.
+            // No member reaches all others: each is partitioned from one other.
             Fault::CutRing => {
                 let mut ring = others;
                 ring.push(id);
@@ -234,7 +233,7 @@ impl World {
             Fault::Break => self.break_link(id, other),
             Fault::Flap => self.at(0, SimEvent::Repair(Repair::Flap(id, other, 6))),
             _ => {
-                // As often far below an election's time as above it.
+                // The delay is as often far below the election timeout as above it.
                 let long = self.random.between(20 * MS, 10 * SECOND);
                 let extra = (long / SECOND * long / 10).max(20 * MS);
                 let until = self.now + self.random.between(100 * MS, 3 * SECOND);
@@ -263,7 +262,7 @@ impl World {
         match fault {
             Fault::Eio => machine.disk.fail_at(machine.disk.operations() + soon, DiskFault::Io),
             Fault::Full => {
-                // Most of what is freed while it lasts is somebody else's at once.
+                // Other processes immediately take most of the space that is freed during the fault.
                 machine.disk.limit(Some(machine.disk.used() * room / 1000));
                 self.at(lasts, SimEvent::Repair(Repair::Room(id)));
             }
@@ -280,16 +279,14 @@ impl World {
         }
     }
 
-    /// Only a minority may lose what it has: those whose data are gone, or who are on their way
-    /// in or out.
+    /// Only a minority may lose its data. Members that are damaged, joining or being removed count towards it.
     fn may_lose_one(&self) -> bool {
         !self.operator.is_busy()
             && self.flip_next.is_none()
             && !self.machines.values().any(|m| !m.gone && (m.damaged || m.flipped))
     }
 
-    /// A bit of a member that was stopped changes; at its next start it refuses, or it is none
-    /// that matters.
+    /// Stops a member to flip a bit in its files. At its next start it either fails to open, or the bit is irrelevant.
     fn begin_flip(&mut self) -> bool {
         if !self.may_lose_one() || self.flip_next.is_some() {
             return false;
@@ -301,7 +298,7 @@ impl World {
         true
     }
 
-    /// The member was stopped: this is the time.
+    /// Flips a bit in the files of a stopped member.
     pub(super) fn flip_bit(&mut self, id: u64) {
         let Some(files) = self.machines.get(&id).map(super::Machine::files) else { return };
         let place = self.random.below(files.len() as u64) as usize;
@@ -309,7 +306,7 @@ impl World {
         let Some(machine) = self.machines.get_mut(&id) else { return };
         let Some(file) = files.get(place) else { return };
         let used = machine.disk.content(file);
-        // Behind what was written there are only zeros.
+        // Only zeros follow the written data.
         let bytes = used.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
         if bytes == 0 {
             return;

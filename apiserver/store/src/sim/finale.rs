@@ -6,7 +6,7 @@ use super::{SimEvent, World};
 
 /// How long the healed cluster may take until each member serves.
 const SERVES_WITHIN: u64 = 10 * SECOND;
-/// And until all have the same, once nobody asks for anything.
+/// How long the members may take to converge after the last request.
 const SETTLES_WITHIN: u64 = 5 * SECOND;
 
 impl World {

@@ -33,15 +33,15 @@ pub(super) struct Machine {
     pub(super) bootstrap: Bootstrap,
     pub(super) disk: SimDisk,
     pub(super) process: Option<Process>,
-    /// Of the last process.
+    /// The boot number of the last process.
     pub(super) boot: u64,
     /// Inputs that wait while the process is paused.
     pub(super) paused: Option<VecDeque<super::Input>>,
     /// It was removed and has noticed.
     pub(super) gone: bool,
-    /// Its files are damaged, it can't come back.
+    /// Its files are damaged, so it cannot restart.
     pub(super) damaged: bool,
-    /// A bit was flipped, so it may refuse to open.
+    /// A bit was flipped, so it may fail to open.
     pub(super) flipped: bool,
     /// The last process closed its log.
     pub(super) closed: bool,
@@ -101,16 +101,16 @@ pub(super) struct Process {
     pub(super) receiving: Receiving,
     pub(super) chunks: VecDeque<Received>,
     pub(super) log_bytes: LogBytes,
-    /// What its disk has for sure, and will have after each write on its way, by number.
+    /// What is durable on its disk now, and after each pending write, by number.
     pub(super) durable: Durable,
     pub(super) writing: VecDeque<(u64, Durable)>,
-    /// The snapshot in work.
+    /// The snapshot that is being written.
     pub(super) snapshot: Option<Snapshot>,
-    /// Of the last revision published.
+    /// The last published revision.
     pub(super) revision: u64,
     /// For how many ticks it has been closing.
     pub(super) closing: Option<u32>,
-    /// Who sent something: they can be answered.
+    /// The members that have sent a frame, and can therefore be responded to.
     pub(super) known: BTreeSet<u64>,
 }
 
@@ -150,7 +150,7 @@ fn open_files(machine: &Machine, seed: u64, plan: &Plan) -> Result<Opened, Store
     files::open(Arc::new(machine.disk.clone()), config)
 }
 
-/// Makes the first member on an empty disk; returns its identity.
+/// Creates the first member on an empty disk; returns its identity.
 pub(super) fn create_cluster(
     disk: &SimDisk,
     seed: u64,
@@ -234,7 +234,7 @@ impl Process {
         true
     }
 
-    /// A write is on its way to the disk; what it replaces does not count any more.
+    /// Records a pending write. The entries that it replaces no longer count as durable.
     pub(super) fn writes(&mut self, write: &LogWrite) {
         if let Some(reset) = &write.reset {
             (self.durable.index, self.writing) = (reset.index, VecDeque::new());
@@ -261,7 +261,7 @@ impl Process {
         }
     }
 
-    /// Writes the snapshot in work and removes those before it.
+    /// Writes the pending snapshot and removes older ones.
     pub(super) fn save_snapshot(&mut self, disk: &SimDisk) -> Option<Result<u64, StoreError>> {
         let snapshot = self.snapshot.take()?;
         let dir = Dirs::of(Path::new(DIR)).snap;
@@ -271,7 +271,7 @@ impl Process {
         Some(taken.map(|()| index))
     }
 
-    /// The log may go up to there; or it failed and is tried again later.
+    /// Compacts the log up to a successful snapshot. A failed one is retried later.
     pub(super) fn snapshot_taken(&mut self, taken: Result<u64, StoreError>) {
         self.log_bytes.end(&taken);
         if let Ok(index) = taken {
@@ -286,7 +286,7 @@ impl Process {
         Some((transfer, number, self.receiving.write(chunk)))
     }
 
-    /// As the driver decides it.
+    /// Whether closing has finished, by the same rule as in the driver.
     pub(super) fn is_finished(&self) -> bool {
         let over = self.closing.is_some_and(|ticks| may_end(&self.replica, ticks, false));
         over && self.snapshot.is_none()
@@ -294,7 +294,7 @@ impl Process {
 }
 
 impl Log {
-    /// Carries out the next task, as the log's thread does. An error is the end.
+    /// Executes the next task, as the log thread does. An error is fatal.
     pub(super) fn work(&mut self) -> Result<Vec<LogReport>, StoreError> {
         let Some(task) = self.tasks.pop_front() else { return Ok(Vec::new()) };
         let Some(wal) = &mut self.wal else { return Ok(Vec::new()) };
@@ -310,7 +310,7 @@ impl Log {
             }
             LogTask::Prepare => prepare(wal).map(|report| report.into_iter().collect()),
             LogTask::Compact(index) => {
-                // A failed cut is tried again with the next one.
+                // A failed compaction is retried with the next one.
                 let _ = wal.compact(index);
                 Ok(Vec::new())
             }
@@ -318,13 +318,13 @@ impl Log {
         }
     }
 
-    /// The process dies while the log thread is at work: after so many operations of the disk.
+    /// Crashes the process during the log's next task, after this many disk operations.
     pub(super) fn die_within(&mut self, operations: u64) {
         self.disk.fail_at(self.disk.operations() + 1 + operations, Fault::Crash);
         let _ = self.work();
     }
 
-    /// Marks the end.
+    /// Finishes the pending tasks and closes the log.
     pub(super) fn close(&mut self) -> Result<(), StoreError> {
         while !self.tasks.is_empty() {
             self.work()?;

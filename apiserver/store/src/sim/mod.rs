@@ -66,9 +66,9 @@ pub struct Report {
     pub seed: u64,
     /// The time that passed in it.
     pub simulated: Duration,
-    /// What happened, as a number: the same for the same seed.
+    /// A hash of everything that happened: the same for the same seed.
     pub trace: u64,
-    /// Things that happened.
+    /// The number of traced events.
     pub events: u64,
     /// Writes acknowledged.
     pub acknowledged: u64,
@@ -85,7 +85,7 @@ pub struct Report {
 /// Runs one seed to its end.
 ///
 /// # Panics
-/// If anything does not hold that must: with the seed, the time and what happened last.
+/// If an invariant is violated. The message has the seed, the time and the last events.
 pub fn run(seed: u64, options: &Options) -> Report {
     let mut world = World::new(seed, options.clone());
     world.run();
@@ -120,7 +120,7 @@ enum Input {
     Snapshot,
     Chunk,
     Control,
-    /// Another member says that it was removed.
+    /// Another member reports that this one was removed.
     Removed,
     Stop,
 }
@@ -169,13 +169,13 @@ enum SimEvent {
     End,
 }
 
-/// See the module.
+/// The state of a run and its event queue.
 struct World {
     seed: u64,
     options: Options,
     random: Random,
     plan: Plan,
-    /// Its id.
+    /// The cluster id.
     cluster: u64,
     now: u64,
     sequence: u64,
@@ -278,7 +278,7 @@ impl World {
         }
     }
 
-    /// Schedules an event, so long from now.
+    /// Schedules an event `after` microseconds from now.
     fn at(&mut self, after: u64, event: SimEvent) {
         self.sequence += 1;
         self.queue.insert((self.now + after, self.sequence), event);
@@ -339,7 +339,7 @@ impl World {
         self.machines.values().filter(|m| m.works()).map(|m| m.id).collect()
     }
 
-    /// The leader of the newest term, as far as anybody is one.
+    /// The leader with the newest term, if there is one.
     fn leader(&self) -> Option<u64> {
         let cores = self.machines.values().filter_map(|m| Some((m.id, m.process.as_ref()?)));
         let cores = cores.map(|(id, process)| (id, process.replica.core()));

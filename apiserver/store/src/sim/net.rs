@@ -1,4 +1,5 @@
-//! The network: for each direction between two members one link that delivers in order, or loses.
+//! The simulated network: one link for each direction between two members, which delivers frames in order or loses
+//! them.
 
 use super::plan::MS;
 use super::random::Random;
@@ -14,9 +15,9 @@ pub(super) struct Net {
 struct Link {
     /// Frames are dropped silently.
     cut: bool,
-    /// Of the connection; what an earlier one had under way is lost.
+    /// The connection's generation. Frames in flight on an earlier connection are lost.
     epoch: u64,
-    /// The connection is made anew then.
+    /// The connection is down until this time.
     down_until: u64,
     /// Until then everything takes `extra` longer.
     slow_until: u64,
@@ -82,7 +83,7 @@ impl Net {
         (link.extra, link.slow_until) = (extra.max(MS), until);
     }
 
-    /// Everything passes again. Connections that something was delayed on are made anew.
+    /// Heals all links. Connections with an active delay are re-established.
     pub(super) fn heal(&mut self, now: u64) {
         for link in self.links.values_mut() {
             link.epoch += u64::from(link.slow_until > now);

@@ -1,4 +1,4 @@
-//! The operator: makes the cluster as large as it should be, and replaces members.
+//! The simulated operator, which grows the cluster to its target size and replaces members.
 
 use super::clients::Response;
 use super::member::{Machine, info};
@@ -9,14 +9,14 @@ use crate::files::Bootstrap;
 use crate::member::{Identity, Member, MemberChange, Role};
 use std::collections::VecDeque;
 
-/// What is to be done, one thing after the other.
+/// The operator's pending tasks, which run one at a time.
 #[derive(Default)]
 pub(super) struct Operator {
     /// Members still to be added.
     pub(super) grow: usize,
     victims: VecDeque<u64>,
     step: Step,
-    /// Of the call under way, 0 if there is none.
+    /// The token of the call in flight, 0 if there is none.
     pub(super) token: u64,
     tries: u32,
 }
@@ -32,7 +32,7 @@ enum Step {
 }
 
 impl Operator {
-    /// The member is to be removed, and another to come in its place.
+    /// Schedules the member to be removed and replaced.
     pub(super) fn replace(&mut self, id: u64) {
         if !self.victims.contains(&id) && self.step != Step::Removing(id) {
             self.victims.push_back(id);
@@ -50,7 +50,7 @@ impl Operator {
 }
 
 impl World {
-    /// The members as the member knows them that has applied most.
+    /// The member list of the member with the highest applied index.
     pub(super) fn members(&self) -> Vec<Member> {
         let cores = self.machines.values().filter(|m| !m.gone);
         let cores = cores.filter_map(|m| m.process.as_ref()).map(|p| p.replica.core());
@@ -105,7 +105,7 @@ impl World {
         let done = match response {
             Response::Written(Ok(_)) => true,
             Response::Written(Err(StoreError::Members(reason))) => {
-                // Asked for before, and done, though nobody said so.
+                // An earlier attempt succeeded, but its response was lost.
                 reason.contains("already exists") || reason.contains("there is no member")
             }
             _ => false,
@@ -118,7 +118,7 @@ impl World {
                 self.operator.step = Step::Idle;
             }
             Step::Removing(id) if self.operator.tries > 40 => {
-                // Too many others are away: later, or not at all if it is alive.
+                // Too many other members are unreachable. Retry later if the member is damaged, and otherwise give up.
                 self.operator.step = Step::Idle;
                 if self.machines.get(&id).is_some_and(|m| m.damaged) {
                     self.operator.replace(id);

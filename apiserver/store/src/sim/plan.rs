@@ -6,7 +6,7 @@ use super::random::Random;
 /// Milliseconds in the simulation's unit of time.
 pub(super) const MS: u64 = 1000;
 pub(super) const SECOND: u64 = 1000 * MS;
-/// A tick of a clock that is right.
+/// The tick length of an accurate clock.
 pub(super) const TICK: u64 = crate::member::TICK.as_micros() as u64;
 
 /// The kinds of injected faults.
@@ -59,7 +59,7 @@ pub(super) const FAULTS: [(Fault, &str, u64); 21] = [
     (Fault::Election, "deaths in an election", 6),
 ];
 
-/// See the module. Times are in microseconds.
+/// The parameters of a run. Times are in microseconds.
 pub(super) struct Plan {
     pub(super) faults: Vec<(Fault, &'static str, u64)>,
     /// Injected first, as soon as possible: two for each seed, so that eleven seeds have all
@@ -89,7 +89,7 @@ pub(super) struct Plan {
     pub(super) keys: u64,
     pub(super) parents: u64,
     pub(super) children: usize,
-    /// How long a client waits for an answer.
+    /// How long a client waits for a response.
     pub(super) client_timeout: u64,
     /// Mean time between two of a client's operations.
     pub(super) think_time: u64,

@@ -24,12 +24,12 @@ impl Random {
         low + self.below(high - low + 1)
     }
 
-    /// True in so many of a thousand.
+    /// True with a probability of `n` in a thousand.
     pub(super) fn permille(&mut self, n: u64) -> bool {
         self.below(1000) < n
     }
 
-    /// One of them.
+    /// Picks a random element.
     pub(super) fn pick<T: Copy>(&mut self, from: &[T]) -> Option<T> {
         let place = self.below(from.len() as u64) as usize;
         from.get(place).copied()

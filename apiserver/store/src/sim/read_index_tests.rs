@@ -1,5 +1,5 @@
-//! Raft may answer an older read when a context comes back (etcd 20418; raft-rs 0.7 has it as
-//! well). Plain Raft is shown to do it; a member, to whom the same happens, is not.
+//! Raft may confirm an older read when a context is reused (etcd 20418; raft-rs 0.7 has the bug as well). These tests
+//! show that plain Raft does so, and that a member does not under the same messages.
 
 use crate::core::{Core, CoreConfig};
 use crate::frame::Frame;
@@ -15,13 +15,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 const VOTERS: [u64; 3] = [1, 2, 3];
 
-/// What passes between members, and what a test does with it.
+/// A node that exchanges Raft messages in a test.
 trait Node {
-    /// Takes a message, and carries out what follows.
+    /// Processes a message and returns the resulting messages.
     fn take(&mut self, message: Message) -> Vec<Message>;
 }
 
-/// Delivers messages until none is left, but those that `lose` wants.
+/// Delivers messages until none is left, dropping those for which `lose` returns true.
 fn settle<N: Node>(
     nodes: &mut BTreeMap<u64, N>,
     sent: Vec<Message>,
@@ -38,7 +38,7 @@ fn settle<N: Node>(
     }
 }
 
-/// Raft as it comes.
+/// Unmodified raft-rs.
 struct Plain {
     raw: RawNode<MemStorage>,
     reads: Vec<(Vec<u8>, u64)>,
@@ -103,7 +103,7 @@ fn raft_answers_an_older_read_when_a_context_comes_back() {
     settle(&mut nodes, sent, &mut |_| false);
     assert_eq!(nodes[&1].raw.raft.state, StateRole::Leader);
 
-    // Member 2 asks under context "a"; member 3's part of the answer is delayed.
+    // Member 2 requests a read with context "a". Member 3's heartbeat response is delayed.
     let second = nodes.get_mut(&2).unwrap();
     second.raw.read_index(b"a".to_vec());
     let sent = second.drain();
@@ -139,7 +139,7 @@ fn raft_answers_an_older_read_when_a_context_comes_back() {
     settle(&mut nodes, sent, &mut |message| touches(message, 1));
     let committed = nodes[&3].raw.raft.raft_log.committed;
 
-    // The old leader is asked for a read, and then the old question and the old answer come.
+    // The old leader gets a new read, and then the old request and the delayed response arrive.
     let first = nodes.get_mut(&1).unwrap();
     first.raw.read_index(b"b".to_vec());
     let sent = first.drain();
@@ -186,7 +186,7 @@ impl Quick {
             match effect {
                 Effect::Send(to, frame) => match Frame::decode(&frame) {
                     Ok(Frame::Raft(message)) => sent.push(message),
-                    // Nothing else matters here; but that it is for somebody.
+                    // Other frames do not matter here, except that they have a recipient.
                     _ => assert_ne!(to, 0),
                 },
                 Effect::Write(write) => self.replica.persisted(write.number, room()),
@@ -219,7 +219,7 @@ fn a_member_does_not() {
     settle(&mut nodes, sent, &mut |_| false);
     assert!(nodes[&1].replica.core().is_established_leader());
 
-    // As above; and member 2, whose answer is lost, asks anew under another context.
+    // As above. Member 2, whose response is lost, also retries with another context.
     let second = nodes.get_mut(&2).unwrap();
     second.replica.read(20);
     let mut sent = second.drain();
@@ -243,7 +243,7 @@ fn a_member_does_not() {
     let contexts: BTreeSet<_> = questions.iter().map(|q| q.entries[0].data.to_vec()).collect();
     assert_eq!(contexts.len(), questions.len(), "no context comes twice");
 
-    // Members 2 and 3 elect another leader; then all that is old comes to the first one.
+    // Members 2 and 3 elect another leader. Then all old messages arrive at the first leader.
     for _ in 0..200 {
         for id in [2, 3] {
             let node = nodes.get_mut(&id).unwrap();

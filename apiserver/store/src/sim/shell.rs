@@ -1,4 +1,4 @@
-//! What surrounds a replica: the driver's thread and those of log, snapshots and clock, as events.
+//! The simulated shell around a replica: the driver, log, snapshot and clock threads as events.
 
 use super::clients::{Request, Response};
 use super::member::{self, LogReport, Process};
@@ -19,7 +19,7 @@ use std::time::Duration;
 #[derive(PartialEq, Eq)]
 enum Next {
     Continue,
-    /// It ends on its own: an error of the disk, removed, or stopped.
+    /// The process exits: after a disk error, a removal or a stop.
     Stop,
 }
 
@@ -88,7 +88,7 @@ impl World {
         self.at(tick + late, SimEvent::Input { to: id, boot, input: Input::Tick });
     }
 
-    /// Tells callers and connected members that a process is gone.
+    /// Notifies callers and connected members that a process is gone.
     pub(super) fn process_ended(&mut self, id: u64, process: &Process, at_once: bool) {
         self.flip_next.take_if(|next| *next == id);
         self.dying.remove(&id);
@@ -111,7 +111,7 @@ impl World {
         }
         let others: Vec<_> = self.machines.keys().copied().filter(|other| *other != id).collect();
         for other in others {
-            // A dead machine says nothing; a dead process's connections are reset.
+            // A dead machine is just silent, whereas a dead process's connections are reset.
             let wait = match at_once {
                 true => self.random.between(MS / 10, 3 * MS),
                 false => self.random.between(SECOND, 3 * SECOND),
@@ -146,7 +146,7 @@ impl World {
         }
     }
 
-    /// Processes inputs and carries out the effects, as the driver does.
+    /// Processes inputs and executes the effects, as the driver does.
     fn process(&mut self, id: u64, inputs: VecDeque<Input>) {
         let Some(machine) = self.machines.get_mut(&id) else { return };
         let Some(mut process) = machine.process.take() else { return };
@@ -174,7 +174,7 @@ impl World {
         }
     }
 
-    /// The clean end.
+    /// Shuts a process down cleanly.
     fn finish(&mut self, id: u64, mut process: Process) {
         let closed = process.log.close().is_ok();
         let flips = self.flip_next.take_if(|next| *next == id).is_some();
@@ -255,7 +255,7 @@ impl World {
         Ok(Next::Continue)
     }
 
-    /// A member that was removed is told so by whom it speaks to.
+    /// Notifies a removed member of its removal when it contacts this one.
     fn tell_removed(&mut self, id: u64, from: u64) {
         if self.net.passes(id, from) {
             let wait = self.random.around(self.plan.net);
@@ -441,8 +441,7 @@ impl World {
         self.note(id, "installed", state.applied_index, revision);
         let snapshot_index = state.applied_index;
         let from = std::mem::replace(&mut p.revision, revision);
-        // Who watches from where the member stood, and asks for nothing before the install is over,
-        // has missed something.
+        // A watch at the member's old revision that is not polled before the install finishes has missed events.
         let watches = self.watches_at(p, from);
         p.history.restart(revision);
         watches.into_iter().for_each(|watch| self.check_watch(id, from, watch));
@@ -478,7 +477,7 @@ impl World {
 
     fn send(&mut self, id: u64, p: &Process, to: u64, frame: Bytes) {
         let members = p.replica.core().members();
-        // Who is no member is spoken to only if it spoke first.
+        // Frames go to a non-member only if it has sent one first.
         if !p.known.contains(&to) && !members.is_empty() && !members.iter().any(|m| m.id == to) {
             return self.count("nobody there");
         }
@@ -523,7 +522,8 @@ impl World {
             self.fail(id, &format!("its disk has {durable:?}, and yet it says {message:?}"));
         }
         match message.get_msg_type() {
-            // Raft passes on what another member asked it when it led; that one is not heard.
+            // Skip requests that Raft forwards for another member after losing the leadership: the receiver ignores
+            // those.
             MessageType::MsgReadIndex if message.from == id => {
                 let context = message.entries.first().map(|e| e.data.to_vec()).unwrap_or_default();
                 if !self.contexts.insert(context) {

@@ -1,4 +1,4 @@
-//! The default runs, and that they see what they should.
+//! The default simulation runs, and a check of their coverage.
 
 use super::plan::FAULTS;
 use super::{Options, Report, run};
@@ -38,7 +38,7 @@ fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-/// The seeds that are run when nobody says which.
+/// Runs the default seeds, or the one in `RKUBE_SIM_SEED`.
 fn default_runs() -> Vec<Report> {
     let three = Options::default();
     let five = Options { members: 5, ..Options::default() };

@@ -1,4 +1,4 @@
-//! What happened in a run: a hash over all of it, the last of it in words, and how often what.
+//! The trace of a run: a hash of all events, the most recent events as text, and event counts.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -25,7 +25,7 @@ impl std::fmt::Display for Note {
     }
 }
 
-/// See the module.
+/// The hash, counts and recent notes of a run.
 pub(super) struct Trace {
     pub(super) hash: u64,
     pub(super) events: u64,
@@ -56,7 +56,7 @@ impl Trace {
         }
     }
 
-    /// Something that a set of runs must have seen.
+    /// Counts an event that a set of runs must cover.
     pub(super) fn count(&mut self, what: &'static str) {
         *self.counts.entry(what).or_default() += 1;
     }

@@ -16,12 +16,12 @@ pub(super) struct Watcher {
     scope: Scope,
     /// Everything in scope up to there was delivered.
     at: u64,
-    /// What a bookmark said last.
+    /// The revision of the last bookmark.
     bookmark: u64,
     /// Where it is: member and boot.
     on: Option<(u64, u64)>,
     watch: Option<Watch>,
-    /// Mean time between two looks.
+    /// Mean time between two polls.
     every: u64,
     began: bool,
 }
@@ -62,7 +62,7 @@ impl World {
         }
     }
 
-    /// Goes on at a member, from where the watcher stands.
+    /// Resumes the watcher at a member, from the watcher's revision.
     fn watch_at(&mut self, place: usize, id: u64) {
         let Some(p) = self.machines.get(&id).and_then(|m| m.process.as_ref()) else { return };
         let watcher = &mut self.watchers[place];
@@ -74,10 +74,10 @@ impl World {
                 let resumed = std::mem::replace(&mut watcher.began, true);
                 self.count(if resumed { "resumed watch" } else { "watch" });
             }
-            // This member is behind: another one, or later.
+            // This member is behind. The watcher retries later, possibly at another member.
             Err(WatchError::Future { .. }) => self.count("watch of the future"),
             Err(WatchError::Compacted { .. }) => {
-                // Lists anew, which it does not where it would go back.
+                // Relist, unless that would move the watcher back in time.
                 if p.revision >= watcher.at {
                     (watcher.at, watcher.bookmark) = (p.revision, p.revision);
                 }
@@ -89,7 +89,7 @@ impl World {
     fn deliver(&mut self, place: usize, id: u64) {
         let watcher = &mut self.watchers[place];
         let Some(watch) = &mut watcher.watch else { return };
-        // Asked for while events wait, a bookmark says nothing of them and keeps none back.
+        // A bookmark that is requested while events are pending must neither cover them nor hold them back.
         let early = watch.progress();
         let Ok(events) = watch.try_batch() else {
             (watcher.watch, watcher.on) = (None, None);
@@ -112,7 +112,7 @@ impl World {
         if !same {
             self.fail(id, &format!("a watch from {after} got {got:?}, not {expected:?}"));
         }
-        // Behind the batch there may be more that was not asked for yet: then it stands still.
+        // More events may be pending after the batch, in which case the bookmark does not advance.
         if (ahead && bookmark > until) || back || bookmark > boundary {
             self.fail(id, &format!("a bookmark says {bookmark} after {until}, head {boundary}"));
         }
@@ -121,8 +121,8 @@ impl World {
         }
     }
 
-    /// A watch that begins where the member's history does gets all behind it, or is refused: right
-    /// before what was dropped last, and at it.
+    /// Checks that a watch from the start of the member's history, or from just before it, either gets all later events
+    /// or is rejected.
     fn check_oldest_watch(&self, place: usize, id: u64) {
         let Some(p) = self.machines.get(&id).and_then(|m| m.process.as_ref()) else { return };
         let scope = &self.watchers[place].scope;
@@ -134,13 +134,13 @@ impl World {
         }
     }
 
-    /// A watch of each scope that stands where its member does.
+    /// Opens a watch of each scope at the member's revision.
     pub(super) fn watches_at(&self, p: &Process, revision: u64) -> Vec<Watch> {
         let scopes = self.watchers.iter().map(|watcher| watcher.scope.clone());
         scopes.filter_map(|scope| p.history.watch(scope, revision, revision).ok()).collect()
     }
 
-    /// A watch gets what happened, or is told that it missed something.
+    /// Checks that a watch either gets the correct events or reports that it has missed some.
     pub(super) fn check_watch(&self, id: u64, from: u64, mut watch: Watch) {
         let Ok(events) = watch.try_batch() else { return };
         let (got, until) = (got(&events), watch.progress());
@@ -151,7 +151,7 @@ impl World {
     }
 }
 
-/// What happened, as the history has it.
+/// Converts events into the form of the checker's history.
 fn got(events: &[Arc<Event>]) -> Vec<(u64, Change)> {
     let got = events.iter().map(|event| {
         let value = (event.kind == EventKind::Put).then(|| number(&event.object));

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Most bytes of one record; an object has less than half a log file.
+/// Maximum size of one record. An object is smaller than half a log file.
 const MAX_RECORD_BYTES: u64 = 256 << 20;
 
 /// A snapshot as chunks of about 256 KiB, encoded on demand from a copy of the state.

@@ -1,10 +1,9 @@
-//! Every image that a power loss can leave of a recorded run: appends, replaced entries, files
-//! that are full, snapshots, one that comes from another member, a clean end, a crash.
+//! Checks every disk image that a power loss can leave during a recorded run: appends, replaced entries, full files,
+//! local and received snapshots, a clean close and a crash.
 //!
-//! The disk is kept as it is before each sync; then each subset of what was not synced (sectors,
-//! allocations, changes of directories) is tried, or a seeded sample of the subsets if there are
-//! too many. Whatever is left must open, with what was acknowledged or with a prefix of what was
-//! on its way.
+//! The disk is captured before each sync. Then each subset of the unsynced parts (sectors, allocations, directory
+//! changes) is tried, or a seeded sample of the subsets if there are too many. Every image must open, with what was
+//! acknowledged and possibly a prefix of the write in progress.
 
 use crate::cipher::tests::source;
 use crate::codec::tests::entry_data;
@@ -27,7 +26,7 @@ use std::sync::Arc;
 
 const DIR: &str = "/store";
 const SEGMENT: u64 = 24 << 10;
-/// Up to so many parts all subsets are tried, beyond it this many of them.
+/// With up to `ALL_UP_TO` unsynced parts all subsets are tried, and with more, `SAMPLE` of them.
 const ALL_UP_TO: usize = 12;
 const SAMPLE: u64 = 256;
 
@@ -38,7 +37,7 @@ struct Outcome {
     hash: u64,
 }
 
-/// What may be found from an image on, until the next step.
+/// The allowed outcomes from one image until the next step.
 struct Step {
     from_image: usize,
     allowed: Vec<Outcome>,
@@ -114,7 +113,7 @@ impl Run {
         run
     }
 
-    /// From here on what is acknowledged may be found, or one of these.
+    /// Starts a step in which recovery may find the acknowledged state or one of these.
     fn step(&mut self, more: Vec<Outcome>, terms_and_votes: Vec<(u64, u64)>) {
         let mut allowed = vec![outcome(&self.terms)];
         allowed.extend(more);
@@ -128,7 +127,7 @@ impl Run {
         self.opened.as_mut().unwrap()
     }
 
-    /// Appends entries of a term, replacing those at and behind `index`.
+    /// Appends entries of a term, replacing those from `index` on.
     fn append(&mut self, index: u64, count: u64, term: u64) -> Result<(), StoreError> {
         let mut terms = self.terms[..index as usize - 2].to_vec();
         let mut on_the_way = Vec::new();
@@ -173,7 +172,7 @@ impl Run {
         self.opened().wal.compact(index).unwrap();
     }
 
-    /// A snapshot with so many more entries comes from another member.
+    /// Installs a snapshot from another member that has `more` further entries.
     fn install(&mut self, more: usize, term: u64) {
         let mut terms = self.terms.clone();
         terms.extend(vec![term; more]);
@@ -204,7 +203,7 @@ impl Run {
         self.opened = Some(open(&self.disk).unwrap());
     }
 
-    /// The process dies before a sync and comes back: what it wrote and finds counts now.
+    /// Crashes the process before a sync and restarts it. Whatever it recovers becomes the expected state.
     fn crash(&mut self) {
         let next = self.terms.len() as u64 + 2;
         self.disk.fail_at(self.disk.operations() + 2, Fault::Crash);
@@ -224,7 +223,7 @@ fn recorded_run() -> Run {
     run.append_many(9, 1);
     run.snapshot();
     run.append_many(16, 2);
-    // A new leader replaces the end, then more than that.
+    // New leaders replace the last entry, and then several entries.
     let last = run.terms.len() as u64 + 1;
     run.append(last, 1, 3).unwrap();
     run.append(last - 1, 3, 4).unwrap();
@@ -247,7 +246,7 @@ fn recorded_run() -> Run {
     run
 }
 
-/// Opens what is left and checks it.
+/// Opens an image and checks it.
 fn check(image: &SimDisk, step: &Step, thorough: bool, what: &str) {
     let mut opened = open(image).unwrap_or_else(|error| panic!("{what}: {error}"));
     let found = settle(&opened);
@@ -257,7 +256,7 @@ fn check(image: &SimDisk, step: &Step, thorough: bool, what: &str) {
     assert!(step.hard_states.contains(&term_and_vote), "{what}: {hard:?} {:?}", step.hard_states);
     assert!(hard.commit <= found.index, "{what}: {hard:?}");
     if thorough {
-        // It goes on, and what it adds is found again.
+        // The log accepts another entry, which survives a reopen.
         let next = entry(found.index + 1, hard.term + 1);
         opened.wal.append(&LogWrite { entries: vec![next], ..LogWrite::default() }).unwrap();
         drop(opened);
@@ -290,7 +289,7 @@ fn every_image_of_a_power_loss_opens_with_what_was_acknowledged() {
         sampled += usize::from(parts > ALL_UP_TO);
         for subset in 0..subsets {
             let what = format!("sync {number}, {parts} parts, subset {subset}");
-            // A sample has nothing, everything, and what chance gives.
+            // A sample includes the empty subset, the full one, and random ones.
             let density = [0.0, 1.0, 0.1, 0.5, 0.9][(subset as usize).min(2 + subset as usize % 3)];
             let image = disk.after_loss(|part| match parts <= ALL_UP_TO {
                 true => subset >> part & 1 == 1,

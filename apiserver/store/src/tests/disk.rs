@@ -1,4 +1,4 @@
-//! A disk that is full, lies, or can't be read; and how much of it a long life takes.
+//! Full disks, corrupted and misdirected writes, read errors, and long-term disk usage.
 
 use crate::cipher::tests::source;
 use crate::codec::tests::entry_data;
@@ -59,7 +59,7 @@ fn save(disk: &SimDisk, opened: &Opened, state: &State) -> Result<u64, StoreErro
     snapshot::save(disk, &dirs().snap, &opened.cipher, &snapshot)
 }
 
-/// A small log behind a small snapshot, cleanly closed.
+/// A small snapshot and a small log after it, cleanly closed.
 fn image() -> SimDisk {
     let disk = SimDisk::default();
     let mut opened = open(&disk, 20 << 10).unwrap();
@@ -76,7 +76,7 @@ fn image() -> SimDisk {
     disk
 }
 
-/// What is found again: the state's hash, and the entries behind it.
+/// The recovered index and hash of the state, and the indexes of the entries after it.
 fn found(opened: &Opened) -> (u64, u64, Vec<u64>) {
     let state = &opened.core.state;
     let entries = opened.core.entries.iter().map(|entry| entry.index).collect();
@@ -107,7 +107,7 @@ fn every_flipped_byte_is_refused_or_harmless() {
             }
         }
     }
-    // Harmless is what lies in the mark of the clean end, and a letter's case in the key.
+    // Only flips in the end mark, and of a letter's case in the key file, are harmless.
     assert!(refused > 3000 && harmless < 80, "{refused} refused, {harmless} harmless");
 }
 
@@ -128,7 +128,7 @@ fn a_read_that_fails_is_an_error_and_changes_nothing() {
                 open(&failing, 20 << 10).unwrap_or_else(|error| panic!("read {read}: {error}"));
             }
             Err(other) => panic!("read {read}: {other}"),
-            // Only the list of what is left over comes behind the log's opening.
+            // Only the listing of leftover files comes after the log is opened.
             Ok(_) => panic!("read {read} was not noticed"),
         }
     }
@@ -187,16 +187,16 @@ fn a_full_disk_still_takes_what_an_election_needs() {
         opened.wal.append(&write).unwrap();
         index += 1;
         if term % 16 == 0 {
-            // A restart finds the disk as full.
+            // The disk is still full after a restart.
             drop(opened);
             opened = open(&disk, 40 << 10).unwrap();
         }
     }
-    // A snapshot has no room either, and leaves none of it taken.
+    // A snapshot does not fit either, and leaves no space allocated.
     let used = disk.used();
     assert!(save(&disk, &opened, &State::default()).is_err_and(|error| error.is_disk_full()));
     assert_eq!(disk.used(), used);
-    // At the very end a write is refused whole, and goes on when there is room.
+    // Once the reserve is used up, a write is rejected as a whole. It succeeds after space is freed.
     let long = LogWrite {
         entries: (index..index + 200).map(|i| entry(i, &[])).collect(),
         ..LogWrite::default()

@@ -1,4 +1,4 @@
-//! The whole store, threads and all, on a disk that fails.
+//! The whole store, including its threads, on a disk that fails.
 
 use crate::cipher::tests::source;
 use crate::command::{Command, Outcome, Write};
@@ -45,7 +45,7 @@ async fn a_failed_sync_stops_the_store_and_every_call_says_so() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), SimDisk::default());
     let store = open(dir.path(), &disk).unwrap();
     put(&store, 1).await.unwrap();
-    // The next operation is the write, the one behind it the sync.
+    // The next operation is the write, and the one after it is the sync.
     disk.fail_at(disk.operations() + 2, Fault::Io);
     let error = put(&store, 2).await.unwrap_err();
     assert!(matches!(error, StoreError::Failed(_)), "{error}");
@@ -86,7 +86,7 @@ async fn a_full_disk_refuses_writes_until_there_is_room() {
     drop(store);
 }
 
-/// What another member leads can't be refused: it waits, and goes on by itself.
+/// A follower cannot reject the leader's entries: they wait, and are written once there is space.
 #[tokio::test]
 async fn a_followers_log_waits_for_room() {
     let disk = SimDisk::default();
@@ -117,7 +117,7 @@ async fn a_followers_log_waits_for_room() {
                 assert_eq!(number, persisted + 1);
                 persisted = number;
             }
-            // The log thread wants its next file, and gets none at first.
+            // The log thread's first attempts to create its next file fail.
             Input::Prepared(Err(StoreError::DiskFull { .. })) => refused += 1,
             Input::LogFull => {
                 assert_eq!((persisted, refused), (3, 2), "as many as one file holds");
@@ -142,7 +142,7 @@ async fn a_failed_snapshot_harms_nobody() {
     let failures = || store.metrics().snapshot_failures.load(Ordering::Relaxed);
     let mut n = 0;
     while failures() == 0 {
-        // The log takes the room that a snapshot would need.
+        // The log takes the space that a snapshot would need.
         if put(&store, n).await.is_err() {
             break;
         }

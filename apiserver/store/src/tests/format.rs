@@ -1,5 +1,5 @@
-//! The form of the files: version 1 opens, whose they are, what is encrypted, and how log and
-//! snapshots from other members fit.
+//! The on-disk format: opening version 1, member identity, encryption, and how the log combines with snapshots from
+//! other members.
 
 use crate::cipher::tests::source;
 use crate::cipher::{Cipher, KeySource};
@@ -200,13 +200,13 @@ fn behind(index: u64, term: u64) -> (SimDisk, Identity) {
 
 #[test]
 fn a_crash_between_snapshot_and_reset_is_made_good() {
-    // index, term, entries kept, term and vote and commit behind it
+    // The snapshot's index and term, the entries kept, and the resulting term, vote and commit.
     let cases = [
         (25, 2, 26..31, (2, 5, 25)), // the log has it
         (30, 2, 31..31, (2, 5, 30)), // the log ends there
         (50, 2, 51..51, (2, 5, 50)), // the log ends before
         (50, 4, 51..51, (4, 0, 50)), // and in an older term
-        (25, 3, 26..26, (3, 0, 25)), // the log is another one there
+        (25, 3, 26..26, (3, 0, 25)), // the log has another term there
     ];
     for (index, term, kept, (hard_term, vote, commit)) in cases {
         let (disk, _) = behind(index, term);
@@ -219,7 +219,7 @@ fn a_crash_between_snapshot_and_reset_is_made_good() {
             assert_eq!(disk.list(&snap_dir()).unwrap().len(), 1, "older ones are gone");
             disk.power_loss(again);
         }
-        // The log goes on, and older files can go.
+        // The log continues, and older files can be removed.
         let mut opened = open(&disk, Bootstrap::Existing).unwrap();
         let from = kept.end;
         opened.wal.append(&entries(from..=from + 99, 5)).unwrap();
@@ -256,7 +256,7 @@ fn two_snapshots_in_a_row_and_an_older_one_are_safe() {
         opened.wal.append(&reset(index, term)).unwrap();
     }
     opened.wal.append(&entries(36..=60, 3)).unwrap();
-    // One that was on its way for long, then one of our own that was in work for as long.
+    // An older snapshot arrives late, and then an equally old local one finishes and triggers compaction.
     receive(&disk, &opened.cipher, &snapshot_at(22, 2, JOINER)).unwrap();
     snapshot::remove_older(&disk, &snap_dir(), 22).unwrap();
     opened.wal.compact(22).unwrap();

@@ -1,5 +1,5 @@
-//! A member whose disk is full. A follower: what it is sent waits and is bounded, who asks is sent on,
-//! the others go on, and it can be closed. A leader gives way. Both recover by themselves.
+//! A member whose disk is full. On a follower, incoming entries wait within a bound, clients are rejected, the other
+//! members continue, and the member can still be closed. A leader transfers the leadership. Both recover automatically.
 
 #[path = "../../tests/store/common/net.rs"]
 mod net;
@@ -49,7 +49,7 @@ fn message(kind: MessageType, term: u64) -> Message {
     message
 }
 
-/// An append behind the entry at `index`, with one entry of this many bytes or none.
+/// An append after the entry at `index`, with one entry of this many bytes or none.
 fn append(index: u64, bytes: usize) -> Message {
     let mut message = message(MessageType::MsgAppend, 1);
     (message.index, message.log_term) = (index, 1);
@@ -63,7 +63,7 @@ fn outputs(core: &mut Core) -> Vec<Output> {
     std::iter::from_fn(|| core.ready().unwrap()).collect()
 }
 
-/// Nothing but an answer comes of a heartbeat.
+/// Checks that a heartbeat produces a response and nothing else.
 fn answers_heartbeats(core: &mut Core) {
     core.step(message(MessageType::MsgHeartbeat, 1));
     let output = outputs(core);
@@ -71,7 +71,7 @@ fn answers_heartbeats(core: &mut Core) {
     assert_eq!(output[0].messages[0].get_msg_type(), MessageType::MsgHeartbeatResponse);
 }
 
-/// Nothing at all comes of whatever else happens.
+/// Checks that all other inputs are ignored.
 fn is_deaf(core: &mut Core, last: u64) {
     for kind in [MessageType::MsgHeartbeat, MessageType::MsgRequestVote, MessageType::MsgAppend] {
         core.step(message(kind, 2));
@@ -94,7 +94,7 @@ fn what_waits_for_a_full_disk_is_bounded_by_its_bytes() {
     }
     assert_eq!(core.last_index(), 1 + 64, "as many as make 64 MiB");
     is_deaf(&mut core, 65);
-    // With room it hears again, and says what it lacks.
+    // Once the writes are durable, the follower accepts messages again and reports which entries it lacks.
     core.persisted(last_write);
     core.step(append(200, MIB));
     let rejection = &outputs(&mut core)[0].messages[0];
@@ -119,7 +119,7 @@ fn hear(replica: &mut Replica<u8>, message: Message) {
     replica.receive_frame(LEADER, &Frame::Raft(message).encode());
 }
 
-/// What came of the reads; nothing is ever written.
+/// The results of finished reads. Log writes are never executed.
 fn reads(replica: &mut Replica<u8>) -> Vec<(u8, Result<(), StoreError>)> {
     let effects = std::iter::from_fn(|| replica.step().unwrap());
     let read = |effect| match effect {
@@ -144,7 +144,7 @@ fn a_read_does_not_wait_for_a_full_disk_for_ever() {
     hear(&mut replica, append(1, MIB));
     assert!(reads(&mut replica).is_empty());
     replica.read(9);
-    // The leader says that entry 2 has to be there, which waits for room.
+    // The leader confirms the read at entry 2, which is waiting for disk space.
     let asked = std::iter::from_fn(|| replica.step().unwrap()).find_map(|effect| match effect {
         Effect::Send(LEADER, frame) => match Frame::decode(&frame).unwrap() {
             Frame::Raft(asked) if asked.get_msg_type() == MessageType::MsgReadIndex => Some(asked),
@@ -195,8 +195,7 @@ async fn try_put(store: &Store, n: usize) -> Result<u64, StoreError> {
     }
 }
 
-/// A leader, a member that follows, and one that follows with a full disk and lacks the last
-/// writes.
+/// A leader, a healthy follower, and a follower with a full disk that lacks the last writes.
 struct Cluster {
     net: Net,
     leader: Store,
@@ -209,7 +208,7 @@ struct Cluster {
 
 const STARVED: u64 = 3;
 
-/// A leader on this disk and two that follow, each with its disk.
+/// A leader on this disk and two followers, each with its own disk.
 async fn three(net: &Net, dir: &Path, disk: &SimDisk) -> (Store, [(Store, SimDisk); 2]) {
     let leader = open(net, &dir.join("1"), disk, Bootstrap::NewCluster).unwrap();
     let cluster_id = leader.identity().cluster_id;
@@ -242,8 +241,8 @@ async fn cluster() -> Cluster {
     Cluster { net, leader, healthy, starved, disk, dir, revision }
 }
 
-/// Many entries have come that wait for room. A leader that does not know yet where the log ends
-/// sends one message of them, so it may not be all.
+/// Waits until many entries are waiting for disk space. A leader that is still probing sends only one message, so they
+/// may not be all.
 async fn many_wait(starved: &Store) {
     let waiting = |status: Status| status.last_index - status.applied_index;
     while waiting(starved.status()) < 100 {
@@ -257,7 +256,7 @@ async fn in_time<T>(what: &str, future: impl Future<Output = T>) -> T {
     limit.await.unwrap_or_else(|_| panic!("not in time: {what}"))
 }
 
-/// It has what the leader has.
+/// Waits until the member has the leader's state.
 async fn catches_up(store: &Store, leader: &Store, revision: u64) {
     in_time("the rest of the log", store.wait_revision(revision)).await;
     let (own, leaders) = (store.snapshot().await.unwrap(), leader.snapshot().await.unwrap());
@@ -269,11 +268,11 @@ async fn a_follower_on_a_full_disk_waits_and_the_others_go_on() {
     let cluster = cluster().await;
     let Cluster { leader, healthy, starved, revision, .. } = &cluster;
     catches_up(healthy, leader, *revision).await;
-    // Its driver still takes questions.
+    // Its driver still handles requests.
     let has = in_time("a response", starved.snapshot()).await.unwrap().info.revision;
     assert!(has < 100, "{has}");
     assert!(starved.failure().is_none());
-    // Nobody has to wait to be told to go elsewhere.
+    // Clients are rejected immediately.
     let mut refuses_clients = starved.refuses_clients();
     in_time("clients are rejected", refuses_clients.wait_for(|away| *away)).await.unwrap();
     assert!(starved.status().disk_full && !healthy.status().disk_full);
@@ -296,7 +295,7 @@ async fn a_leader_on_a_full_disk_gives_way_and_no_write_is_lost() {
     disk.limit(Some(disk.used()));
     let mut revision = 0;
     for n in 0..300 {
-        // Clients of a member that turns them away go on to another.
+        // Clients that a member rejects fail over to another.
         let by = if *first.refuses_clients().borrow() { &second } else { &first };
         revision = match try_put(by, n).await {
             Err(error) if error.is_disk_full() => put(&second, n).await,
@@ -342,7 +341,7 @@ async fn a_member_closes_while_a_write_waits_for_room() {
     let Cluster { net, leader, healthy, starved, disk, dir, revision } = cluster().await;
     in_time("the end", starved.shutdown()).await.unwrap();
     drop(starved);
-    // It comes back to a disk that is as full, and waits again.
+    // It restarts with the disk still full, and waits again.
     let dir = dir.path().join(STARVED.to_string());
     let starved = open(&net, &dir, &disk, Bootstrap::Existing).unwrap();
     in_time("many entries", many_wait(&starved)).await;

@@ -30,7 +30,7 @@ use std::sync::Arc;
 const DIR: &str = "/store";
 const SEGMENT: u64 = 40 << 10;
 const NONCE: u64 = 7;
-/// Most starts in a row that a test cuts short, and the one behind them.
+/// The maximum number of consecutive starts that a test interrupts, plus the successful one.
 const STARTS: usize = 13;
 
 /// A member's synchronous shell.
@@ -71,7 +71,7 @@ impl Member {
         Ok(member)
     }
 
-    /// Carries out all that the member wants; returns what its callers were told.
+    /// Executes all of the member's effects and returns the responses to its callers.
     fn settle(&mut self) -> Result<Answered, StoreError> {
         let mut answered = Vec::new();
         while let Some(effect) = self.replica.step()? {
@@ -92,7 +92,7 @@ impl Member {
         Ok(answered)
     }
 
-    /// Proposes a batch; false if there was no room for it and it was refused.
+    /// Proposes a batch; false if it was rejected because the disk is full.
     fn propose(&mut self, commands: &[Command]) -> Result<bool, StoreError> {
         let before = self.replica.core().last_index();
         for (caller, command) in commands.iter().enumerate() {
@@ -127,7 +127,7 @@ impl Member {
     }
 }
 
-/// What must be found again.
+/// The states that recovery may find.
 struct Reference {
     state: State,
     /// The state after each batch proposed since `acknowledged`, and that one itself.
@@ -135,7 +135,7 @@ struct Reference {
 }
 
 impl Reference {
-    /// A founder that has told the log how it is found, as it does before anything else.
+    /// The state of a new cluster's first member after it has published its info, which it does first.
     fn new() -> Self {
         let state = tell(State::default());
         Self { batches: vec![state.clone()], state }
@@ -158,7 +158,7 @@ impl Reference {
         self.state = self.batches[self.batches.len() - 1].clone();
     }
 
-    /// Finds the recovered state among those allowed, and goes on from there.
+    /// Finds the recovered state among those allowed, and continues from there.
     fn recover(&mut self, found: &State, what: &str) {
         let same = |state: &State| {
             (state.hash, state.root.revision) == (found.hash, found.root.revision)
@@ -166,8 +166,8 @@ impl Reference {
                 // Commands that change nothing are remembered all the same.
                 && outcomes(state) == outcomes(found)
         };
-        // Who stands for election before it knows that its log is committed tells it once more how
-        // it is found; so may each start that a crash cut short.
+        // A member that campaigns before it knows that its log is committed publishes its info again, and so may each
+        // start that a crash interrupted.
         let told_again = |state: &State| {
             std::iter::successors(Some(state.clone()), |told| Some(tell(told.clone()))).take(STARTS)
         };
@@ -180,7 +180,7 @@ impl Reference {
     }
 }
 
-/// The founder tells the log how it is found.
+/// Applies the entry in which the first member publishes its info.
 fn tell(mut state: State) -> State {
     let id = splitmix::derive_id(NONCE, 2);
     let told = MemberChange::Update {
@@ -202,8 +202,7 @@ fn objects(state: &State) -> Vec<(Key, u64, u64, bytes::Bytes, Header)> {
     state.root.iter().map(object).collect()
 }
 
-/// The callers in the order in which they are answered: a request that stands in the batch twice is
-/// answered where it stands first.
+/// The callers in response order: a request that is in the batch twice gets both responses at its first position.
 fn in_order(commands: &[Command]) -> Vec<usize> {
     let first = |caller: usize| {
         let id = commands[caller].request_id;
@@ -237,7 +236,7 @@ fn random_command(random: &mut StdRng) -> Command {
         1 => vec![Precondition::Live(key)],
         _ => Vec::new(),
     };
-    // Few ids, so that some requests are repeated; the store gives nobody the id 0.
+    // Few ids, so that some requests are repeated. The store never assigns the id 0.
     let request_id = random.random_range(1..400);
     Command { request_id, term: None, preconditions, writes: vec![write] }
 }

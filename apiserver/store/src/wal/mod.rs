@@ -33,8 +33,8 @@ const KIND_CLOSED: u8 = 5;
 /// The head of a file that starts after a snapshot: older files are obsolete.
 const KIND_RESET: u8 = 6;
 
-/// Room reserved in a file for everything but proposals: hard states, conf states, a leader's first
-/// entry. On a full disk these may use it up.
+/// Space reserved in a file for everything but proposals: hard states, conf states, a leader's first entry. On a full
+/// disk these may use it up.
 const RESERVE: u64 = 16 << 10;
 /// Bytes that an entry takes beside its data, at most.
 const ENTRY_OVERHEAD: u64 = (ENVELOPE + SEAL + 56) as u64;
@@ -53,7 +53,7 @@ pub(crate) struct LogWrite {
 /// The snapshot that the log continues from.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Reset {
-    /// Of the last entry that the snapshot contains.
+    /// The index of the last entry that the snapshot contains.
     pub(crate) index: u64,
     pub(crate) term: u64,
     /// The members at that index.
@@ -77,7 +77,7 @@ pub(crate) struct Room {
 }
 
 impl Room {
-    /// True if there is certainly room for an entry with this much data.
+    /// True if an entry with this much data certainly fits.
     pub(crate) fn fits(self, data_bytes: usize) -> bool {
         self.spare || data_bytes as u64 + ENTRY_OVERHEAD + RESERVE <= self.current
     }
@@ -350,8 +350,7 @@ fn create_segment(
     let path = segment_path(dir, id);
     let full = |source: std::io::Error| match source.kind() {
         std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => {
-            // A partly allocated file would only take room. If the removal fails the next start
-            // does it.
+            // A partly allocated file would only take up space. If the removal fails the next start does it.
             let _ = disk.remove(&path);
             StoreError::DiskFull { dir: dir.to_owned() }
         }

@@ -21,8 +21,7 @@ use crate::error::StoreError;
 use std::borrow::Cow;
 use std::path::Path;
 
-/// The newest version of records, which this program writes. Version 1 had neither cluster ids nor
-/// encryption.
+/// The newest version of records, which this binary writes. Version 1 had neither cluster ids nor encryption.
 pub(crate) const VERSION: u8 = 2;
 /// Length of the envelope in front of the payload.
 pub(crate) const ENVELOPE: usize = 28;
@@ -46,7 +45,7 @@ pub(crate) struct Record<'a> {
 /// Why a record can't be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RecordError {
-    /// Zeros, cut off, or the checksum is wrong.
+    /// The record is zeros, is truncated, or has a wrong checksum.
     Invalid(&'static str),
     /// Intact, but of a newer version, or with unknown flags.
     Newer(u8),

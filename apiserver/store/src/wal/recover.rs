@@ -1,4 +1,4 @@
-//! Opening a log: reads its records, refuses damage, then removes a torn write at the end.
+//! Opening a log: reads its records, rejects damage, then removes a torn write at the end.
 //!
 //! [`scan`] only reads; [`ScannedLog::open`] changes files.
 
@@ -28,8 +28,8 @@ pub(crate) struct Recovered {
     pub(crate) identity: Option<Identity>,
     pub(crate) hard_state: HardState,
     pub(crate) conf_state: ConfState,
-    /// The position before the first entry; the term is 0 if it is unknown. None if the log does
-    /// not say, which happens in version 1 if there are no entries either.
+    /// The position before the first entry; the term is 0 if it is unknown. None if the log does not record it, which
+    /// happens in version 1 if there are no entries either.
     pub(crate) base: Option<Position>,
     /// Without gaps.
     pub(crate) entries: VecDeque<Entry>,
@@ -208,7 +208,7 @@ fn split_unused(segments: &mut Vec<Segment>) -> Vec<u64> {
     segments.drain(used..).map(|segment| segment.id).collect()
 }
 
-/// Refuses the last file if something durable is damaged.
+/// Rejects the last file if something durable is damaged.
 fn check_tail(segment: &Segment, dir: &Path, offset: u64) -> Result<(), StoreError> {
     if u64::from(latest_durable(&segment.bytes[offset as usize..], segment.id)) <= offset {
         return Ok(());
@@ -263,7 +263,7 @@ struct Scanner<'a> {
     key: &'a cipher::Found,
     recovered: Recovered,
     full: VecDeque<FullSegment>,
-    /// Of the head read last.
+    /// The format version of the last head that was read.
     version: u8,
 }
 

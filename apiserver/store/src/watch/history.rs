@@ -178,7 +178,7 @@ impl History {
         }
     }
 
-    /// The ring of the resource, made if it is new.
+    /// The ring of the resource, created if it is new.
     fn ring(&self, resource: &Arc<str>) -> Arc<Ring> {
         if let Some(ring) = self.rings.read().get(resource) {
             return ring.clone();
@@ -188,7 +188,7 @@ impl History {
         rings.entry(resource.clone()).or_insert_with(|| Arc::new(Ring::new(dropped))).clone()
     }
 
-    /// A cursor that stands right after `from`.
+    /// Creates a cursor right after `from`.
     pub(crate) fn watch(
         self: &Arc<Self>,
         interest: impl Into<Interest>,

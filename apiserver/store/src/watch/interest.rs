@@ -1,10 +1,10 @@
-//! What a watcher wants to hear of, and the topics by which an event finds its watchers.
+//! The events that a watcher selects, and the topics by which an event finds its watchers.
 
 use crate::event::Event;
 use crate::object::Scope;
 use std::sync::Arc;
 
-/// What a watcher wants to hear of.
+/// The events that a watcher selects.
 #[derive(Clone, Debug)]
 pub struct Interest {
     /// Changes of these keys.

@@ -79,7 +79,7 @@ impl Watch {
         &self.interest.scope
     }
 
-    /// How many are woken by the same events, this one among them.
+    /// The number of watchers that the same events wake, including this one.
     pub fn watchers(&self) -> usize {
         self.topic.as_deref().map_or(1, TopicState::watchers)
     }

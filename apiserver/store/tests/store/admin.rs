@@ -1,5 +1,4 @@
-//! What is done to a directory while no store runs on it: snapshot files, restoring one, and
-//! recovering from the one member that is left.
+//! Offline operations on a store directory: snapshot files, restore, and recovery from a single surviving member.
 
 use crate::common::{apply, config, create, delete, pod, put, value_of};
 use rkube_store::{
@@ -38,7 +37,7 @@ async fn member(dir: &Path) -> Store {
     store
 }
 
-/// Interner, values and revisions of all objects.
+/// Keys, values and revisions of all objects.
 fn objects(store: &Store) -> Vec<(Key, String, u64)> {
     let (view, scope) = (store.view(), Scope::all("pods"));
     view.range(&scope, None).map(|o| (o.key.clone(), value_of(&o), o.revision)).collect()
@@ -62,7 +61,7 @@ fn copy_dir(from: &Path, to: &Path) {
     }
 }
 
-/// Every file below a directory and its content, but for the lock, which every look takes.
+/// Every file below a directory with its content, except for the lock file, which every read changes.
 fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(dir).unwrap() {
@@ -76,8 +75,8 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     found
 }
 
-/// A store that was made from another one has its objects, goes on far above its revisions, and
-/// answers requests that the old one knew anew.
+/// Checks that a restored or recovered store has the old objects, continues far above the old revisions, and applies
+/// request ids that the old store remembered as new ones.
 async fn goes_on(
     store: &Store,
     expected: &[(Key, String, u64)],
@@ -138,7 +137,7 @@ async fn a_snapshot_file_says_what_it_holds_and_becomes_a_new_cluster() {
         assert_eq!(value_of(&store.view().get(&pod("x", "p1")).unwrap()), "again");
         store.shutdown().await.unwrap();
     }
-    // Where a member is nothing is restored.
+    // A restore into a directory that has a member is rejected.
     let before = files(&dir);
     let refused = restore(&file, &dir, &named("new"), None, &[]).unwrap_err();
     assert!(matches!(refused, StoreError::Members(_)), "{refused}");
@@ -207,7 +206,7 @@ async fn a_damaged_snapshot_file_is_refused() {
     }
     refused(&[&bytes[..], &[0]].concat(), "longer");
     refused(&[&bytes[..], &bytes[..]].concat(), "twice");
-    // Nothing is made of it either.
+    // A restore fails too, and creates nothing.
     let error = restore(&file, &dir, &named("new"), None, &[]).unwrap_err();
     assert!(matches!(error, StoreError::Corrupt { .. }) && !dir.exists(), "{error}");
     let missing = inspect_snapshot(&temp.path().join("none")).unwrap_err();
@@ -231,7 +230,7 @@ async fn who_runs_or_is_not_there_is_left_alone() {
     assert!(matches!(recover(&dir, None), Err(StoreError::Locked { .. })));
     store.shutdown().await.unwrap();
     drop(store);
-    // A damaged one is not recovered from: what its log holds is not known.
+    // A damaged member is not recovered, because the content of its log is unknown.
     let log = fs::read_dir(dir.join("wal")).unwrap().next().unwrap().unwrap().path();
     let mut bytes = fs::read(&log).unwrap();
     bytes[40] ^= 1;
@@ -242,7 +241,7 @@ async fn who_runs_or_is_not_there_is_left_alone() {
     assert!(files(&dir) == before);
 }
 
-/// The directory of a member that had added another one, of which nothing was ever heard.
+/// Creates a member that has added another member, which never responded.
 async fn survivor(dir: &Path) -> (Vec<(Key, String, u64)>, LogEnd) {
     let store = member(dir).await;
     let known = Command { request_id: REQUEST, ..put(&pod("x", "p1"), "known") };
@@ -267,7 +266,7 @@ async fn a_member_that_is_left_becomes_a_cluster() {
     let dir = temp.path().join("old");
     let (expected, end) = survivor(&dir).await;
     let old = end.identity;
-    // One that was cut short before it counted is begun anew.
+    // A recovery that was interrupted before its point of no return starts over.
     fs::create_dir_all(dir.join("recovering/wal")).unwrap();
     fs::write(dir.join("recovering/wal/0000000000000001.log"), "half").unwrap();
     let before = ["key", "snap"].map(|part| part_of(&dir, part));
@@ -286,7 +285,7 @@ async fn a_member_that_is_left_becomes_a_cluster() {
     assert_eq!(store.members()[0].info.name, "old");
     store.shutdown().await.unwrap();
     drop(store);
-    // And once more, with another name for what goes aside.
+    // Recover again. The old files go into a directory with another name.
     let again = recover(&dir, None).unwrap();
     let store = open(&dir);
     assert!(again.cluster_id != identity.cluster_id && store.identity() == again);
@@ -304,7 +303,7 @@ fn part_of(dir: &Path, part: &str) -> BTreeMap<PathBuf, Vec<u8>> {
     found.into_iter().map(below).collect()
 }
 
-/// The moves that finish a recovery, in their order: whence and where to.
+/// The renames that finish a recovery, in order, as source and destination.
 fn moves(dir: &Path, old: Identity) -> Vec<(PathBuf, PathBuf)> {
     let from = dir.join(format!("recovered-from-{:x}", old.cluster_id));
     let aside = dir.join(format!("before-{:x}", old.cluster_id));

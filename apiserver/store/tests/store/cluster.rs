@@ -13,7 +13,7 @@ use rkube_store::{
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// The process is gone, and its connections with it.
+/// Simulates the death of a member's process by dropping its connections.
 fn lose(net: &Net, id: u64, others: &[&Store]) {
     net.0.lock().unwrap().remove(&id);
     others.iter().for_each(|store| store.link_lost(id));
@@ -91,7 +91,7 @@ async fn another_member_takes_over_from_a_dead_one() {
     second.read_barrier().await.unwrap();
     assert!(second.view().get(&pod("x", "after")).is_some());
     assert!(first.view().get(&pod("x", "after")).is_none());
-    // Cut off, it neither writes nor reads.
+    // The partitioned member serves neither writes nor reads.
     let alone = tokio::join!(first.read_barrier(), first.propose(put(&pod("x", "lost"), "1")));
     assert!(matches!(alone.0, Err(StoreError::NoQuorum { .. })), "{alone:?}");
     assert!(matches!(alone.1, Err(StoreError::Unknown | StoreError::NoQuorum { .. })));
@@ -130,7 +130,7 @@ async fn a_removed_member_stops_and_is_not_let_in_again() {
     assert!(
         matches!(third.failed().await, StoreError::Failed(cause) if matches!(*cause, StoreError::Removed))
     );
-    // The two that stay hear of it each at its own pace.
+    // The two remaining members apply the removal at different times.
     eventually("the first knows", || first.was_removed(3) && first.members().len() == 2).await;
     let again = MemberChange::Add { id: 3, info: MemberInfo::default() };
     assert!(matches!(first.change_members(again).await, Err(StoreError::Members(_))));

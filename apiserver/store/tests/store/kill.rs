@@ -1,4 +1,4 @@
-//! A real process is killed in the middle of its writes, again and again: what it said is there.
+//! Repeatedly kills a real process during writes, and checks that every acknowledged write survives.
 
 use crate::common::{config, object, pod, value_of};
 use rkube_store::{Command, Outcome, Scope, Store, Write};
@@ -11,7 +11,7 @@ const ROUNDS: usize = 12;
 const CHILD: &str = "RKUBE_STORE_KILL_TEST_DIR";
 const WRITERS: usize = 8;
 
-/// Says `key value revision` for each write once it is acknowledged.
+/// Prints `key value revision` for each write once it is acknowledged.
 async fn write_until_killed(dir: &Path) {
     let store = Store::open(config(dir)).unwrap();
     let begin = store.status().revision;

@@ -1,4 +1,4 @@
-//! The store from outside: what it promises to its user.
+//! The guarantees of the store's public API.
 
 use crate::common::{apply, config, create, delete, object, pod, put, value_of};
 use rkube_store::{
@@ -305,7 +305,7 @@ async fn the_archive_reaches_behind_the_history() {
     assert!(matches!(store.view_at(20, "pods").await, Err(ViewError::Compacted(_))));
     store.shutdown().await.unwrap();
 
-    // Without its directory nothing current is lost, and damage only makes it begin anew.
+    // Losing the archive's directory loses no current data, and a damaged archive just starts over.
     std::fs::remove_dir_all(dir.path().join("history")).unwrap();
     std::fs::create_dir(dir.path().join("history")).unwrap();
     std::fs::write(dir.path().join("history/db"), "no database").unwrap();

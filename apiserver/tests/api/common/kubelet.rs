@@ -1,4 +1,4 @@
-//! An agent of a node, as far as the API server speaks to it.
+//! A fake kubelet that serves the requests of the API server.
 
 use super::{Harness, PODS, node, pod};
 use bytes::Bytes;
@@ -17,12 +17,12 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
-/// A kubelet that tells what it was asked, and echoes on upgraded connections.
+/// Starts a kubelet that responds with the request line, and echoes data on upgraded connections.
 pub async fn kubelet(h: &Harness, name: &str) -> u16 {
     played(h, name, answer).await
 }
 
-/// A kubelet with these answers.
+/// Starts a kubelet with a custom handler and returns its port.
 pub async fn played<F>(
     h: &Harness,
     name: &str,
@@ -61,7 +61,7 @@ where
     port
 }
 
-/// Connects as an agent does where it is asked to: every pod is at 127.0.0.1 here.
+/// Connects to the requested port as an agent does. Every pod is at 127.0.0.1 here.
 async fn dial(mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
     let port = request.uri().path().rsplit('/').next().unwrap().parse::<u16>().unwrap();
     let server = tokio::net::TcpStream::connect(("127.0.0.1", port)).await.unwrap();
@@ -105,7 +105,7 @@ async fn answer(mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>,
     Ok(response)
 }
 
-/// A node whose agent listens there, and a pod on it.
+/// Creates a node whose kubelet listens on `port`, and a pod on that node.
 pub async fn with_pod(h: &Harness, port: u16) {
     let mut n = node("n1");
     n["status"]["daemonEndpoints"] = json!({"kubeletEndpoint": {"Port": port}});

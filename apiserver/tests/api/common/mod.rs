@@ -1,4 +1,4 @@
-//! A server on a free port with a directory of its own, and a client that speaks to it over TLS.
+//! The test harness: an API server on a free port with a temporary directory, and a TLS client.
 
 pub mod kubelet;
 
@@ -23,7 +23,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// A server being served.
+/// A running API server.
 pub struct Harness {
     pub server: Arc<ApiServer>,
     pub address: SocketAddr,
@@ -52,7 +52,7 @@ impl Harness {
         Harness { server, address, dir, shutdown, serving }
     }
 
-    /// A server with these controllers beside it.
+    /// Starts a server and the named controllers.
     pub async fn with_controllers(names: &[&str]) -> Self {
         let harness = Self::start().await;
         let identity = Identity::component("system:kube-controller-manager");
@@ -73,7 +73,7 @@ impl Harness {
         harness
     }
 
-    /// Ends serving and closes the store; the directory stays.
+    /// Stops the server, closes the store and returns the data directory.
     pub async fn stop(self) -> tempfile::TempDir {
         self.shutdown.cancel();
         self.serving.await.unwrap();
@@ -103,14 +103,14 @@ impl Harness {
     }
 }
 
-/// A client with or without a certificate; every request has a connection of its own.
+/// A client with or without a certificate. It opens a new connection for every request.
 #[derive(Clone)]
 pub struct Client {
     address: SocketAddr,
     tls: Arc<rustls::ClientConfig>,
 }
 
-/// An answer.
+/// A response with its complete body.
 #[derive(Debug)]
 pub struct Answer {
     pub status: StatusCode,
@@ -134,7 +134,7 @@ impl Answer {
         self.json()
     }
 
-    /// The status and the reason and message of a refusal.
+    /// Asserts that the response is a `Status` with this code and reason, and returns its message.
     #[track_caller]
     pub fn refused(self, code: u16, reason: &str) -> String {
         let value = self.expect(code);
@@ -162,12 +162,12 @@ impl Client {
         Client::with(address, Arc::new(config))
     }
 
-    /// With settings of its own.
+    /// Creates a client with a custom TLS configuration.
     pub fn with(address: SocketAddr, tls: Arc<rustls::ClientConfig>) -> Self {
         Client { address, tls }
     }
 
-    /// A connection; it stays open between requests.
+    /// Opens a connection that stays open between requests.
     pub async fn open(&self) -> Result<http1::SendRequest<Full<Bytes>>, String> {
         let stream = TcpStream::connect(self.address).await.map_err(|e| e.to_string())?;
         let name = ServerName::try_from("localhost").unwrap();
@@ -232,7 +232,7 @@ impl Client {
         self.send(Method::DELETE, path, &[], "").await
     }
 
-    /// Lists a collection at every event of its watch until this holds, and answers its items.
+    /// Lists a collection after every watch event until `holds` is true, and returns the items.
     pub async fn until(&self, path: &str, holds: impl Fn(&[Value]) -> bool) -> Vec<Value> {
         let mut watch = self.watch(&format!("{path}?watch=1&resourceVersion=0"), "*/*").await;
         loop {
@@ -281,19 +281,17 @@ impl Events {
     }
 }
 
-/// What must come; a test fails rather than hangs.
+/// Awaits `work` with a timeout, so that a test fails rather than hangs.
 pub async fn soon<T>(work: impl Future<Output = T>) -> T {
     tokio::time::timeout(Duration::from_secs(60), work).await.expect("completion within a minute")
 }
 
-/// A ConfigMap.
 pub fn config_map(name: &str) -> Value {
     serde_json::json!({
         "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"a": "1"},
     })
 }
 
-/// A Pod.
 pub fn pod(name: &str) -> Value {
     serde_json::json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": name}},
@@ -301,7 +299,6 @@ pub fn pod(name: &str) -> Value {
     })
 }
 
-/// A Deployment.
 pub fn deployment(name: &str) -> Value {
     let labels = serde_json::json!({"app": name});
     serde_json::json!({

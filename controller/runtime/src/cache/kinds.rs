@@ -34,15 +34,14 @@ use std::{fmt::Debug, sync::Arc};
 pub trait Cached:
     Stored + Resource<DynamicType = ()> + DeserializeOwned + Serialize + Debug
 {
-    /// The kind's API in a namespace; the namespace is ignored for kinds of the cluster.
+    /// The kind's API in a namespace; the namespace is ignored for cluster-scoped kinds.
     fn api(client: kube::Client, namespace: &str) -> Api<Self>;
 
-    /// Feeds a store with those objects that a field selector chooses. Each kind has this function of its
-    /// own, so that reading it from JSON, which is a lot of code, is compiled here once and not again in
-    /// every crate that has a cache of it.
+    /// Feeds a store with the objects that match a field selector. Implemented per kind so that the large JSON decoder
+    /// is compiled once, here, and not in every crate that caches the kind.
     fn watch(caches: &Caches, store: &Store<Self>, field_selector: &str);
 
-    /// Reads an answer as a store keeps it; a function of each kind for the same reason.
+    /// Decodes a response into its trimmed, cached form. Implemented per kind for the same reason.
     fn read_trimmed(json: &str) -> serde_json::Result<Arc<Self>>;
 }
 
@@ -167,7 +166,7 @@ fn terms_of_volume(volume: &PersistentVolume) -> Vec<(Index, String)> {
     name.into_iter().chain([(Index::Claim, claim_of(volume))]).collect()
 }
 
-/// The key of the claim that a volume is for; empty for a volume that nobody has.
+/// The key of the volume's `claimRef`; empty for an unclaimed volume.
 fn claim_of(volume: &PersistentVolume) -> String {
     let claim = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
     let part = |text: &Option<String>| text.clone().unwrap_or_default();

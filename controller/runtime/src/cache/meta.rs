@@ -1,4 +1,4 @@
-//! Metadata of any kind behind one face, for the garbage collector and the namespace controller.
+//! Type-erased access to object metadata, for the garbage collector and the namespace controller.
 
 use super::{Index, Store, Stored};
 use crate::ObjectKey;
@@ -32,8 +32,8 @@ pub trait MetaSource: Send + Sync {
     /// The metadata of the objects under a term.
     fn by_index(&self, index: Index, value: &str) -> Vec<ObjectMeta>;
 
-    /// Calls `handler` with every object's metadata before and after each change, beginning with
-    /// those that are there. See [`Store::on_change`].
+    /// Calls `handler` with an object's metadata before and after each change, starting with the existing objects. See
+    /// [`Store::on_change`].
     fn on_change(&self, handler: MetaHandler);
 
     /// Whether the first full list has arrived.
@@ -43,7 +43,7 @@ pub trait MetaSource: Send + Sync {
     fn wait_synced(&self) -> BoxFuture<'_, ()>;
 }
 
-/// Told the metadata before and after; answers false when it wants no more.
+/// Receives the metadata before and after a change; returns false to unregister.
 pub type MetaHandler =
     Box<dyn Fn(&ObjectKey, Option<&ObjectMeta>, Option<&ObjectMeta>) -> bool + Send + Sync>;
 

@@ -1,4 +1,4 @@
-//! The caches of a process: each kind is watched once and each object decoded once, whoever reads.
+//! Shared informer caches: each kind is watched once per process and each object is decoded once.
 
 mod kinds;
 mod meta;
@@ -30,7 +30,7 @@ use std::{
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// What a store can find objects by.
+/// The indexes of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Index {
     /// `metadata.namespace`
@@ -39,27 +39,24 @@ pub enum Index {
     Uid,
     /// The uid of each owner reference.
     Owner,
-    /// The namespace of an object that no owner controls.
+    /// The namespace of an object that has no controller reference.
     Uncontrolled,
     /// The `spec.nodeName` of a pod or of a volume's attachment.
     Node,
-    /// The claim that a volume is for (`namespace/name`); empty for a volume that nobody has. The claims
-    /// that a pod uses.
+    /// A volume's claim (`namespace/name`, empty if unclaimed), or the claims that a pod uses.
     Claim,
-    /// A CSI volume as nodes know it. The volume of an attachment, by its object's name.
+    /// A CSI volume's unique name as nodes report it, or the PersistentVolume name of an attachment.
     Volume,
     /// An endpoint slice's service (its label `kubernetes.io/service-name`).
     Service,
-    /// The empty term for a pod that has ended or is being deleted.
+    /// Terminal or terminating pods, under the empty term.
     Ending,
 }
 
 /// An object that a store can hold.
 pub trait Stored: Clone + Send + Sync + 'static {
-    /// Its metadata.
     fn object_meta(&self) -> &ObjectMeta;
 
-    /// Its metadata, to trim it.
     fn object_meta_mut(&mut self) -> &mut ObjectMeta;
 
     /// Index terms beyond those that follow from metadata.
@@ -70,7 +67,7 @@ pub trait Stored: Clone + Send + Sync + 'static {
     /// Drops what no component reads, before the object is kept.
     fn trim(&mut self) {}
 
-    /// Reads one as it is kept, without decoding the bulk of what would be trimmed.
+    /// Decodes an object in its trimmed form, skipping most of what `trim` would drop.
     fn read<'de, D: Deserializer<'de>>(source: D) -> Result<Self, D::Error>
     where
         Self: DeserializeOwned,
@@ -82,7 +79,7 @@ pub trait Stored: Clone + Send + Sync + 'static {
     }
 }
 
-/// The shared caches; clones are the same. Watches end when the last clone is dropped.
+/// The shared caches; clones share state. Watches stop when the last clone is dropped.
 #[derive(Clone)]
 pub struct Caches {
     shared: Arc<Shared>,
@@ -98,26 +95,26 @@ struct Shared {
     _stop_on_drop: DropGuard,
 }
 
-/// Metadata of a kind's objects, and what ends its watch, if that is for nothing else.
+/// Metadata of a kind's objects. `stop` cancels the watch if it is a dedicated metadata watch.
 struct Source {
     objects: Arc<dyn MetaSource>,
     stop: Option<CancellationToken>,
 }
 
 impl Caches {
-    /// Caches over an API server. A kind's watch starts when its store is first asked for, on the
-    /// tokio runtime of that moment.
+    /// Caches backed by an API server. A kind's watch starts when its store is first requested, on the current tokio
+    /// runtime.
     pub fn new(client: kube::Client) -> Self {
         Self::over(Some(client), Tasks::default())
     }
 
-    /// [`Caches::new`], with an owner of the watches.
+    /// Like [`Caches::new`], with the watches supervised by `tasks`.
     pub fn owned_by(tasks: &Tasks, client: kube::Client) -> Self {
         Self::over(Some(client), tasks.clone())
     }
 
-    /// Caches that nothing feeds but [`Store::apply`] and its like; for tests and simulations.
-    /// Their stores are synced from the start.
+    /// Caches without watches, fed through [`Store::apply`] and similar methods; for tests and simulations. Their
+    /// stores are synced from the start.
     pub fn offline() -> Self {
         Self::over(None, Tasks::default())
     }
@@ -135,8 +132,8 @@ impl Caches {
         Caches { shared: Arc::new(shared) }
     }
 
-    /// Ends all watches when it is dropped, whoever still has a clone. A store's handler that holds a
-    /// [`Client`](crate::Client) holds one, and would keep them for ever.
+    /// Returns a guard that stops all watches on drop, even if clones remain. A store's handler that holds a
+    /// [`Client`](crate::Client) holds a clone, and would keep the watches running forever.
     pub fn end_on_drop(&self) -> DropGuard {
         self.shared.stop.clone().drop_guard()
     }
@@ -152,13 +149,13 @@ impl Caches {
         store
     }
 
-    /// Those objects of a kind that a field selector chooses, by a watch of their own. What a component
-    /// writes shows in it once the watch says so.
+    /// A store of the objects that match a field selector, with a dedicated watch. A component's writes appear in it
+    /// only when the watch delivers them.
     pub fn selected<K: Cached>(&self, field_selector: &str) -> Store<K> {
         self.known(field_selector).0
     }
 
-    /// A store, made if there is none; and whether it was.
+    /// Returns the store, creating it if needed, and whether it was created.
     fn known<K: Cached>(&self, field_selector: &str) -> (Store<K>, bool) {
         let mut typed = self.shared.typed.lock();
         let key = (TypeId::of::<K>(), field_selector.to_owned());
@@ -173,7 +170,7 @@ impl Caches {
         (store, true)
     }
 
-    /// The store of a kind if a component has asked for it.
+    /// The store of a kind, if a component has already requested it.
     pub(crate) fn opened<K: Cached>(&self) -> Option<Store<K>> {
         let typed = self.shared.typed.lock();
         typed.get(&(TypeId::of::<K>(), String::new()))?.downcast_ref::<Store<K>>().cloned()
@@ -196,8 +193,8 @@ impl Caches {
         objects
     }
 
-    /// Ends the watch of a kind that is served no more. Who asks for it again gets a new one; a
-    /// source that is not the kind's present one, or has a store, is left alone.
+    /// Stops the metadata watch of a kind that is no longer served; a later request starts a new one. Does nothing if
+    /// `source` is not the kind's current source or is backed by a typed store.
     pub fn forget(&self, resource: &ApiResource, source: &Arc<dyn MetaSource>) {
         let kind = (resource.group.clone(), resource.kind.clone());
         let mut sources = self.shared.sources.lock();
@@ -224,7 +221,7 @@ impl Caches {
         self.feed(store, api, "", &resource.plural, stop);
     }
 
-    /// Feeds a store until `stop`. A watch that is begun anew lists everything again.
+    /// Feeds a store until `stop` is cancelled. A restarted watch relists.
     fn feed<K>(
         &self,
         store: &Store<K>,

@@ -1,5 +1,5 @@
-//! What a cache keeps of a pod, and finds it by. Pods are most of a leader's memory, so what no
-//! component reads is dropped. Whoever writes a pod from here must patch it, never replace it.
+//! Trimming and indexing of cached pods. Pods take most of a leader's memory, so fields that no component reads are
+//! dropped. A cached pod must therefore be patched, never written back whole.
 
 use super::Index;
 use super::prune::{self, Omit};
@@ -27,13 +27,13 @@ pub(super) fn terms(pod: &Pod) -> Vec<(Index, String)> {
 const UNREAD: Omit = {
     use Omit::{All, Item, Within};
     const CONTAINER: Omit = Within(&[("env", All), ("volumeMounts", All)]);
-    // Also its name: that of the token's volume is another in each pod.
+    // Omits the whole projected volume, because the token volume's name differs in each pod.
     const VOLUME: Omit = Within(&[("projected", Item)]);
     Within(&[("containers", CONTAINER), ("initContainers", CONTAINER), ("volumes", VOLUME)])
 };
 
-/// Reads a pod as [`trim`] would leave it. What is left of their specs is the same text for all replicas
-/// and all through their lives, so it is decoded once.
+/// Decodes a pod as [`trim`] would leave it. The trimmed spec is the same text for all replicas and throughout their
+/// lifetime, so it is decoded once.
 pub(super) fn read<'de, D: Deserializer<'de>>(source: D) -> Result<Pod, D::Error> {
     #[derive(serde::Deserialize)]
     struct Parts {
@@ -129,7 +129,7 @@ fn trim_spec(spec: &mut PodSpec) {
     }
 }
 
-/// Drops the steps by which a running pod got there, and containers of which there is nothing to tell.
+/// Drops a running pod's intermediate startup conditions, and its container statuses if all are unremarkable.
 fn trim_running(status: &mut PodStatus, spec: &PodSpec) {
     const STEPS: [&str; 3] = ["PodReadyToStartContainers", "Initialized", "ContainersReady"];
     if let Some(conditions) = &mut status.conditions {
@@ -138,7 +138,7 @@ fn trim_running(status: &mut PodStatus, spec: &PodSpec) {
     status.container_statuses.take_if(|all| all.iter().all(|one| runs_as_asked(one, spec)));
 }
 
-/// Whether a container runs for the first time, with the resources that it requests.
+/// Whether a container is running, has never restarted, and has the resources it requests.
 fn runs_as_asked(status: &ContainerStatus, spec: &PodSpec) -> bool {
     let container = spec.containers.iter().find(|container| container.name == status.name);
     let asked = container.and_then(|container| container.resources.as_ref()?.requests.as_ref());

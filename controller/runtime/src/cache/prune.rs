@@ -1,5 +1,4 @@
-//! Leaves fields out of an object while it is read. Decoding what a cache drops anyway would take
-//! most of the time.
+//! Omits fields while an object is decoded. Decoding the fields that a cache drops would take most of the time.
 
 use serde::Serialize;
 use serde::de::{
@@ -8,20 +7,20 @@ use serde::de::{
 };
 use std::fmt;
 
-/// What is left out of a value; of a list, out of each item.
+/// What to omit from a value; for a list, from each item.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Omit {
     /// The value itself.
     All,
     /// The whole item of a list, if it has this field.
     Item,
-    /// Something of these fields.
+    /// Parts of these fields.
     Within(&'static [(&'static str, Omit)]),
 }
 
 impl Omit {
     const NOTHING: Omit = Omit::Within(&[]);
-    /// What no cache keeps of any metadata.
+    /// Omits `managedFields`, which no cache keeps.
     pub(super) const MANAGERS: Omit = Omit::Within(&[("managedFields", Omit::All)]);
 
     /// What is left out of a field.
@@ -46,7 +45,7 @@ impl Omit {
     }
 }
 
-/// By way of `str`, as answers are read: a type's decoder is compiled for each kind of source.
+/// Decodes via `str`, as responses are decoded, because a type's decoder is compiled once per source type.
 pub(super) fn decode<T: DeserializeOwned>(json: &[u8]) -> serde_json::Result<T> {
     serde_json::from_str(str::from_utf8(json).map_err(serde_json::Error::custom)?)
 }
@@ -135,7 +134,7 @@ impl<'de> Visitor<'de> for Copier<'_> {
     }
 }
 
-/// Copies the name of a field that stays, and tells what is left out of its value.
+/// Copies the name of a field that is kept, and returns what to omit from its value.
 struct Name<'a>(Copier<'a>);
 
 impl<'de> DeserializeSeed<'de> for Name<'_> {

@@ -1,10 +1,9 @@
-//! One kind's objects in memory.
+//! The in-memory store of one kind's objects.
 //!
-//! States of an object here: absent, present at a resourceVersion, buried (deleted lately, its uid
-//! remembered). Invariants: a watch event or a write's answer older than what is present changes
-//! nothing; a buried uid never comes back; handlers see every change once and in order; no lock is
-//! held while other code runs except the one that orders handlers, and reading from a handler is
-//! allowed.
+//! An object is absent, present at a resourceVersion, or tombstoned (recently deleted, with its uid remembered).
+//! Invariants: a watch event or write response older than the stored object is ignored; a tombstoned uid never
+//! reappears; handlers see every change once and in order; only the lock that orders handlers is held while they run,
+//! so a handler may read.
 
 use super::{Index, Stored, Trimmed};
 use crate::{ObjectKey, decode::Skipped};
@@ -17,8 +16,8 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// How many deleted uids are remembered: far more than writes can be under way at once, since a
-/// uid is needed only until the answer of a write that raced with the deletion has arrived.
+/// How many deleted uids are remembered: far more than the writes that can be in flight, since a uid is needed only
+/// until the response to a write that raced with the deletion arrives.
 const BURIED: usize = 4096;
 
 /// All objects of one kind; clones are the same store.
@@ -44,12 +43,12 @@ pub struct Change<K> {
 }
 
 impl<K> Change<K> {
-    /// The object as it is, or as it last was.
+    /// The current object, or its last state if it was deleted.
     pub fn latest(&self) -> Option<&Arc<K>> {
         self.new.as_ref().or(self.old.as_ref())
     }
 
-    /// The object as it was and as it is, as far as there is either.
+    /// The old and the new object, where they exist.
     pub fn both(&self) -> impl Iterator<Item = &Arc<K>> {
         self.old.iter().chain(self.new.iter())
     }
@@ -65,7 +64,7 @@ struct Shared<K> {
 
 struct State<K> {
     objects: Slab<Arc<K>>,
-    /// Where they are among `objects`. In order, so that a namespace is a range.
+    /// Each key's slot in `objects`. Sorted, so that a namespace is a range.
     places: BTreeMap<ObjectKey, usize>,
     index: BTreeMap<Index, HashMap<String, HashSet<usize>>>,
     buried: HashSet<String>,
@@ -97,7 +96,7 @@ impl<K: Stored> Store<K> {
         self.shared.state.read().get(key).cloned()
     }
 
-    /// The object of this name in a namespace (empty for objects of the cluster).
+    /// The object of this name in a namespace (empty for cluster-scoped objects).
     pub fn named(&self, namespace: &str, name: &str) -> Option<Arc<K>> {
         self.get(&ObjectKey::new(namespace, name))
     }
@@ -107,7 +106,7 @@ impl<K: Stored> Store<K> {
         self.shared.state.read().objects.iter().map(|(_, object)| object.clone()).collect()
     }
 
-    /// Whether there is such an object. `is_meant` must not use a store.
+    /// Whether any object matches. `predicate` must not use a store.
     pub fn any(&self, is_meant: impl Fn(&K) -> bool) -> bool {
         self.shared.state.read().objects.iter().any(|(_, object)| is_meant(object))
     }
@@ -160,9 +159,8 @@ impl<K: Stored> Store<K> {
         let _ = self.shared.synced.subscribe().wait_for(|synced| *synced).await;
     }
 
-    /// Calls `handler` for every object that is there and from then on for every change, in order,
-    /// until it answers false. It runs on the watch's task: it must be quick, and it may read any
-    /// store but must not add handlers.
+    /// Calls `handler` for every existing object and then for every change, in order, until it returns false. It runs
+    /// on the watch's task: it must be quick, and it may read any store but must not add handlers.
     pub fn on_change(&self, handler: impl Fn(&Change<K>) -> bool + Send + Sync + 'static) {
         let mut handlers = self.shared.handlers.lock();
         for object in self.list() {
@@ -174,7 +172,7 @@ impl<K: Stored> Store<K> {
         handlers.push(Box::new(handler));
     }
 
-    /// Takes what the watch or a write's answer says, unless something newer is known.
+    /// Stores an object from a watch event or write response, unless a newer version is stored.
     pub fn apply(&self, object: K) {
         self.keep(object.into());
     }
@@ -185,14 +183,14 @@ impl<K: Stored> Store<K> {
         dispatch(&mut handlers, change);
     }
 
-    /// Removes what the watch says is deleted.
+    /// Removes an object that the watch reported as deleted.
     pub fn delete(&self, object: &K) {
         let mut handlers = self.shared.handlers.lock();
         let change = self.shared.state.write().delete(object.object_meta());
         dispatch(&mut handlers, change);
     }
 
-    /// Takes a full list: what it lacks is deleted. The store is synced from then on.
+    /// Replaces the contents with a full list and marks the store as synced.
     pub fn replace(&self, objects: Vec<K>) {
         self.keep_only(objects.into_iter().map(Trimmed::from).collect(), &Skipped::default());
     }
@@ -219,7 +217,7 @@ impl<K: Stored> Store<K> {
         self.shared.synced.send_replace(true);
     }
 
-    /// Nothing feeds it any more. Handlers hold stores, this one too, and would keep them for ever.
+    /// Drops the handlers once the watch has stopped. They hold stores, including this one, and would leak them.
     pub(super) fn close(&self) {
         self.shared.handlers.lock().clear();
     }
@@ -297,8 +295,8 @@ impl<K: Stored> State<K> {
     }
 }
 
-/// Whether `new` may take the place of `old`. Resource versions are decimal and comparable; where a
-/// foreign server's are not, the latest to arrive counts.
+/// Whether `new` may replace `old`. Resource versions are compared as decimal numbers; if another API server's are not
+/// numeric, the last to arrive wins.
 fn newer(new: &ObjectMeta, old: &ObjectMeta) -> bool {
     let version = |m: &ObjectMeta| m.resource_version.as_ref().and_then(|v| v.parse::<u64>().ok());
     match (version(new), version(old)) {

@@ -1,4 +1,4 @@
-//! A reader's own pace: what changed since it last looked, each object once.
+//! Pull-based change notification: delivers each changed object once, at the reader's pace.
 
 use super::{Change, Store, Stored};
 use crate::ObjectKey;
@@ -9,12 +9,11 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// One object's change between two looks of a [`Subscription`]: `old` is what the reader saw last.
+/// One object's change between two reads of a [`Subscription`]: `old` is what the reader saw last.
 pub type Delta<K> = Change<K>;
 
-/// Changes of a store, coalesced: an object that changes often while nobody reads is delivered once,
-/// as it then is. So the memory it takes is bounded by the number of objects and nothing is lost
-/// that still matters.
+/// Coalesced changes of a store: an object that changes often between reads is delivered once, in its latest state.
+/// Memory is therefore bounded by the number of objects.
 pub struct Subscription<K> {
     store: Store<K>,
     pending: Arc<Pending<K>>,
@@ -31,7 +30,7 @@ struct Waiting<K> {
 }
 
 impl<K: Stored> Subscription<K> {
-    /// Starts with every object that is there.
+    /// Starts with every existing object.
     pub fn new(store: &Store<K>) -> Self {
         let waiting = Waiting { order: VecDeque::new(), old: HashMap::new() };
         let pending = Arc::new(Pending { queue: Mutex::new(waiting), wake: Notify::new() });

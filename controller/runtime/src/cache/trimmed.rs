@@ -1,4 +1,4 @@
-//! An object as a store keeps it, from the moment it is read: so a list is never held whole.
+//! Trims each object as it is decoded, so that an untrimmed list is never held in memory.
 
 use super::Stored;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -20,7 +20,7 @@ impl<K: Stored> From<K> for Trimmed<K> {
 
 impl<'de, K: Stored + DeserializeOwned> Deserialize<'de> for Trimmed<K> {
     fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Self, D::Error> {
-        // A clone has no spare capacity, as decoded lists have.
+        // Cloning drops the spare capacity of decoded lists.
         Ok(Trimmed(Arc::new(K::read(source)?.clone())))
     }
 }

@@ -1,4 +1,4 @@
-//! Feeds a store from what is listed and watched.
+//! Feeds a store from a list and watch.
 
 use super::{Store, Stored, Trimmed};
 use crate::list_watch::{Event, ListWatch};

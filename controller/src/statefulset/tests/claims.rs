@@ -1,4 +1,4 @@
-//! Claims: made, kept and given away.
+//! Tests of claim creation and the retention policy.
 
 use super::{settled, world::World};
 use crate::{

@@ -1,4 +1,4 @@
-//! The rule, told as what happens to a set step by step: whole lists of actions.
+//! Step-by-step tests of the StatefulSet reconciler, asserting complete action lists.
 
 mod claims;
 mod pods;
@@ -60,14 +60,14 @@ fn say(action: &Action) -> String {
 }
 
 impl World {
-    /// What a look with all news known leads to, which is carried out.
+    /// Syncs the caches, reconciles once and executes the plan; returns its actions.
     fn look(&mut self) -> Vec<String> {
         self.tell_all();
         let Plan { actions, .. } = self.reconcile();
         actions.iter().map(say).collect()
     }
 
-    /// Looks until nothing is left to do; pods that were created become ready, deleted ones end.
+    /// Reconciles until nothing is left to do; created pods become ready and deleted ones are removed.
     fn settle(&mut self) {
         for _ in 0..100 {
             let mut calm = self.look().is_empty();

@@ -1,4 +1,4 @@
-//! Pods: how they come and go, whose they are, and what the status says of them.
+//! Tests of pod creation, deletion and ownership, and of the status.
 
 use super::{parallel, say, settled, world::World};
 use crate::{
@@ -61,7 +61,7 @@ fn a_parallel_set_waits_for_nobody() {
 fn a_set_waits_for_a_pod_that_nobody_has_seen_end() {
     for set in [stateful_set(2), parallel(2)] {
         let mut world = settled(set);
-        // Its node is cut off: the pod is to go, and no kubelet says that it has.
+        // Its node is unreachable: the pod is terminating, and no kubelet confirms that it has stopped.
         world.change("web-0", |pod| pod.metadata.deletion_timestamp = Some(seconds(at(1))));
         assert_eq!(world.look(), ["status"]);
         world.time += 1_000_000;

@@ -1,4 +1,4 @@
-//! From one template to the next, and what is remembered of them.
+//! Tests of rolling updates and the revision history.
 
 use super::{image_of, parallel, settled, world::World};
 use crate::testing::stateful_set;

@@ -1,6 +1,6 @@
-//! Sets under random users, nodes and late caches: an identity never runs twice, the order holds, not too
-//! many are replaced at once, no claim is lost that its place still needs, and once all is calm the set
-//! arrives at what it is to be.
+//! Simulates StatefulSets with random users, nodes and stale caches. An identity never runs twice, the order is kept,
+//! `maxUnavailable` is respected, no claim that is still needed is lost, and the StatefulSet converges once the faults
+//! stop.
 
 use super::world::World;
 use crate::{
@@ -14,7 +14,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 const NODES: usize = 3;
 
-/// Numbers that follow from a seed.
+/// A seeded random number generator.
 struct Dice(u64);
 
 impl Dice {
@@ -38,9 +38,9 @@ struct Cluster {
     dice: Dice,
     ordered: bool,
     max_unavailable: usize,
-    /// So many pods are always wanted.
+    /// The minimum number of replicas.
     lowest: usize,
-    /// The claims that may never go, with their uids.
+    /// The claims that must never be deleted, with their uids.
     claims: BTreeMap<String, String>,
 }
 
@@ -76,7 +76,7 @@ impl Cluster {
                 self.nodes[node].is_cut_off ^= true;
             }
             2 => {
-                // A user, or whoever evicts the pods of a node that is cut off.
+                // A user, or the eviction of pods from an unreachable node.
                 let pods: Vec<Pod> = self.world.pods.now.values().cloned().collect();
                 if !pods.is_empty() {
                     let pod = &pods[self.dice.roll(pods.len())];
@@ -103,7 +103,7 @@ impl Cluster {
         });
     }
 
-    /// Each cache hears some of its news.
+    /// Each cache receives some of its pending events.
     fn hear(&mut self) {
         for _ in 0..self.dice.roll(4) {
             self.world.sets.tell();
@@ -119,7 +119,7 @@ impl Cluster {
         }
     }
 
-    /// Nodes that are not cut off end what is to end and run what is theirs; pods find a node.
+    /// Reachable nodes stop terminating pods and run their other pods; new pods are assigned a node.
     fn run_nodes(&mut self) {
         let pods: Vec<Pod> = self.world.pods.now.values().cloned().collect();
         for pod in pods.iter().filter(|pod| !is_terminal(pod)) {
@@ -166,8 +166,8 @@ impl Cluster {
         }
     }
 
-    /// What serves and is wanted goes only as far as that many may be away; what is too many goes from the
-    /// highest down.
+    /// Ready, desired pods are deleted only within `maxUnavailable`; surplus pods are deleted from the highest ordinal
+    /// down.
     fn check_deletion(&self, view: &View, gone: &[Arc<Pod>]) {
         let wanted = identity::wanted(&view.set);
         let is_wanted = |pod: &&Arc<Pod>| wanted.contains(&place(view, pod));
@@ -199,7 +199,7 @@ impl Cluster {
         }
     }
 
-    /// No more faults, a template that works, news that arrive: the set must get there.
+    /// With no more faults, a working template and current caches, the StatefulSet must converge.
     fn calm(&mut self) {
         self.nodes.iter_mut().for_each(|node| node.is_cut_off = false);
         self.world.edit(|set| {
@@ -238,7 +238,7 @@ fn place(view: &View, pod: &Pod) -> i32 {
     identity::ordinal_of(&view.set, pod).unwrap()
 }
 
-/// In an ordered set nothing is created above a pod that does not serve.
+/// In an ordered StatefulSet, no pod is created above one that is not ready.
 fn check_creation(view: &View, new: &[NewPod]) {
     assert_eq!(new.len(), 1);
     for below in identity::wanted(&view.set).start..place(view, &new[0].pod) {

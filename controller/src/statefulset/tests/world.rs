@@ -1,5 +1,5 @@
-//! A small API server for tests: it keeps a set and what belongs to it, refuses what a real one refuses,
-//! and tells its news late.
+//! A fake API server for tests: holds a StatefulSet and its objects, rejects what a real one rejects, and delivers
+//! watch events late.
 
 use crate::statefulset::{Action, NewPod, Rule, View};
 use crate::{
@@ -44,7 +44,7 @@ impl<K: Stored> Objects<K> {
         object
     }
 
-    /// The same by the controller, whose cache has the answer at once.
+    /// A write by the controller, whose cache gets the response immediately.
     fn write(&mut self, object: K) {
         let written = self.put(object);
         self.cache.apply(written);
@@ -54,7 +54,7 @@ impl<K: Stored> Objects<K> {
         self.news.extend(self.now.remove(name).map(|object| (object, false)));
     }
 
-    /// Tells the cache the next news, if there are any.
+    /// Delivers the next pending event to the cache, if there is one.
     pub fn tell(&mut self) -> bool {
         match self.news.pop_front() {
             Some((object, true)) => self.cache.apply(object),
@@ -64,12 +64,12 @@ impl<K: Stored> Objects<K> {
         true
     }
 
-    /// The object that was seen, if it still is there.
+    /// The current object with the same name and uid.
     fn seen(&self, meta: &ObjectMeta) -> Option<K> {
         self.now.get(name(meta)).filter(|now| now.object_meta().uid == meta.uid).cloned()
     }
 
-    /// The same, as long as nobody has written it since.
+    /// Like `seen`, but only if the resource version is unchanged too.
     fn unchanged(&self, meta: &ObjectMeta) -> Option<K> {
         self.seen(meta).filter(|o| o.object_meta().resource_version == meta.resource_version)
     }
@@ -84,7 +84,7 @@ pub struct World {
     pub time: i64,
 }
 
-/// An action that the API server refuses.
+/// An action that the API server rejects.
 pub struct Refused;
 
 impl World {
@@ -119,7 +119,7 @@ impl World {
         self.pods.put(now);
     }
 
-    /// What a kubelet says of a pod.
+    /// Sets a pod's status, as a kubelet does.
     pub fn report(&mut self, pod: &str, phase: &str, ready: bool) {
         let since = Some(seconds(at(self.time)));
         let condition = PodCondition {
@@ -136,12 +136,12 @@ impl World {
         self.change(pod, |pod| pod.status = Some(status));
     }
 
-    /// Tells the controller all there is to know.
+    /// Delivers all pending events.
     pub fn tell_all(&mut self) {
         while self.sets.tell() || self.pods.tell() || self.revisions.tell() || self.claims.tell() {}
     }
 
-    /// What the controller sees, each kind as late as its news are.
+    /// The controller's view, from its possibly stale caches.
     pub fn view(&self) -> Option<View> {
         let named = |claim: std::sync::Arc<PersistentVolumeClaim>| {
             (name(&claim.metadata).to_owned(), claim)
@@ -154,7 +154,7 @@ impl World {
         })
     }
 
-    /// One look of the rule, carried out until something is refused.
+    /// Reconciles once, and executes the plan until an action is rejected.
     pub fn reconcile(&mut self) -> Plan<Action> {
         let Some(view) = self.view() else { return Plan::none() };
         let plan = Rule.reconcile(&view, at(self.time));
@@ -257,7 +257,7 @@ impl World {
         Ok(())
     }
 
-    /// Deletes a pod. One that runs somewhere stays until its kubelet says that it has ended.
+    /// Deletes a pod. A running pod stays until its kubelet has stopped it.
     pub fn delete(&mut self, meta: &ObjectMeta) {
         let Some(mut pod) = self.pods.seen(meta) else { return };
         let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
@@ -269,7 +269,7 @@ impl World {
         }
     }
 
-    /// The garbage collector: a claim goes with the pod that owns it.
+    /// The garbage collector: deletes the claims whose owning pod is gone.
     pub fn collect(&mut self) {
         let pods: Vec<&str> = self.pods.now.values().map(|pod| uid(&pod.metadata)).collect();
         let is_left = |claim: &&PersistentVolumeClaim| {

@@ -1,4 +1,4 @@
-//! Candidates from the description of the command line, the kubeconfig and the server.
+//! Collects completion candidates from the command definitions, the kubeconfig and the server.
 
 use super::line::Line;
 use super::wanted::Wanted;
@@ -10,18 +10,18 @@ use crate::{discovery, pods, resource};
 use clap::builder::StyledStr;
 use serde_json::json;
 
-/// A Tab needs no specs, and no data of Secrets.
+/// Completion needs only metadata: no specs, and no Secret data.
 const METADATA: &str =
     "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
 
-/// A word that may be meant.
+/// A completion candidate.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub struct Candidate {
     pub word: String,
     pub help: String,
 }
 
-/// All candidates of a source, whatever the word at the cursor begins with.
+/// All candidates of a source, not yet filtered by the word at the cursor.
 pub async fn of(ctx: &Context, line: &Line<'_>, wanted: &Wanted<'_>) -> Result<Vec<Candidate>> {
     Ok(match *wanted {
         Wanted::Files => Vec::new(),
@@ -47,7 +47,7 @@ pub async fn of(ctx: &Context, line: &Line<'_>, wanted: &Wanted<'_>) -> Result<V
             let everywhere = line.flag("all-namespaces") == Some("true");
             let mut found = between(before, &names(ctx, kind, everywhere).await?, after);
             if line.open_flag.is_none() {
-                // No object twice.
+                // Skip objects that are already on the command line.
                 found.retain(|name| !line.args.contains(&name.word.as_str()));
             }
             found
@@ -73,7 +73,7 @@ fn spellings(flag: &clap::Arg) -> impl Iterator<Item = Candidate> {
     long.into_iter().chain(short).map(|word| described(&word, flag.get_help()))
 }
 
-/// The server's kinds, or the built-in ones while it is away.
+/// The server's kinds, or the built-in ones if it is unreachable.
 async fn kinds(ctx: &Context) -> Vec<String> {
     let all = ctx.resources().await.map_or_else(|_| discovery::well_known().collect(), Vec::from);
     all.iter().filter(|r| r.verbs.iter().any(|v| v == "get")).map(|r| r.qualified()).collect()
@@ -86,7 +86,7 @@ async fn names(ctx: &Context, kind: &str, everywhere: bool) -> Result<Vec<String
     Ok(list(&objects["items"]).iter().map(|o| text(&o["metadata"]["name"]).into()).collect())
 }
 
-/// Of a pod or of a workload's template.
+/// The containers of a pod or of a workload's template.
 async fn containers(ctx: &Context, kind: &str, name: &str) -> Result<Vec<String>> {
     let info = resource::bare(ctx, ctx.resource(kind).await?, name).await?;
     let mut object = ctx.http().await?.get(&info.path()).await?;

@@ -1,12 +1,12 @@
-//! A command line up to the cursor, which clap would refuse as unfinished.
+//! Parses a command line up to the cursor, which clap would reject as incomplete.
 
 use crate::cli;
 use crate::flags::GlobalFlags;
 use clap::{Arg, Command};
 
-/// What has been typed.
+/// A partially typed command line.
 pub struct Line<'a> {
-    /// The innermost verb.
+    /// The innermost subcommand.
     pub command: &'a Command,
     /// `["rollout", "status"]`, aliases resolved.
     pub verbs: Vec<&'a str>,
@@ -17,12 +17,12 @@ pub struct Line<'a> {
     pub open_flag: Option<&'a Arg>,
     /// The word at the cursor, without `--flag=`.
     pub partial: &'a str,
-    /// The cursor is behind `--`.
+    /// The cursor is after `--`.
     pub escaped: bool,
 }
 
 impl<'a> Line<'a> {
-    /// Reads the words after the program's name. `root` is built, so that verbs know global flags.
+    /// Parses the words after the binary's name. `root` must be built, so that subcommands know the global flags.
     pub fn read(root: &'a Command, words: &'a [String]) -> Self {
         let (partial, before) = words.split_last().map_or(("", words), |(l, b)| (l.as_str(), b));
         let mut line = Line {
@@ -92,7 +92,7 @@ impl<'a> Line<'a> {
         self.flags.iter().rfind(|(flag, _)| flag.get_long() == Some(long)).map(|(_, value)| *value)
     }
 
-    /// Which cluster and namespace are meant; None if one of these flags has a bad value.
+    /// The flags that select the cluster and namespace; `None` if one of them has an invalid value.
     pub fn global_flags(&self) -> Option<GlobalFlags> {
         let global = self.flags.iter().filter(|(flag, _)| flag.is_global_set());
         let flags = global.filter_map(|(f, value)| Some(format!("--{}={value}", f.get_long()?)));
@@ -101,7 +101,7 @@ impl<'a> Line<'a> {
     }
 }
 
-/// Whether a flag leaves the next word alone.
+/// Whether a flag does not consume the next word.
 fn is_switch(flag: &Arg) -> bool {
     flag.is_require_equals_set() || !flag.get_action().takes_values()
 }

@@ -12,7 +12,7 @@ use line::Line;
 use std::ffi::OsString;
 use wanted::Wanted;
 
-/// How long a Tab waits for an answer, unless the line has a `--request-timeout`.
+/// How long completion waits for the server, unless the line has a `--request-timeout`.
 const REQUEST_TIMEOUT: &str = "2s";
 
 // Cobra's directives to the shell.
@@ -53,8 +53,8 @@ pub fn run(ctx: &Context, args: &CompletionArgs) -> Result<()> {
     Ok(())
 }
 
-/// Prints what the last of the words may become, as kubectl does: one candidate a line, its
-/// description after a tab, and at the end `:DIRECTIVE`. What fails gives no candidates.
+/// Prints the completions of the last word as kubectl does: one candidate per line, its description after a tab, and
+/// finally `:DIRECTIVE`. A source that fails gives no candidates.
 pub async fn complete(words: &[OsString], io: &Io) {
     let words: Vec<String> = words.iter().map(|w| w.to_string_lossy().into_owned()).collect();
     let mut root = cli::command();
@@ -71,7 +71,7 @@ pub async fn complete(words: &[OsString], io: &Io) {
             found.extend(candidates::of(&ctx, &line, source).await.unwrap_or_default());
         }
     }
-    // Some kinds allow any name, also one that would steer the terminal.
+    // Some kinds allow any name, including one with terminal control characters.
     found.retain(|c| c.word.starts_with(line.partial) && !c.word.contains(char::is_control));
     found.sort();
     found.dedup();

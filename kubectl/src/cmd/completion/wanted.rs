@@ -1,4 +1,4 @@
-//! What belongs at the cursor. Pure.
+//! Decides which kinds of completion apply at the cursor. Pure.
 
 use super::line::Line;
 use clap::Arg;
@@ -19,12 +19,12 @@ const WITH_PODS: &[&str] = &[
 const FORMATS: &[&str] =
     &["custom-columns=", "go-template=", "json", "jsonpath=", "name", "wide", "yaml"];
 
-/// A source of candidates. `before` and `after` stand around each of them.
+/// A source of candidates. `before` and `after` are added around each candidate.
 #[derive(Debug, PartialEq)]
 pub enum Wanted<'a> {
     Verbs,
     Flags,
-    /// Those that clap knows of the open flag.
+    /// The values that clap knows for the open flag.
     Values,
     /// Left to the shell.
     Files,
@@ -49,7 +49,7 @@ pub enum Wanted<'a> {
 
 use Wanted::{Containers, Entries, Files, Flags, Kinds, Names, Values, Verbs, Words};
 
-/// What the word at the cursor may be.
+/// The candidate sources for the word at the cursor.
 pub fn at<'a>(line: &Line<'a>) -> Vec<Wanted<'a>> {
     match line.open_flag {
         _ if line.escaped => vec![],
@@ -113,7 +113,7 @@ fn argument<'a>(line: &Line<'a>) -> Vec<Wanted<'a>> {
         (["config", "set-cluster" | "delete-cluster"], []) => Some(Entries("clusters")),
         (["config", "set-credentials" | "delete-user"], []) => Some(Entries("users")),
         (["completion"], []) => Some(Words(&["bash", "fish", "zsh"])),
-        // Without a verb of ours, they are a plugin's arguments.
+        // Without a known command, the words are a plugin's arguments.
         (["kustomize"] | [], _) => Some(Files),
         _ => None,
     };

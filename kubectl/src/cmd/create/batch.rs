@@ -1,4 +1,4 @@
-//! `create deployment`, `create job`, `create cronjob`
+//! The commands `create deployment`, `create job` and `create cronjob`.
 
 use crate::cmd::create::make::{MakeFlags, make};
 use crate::context::Context;
@@ -94,7 +94,7 @@ fn deployment_object(args: &DeploymentArgs) -> Result<Value> {
     }))
 }
 
-/// `registry/path/nginx:1` is called `nginx`.
+/// The container name for an image: `registry/path/nginx:1` gives `nginx`.
 fn container_name(image: &str) -> String {
     let last = image.rsplit('/').next().unwrap_or(image);
     let bare = last.split(['@', ':']).next().unwrap_or(last);
@@ -127,7 +127,7 @@ fn pod(name: &str, image: &str, command: &[String], restart: &str) -> Value {
     json!({"containers": [container], "restartPolicy": restart})
 }
 
-/// The job that a cron job would make now.
+/// The Job that a CronJob would create now.
 async fn job_from(ctx: &Context, name: &str, from: &str) -> Result<Value> {
     let (kind, source) = from.split_once('/').unwrap_or(("", from));
     let resource = ctx.resource(if kind.is_empty() { "cronjob" } else { kind }).await?;

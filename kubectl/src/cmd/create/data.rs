@@ -1,4 +1,4 @@
-//! `create configmap` and `create secret`: contents from literals, files and folders.
+//! `create configmap` and `create secret`: contents from literals, files and directories.
 
 use super::super::set_env::check_name;
 use crate::cmd::create::make::{MakeFlags, make};
@@ -14,7 +14,7 @@ use std::path::Path;
 /// The key of a registry's credentials.
 const DOCKER_CONFIG: &str = ".dockerconfigjson";
 
-/// Renames an object after its contents, if that is wished.
+/// Appends a hash of the contents to the object's name, if `append` is set.
 pub fn hashed(mut object: Value, wished: bool) -> Value {
     if wished {
         let name = object["metadata"]["name"].as_str().unwrap_or("");
@@ -106,7 +106,7 @@ pub enum Secret {
 }
 
 impl DataFlags {
-    /// Keys and contents, in the order of the flags; a key twice is refused.
+    /// The keys and contents, in the order of the flags. A duplicate key is rejected.
     pub fn read(&self) -> Result<Vec<(String, Vec<u8>)>> {
         let other = !self.from_file.is_empty() || !self.from_literal.is_empty();
         if other && !self.from_env_file.is_empty() {
@@ -197,7 +197,7 @@ fn env_file(path: &str) -> Result<Vec<(String, Vec<u8>)>> {
         .collect()
 }
 
-/// Refuses files that hold no certificate and no key, as Go's TLS words it.
+/// Rejects files without a certificate or a key, with the messages of Go's TLS package.
 fn check_pair(certificate: &[u8], key: &[u8]) -> Result<()> {
     let (certificates, keys) = (pem_types(certificate), pem_types(key));
     let is_key = |t: &String| t.ends_with("PRIVATE KEY");
@@ -215,7 +215,7 @@ fn check_pair(certificate: &[u8], key: &[u8]) -> Result<()> {
     Err(Error::msg(format!("tls: {why}")))
 }
 
-/// What a file's PEM blocks hold: `CERTIFICATE`, `EC PRIVATE KEY`.
+/// The types of a file's PEM blocks, such as `CERTIFICATE` or `EC PRIVATE KEY`.
 fn pem_types(file: &[u8]) -> Vec<String> {
     let text = String::from_utf8_lossy(file);
     let begun = text.lines().filter_map(|line| {
@@ -287,7 +287,7 @@ pub async fn secret(ctx: &Context, secret: &Secret) -> Result<()> {
                     "either --from-file or the combination of --docker-username, --docker-password and --docker-server is required",
                 ));
             }
-            // In the order that kubectl writes, so that both make the same bytes.
+            // Use kubectl's field order, so that both produce the same bytes.
             let auth = BASE64.encode(format!("{docker_username}:{docker_password}"));
             let fields = [
                 ("username", docker_username),

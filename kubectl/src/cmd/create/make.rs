@@ -1,4 +1,4 @@
-//! Making one object, or showing it.
+//! Creates one object that was built from flags, or prints it in a dry run.
 
 use crate::client::query;
 use crate::cmd::annotation::modified;
@@ -20,7 +20,7 @@ pub struct MakeFlags {
     pub save_config: bool,
 }
 
-/// For a dry run: removes the namespace unless the user has named it.
+/// For a dry run: removes the namespace unless the user specified it.
 pub fn without_default_namespace(ctx: &Context, object: &mut Value) {
     if ctx.flags.namespace.is_none()
         && let Some(metadata) = object["metadata"].as_object_mut()
@@ -29,7 +29,7 @@ pub fn without_default_namespace(ctx: &Context, object: &mut Value) {
     }
 }
 
-/// Creates an object that was made from flags; `what` is how an error calls it.
+/// Creates an object that was built from flags. `what` names it in errors.
 pub async fn make(ctx: &Context, flags: &MakeFlags, what: &str, object: Value) -> Result<()> {
     let change = &flags.change;
     change.output.format(true)?;

@@ -1,4 +1,4 @@
-//! `create`: from files, or from flags for the kinds that people make by hand.
+//! `create`: creates objects from files, or from flags for commonly used kinds.
 
 mod batch;
 mod data;
@@ -162,7 +162,7 @@ enum Kind {
 }
 
 impl CreateArgs {
-    /// Whether `--user` names who is bound.
+    /// Whether `--user` is a subject to bind.
     pub fn binds_users(&self) -> bool {
         matches!(self.sub, Some(Kind::Rolebinding(_) | Kind::Clusterrolebinding(_)))
     }

@@ -1,4 +1,4 @@
-//! `create service` and `create ingress`
+//! The commands `create service` and `create ingress`.
 
 use crate::cmd::create::make::{MakeFlags, make};
 use crate::cmd::values::key_value;
@@ -177,7 +177,7 @@ fn backend(text: &str) -> Option<Value> {
     Some(json!({"service": {"name": service, "port": port}}))
 }
 
-/// The rules by host, in the order in which hosts first come, and the hosts' certificates.
+/// The rules by host, in order of first appearance, and the TLS entries.
 fn ingress_rules(texts: &[String]) -> Result<(Vec<Value>, Vec<Value>)> {
     let (mut rules, mut tls): (Vec<Value>, Vec<Value>) = Default::default();
     for text in texts {

@@ -1,4 +1,4 @@
-//! `create poddisruptionbudget`, `priorityclass`, `quota`, `namespace`
+//! The commands `create poddisruptionbudget`, `priorityclass`, `quota` and `namespace`.
 
 use crate::cmd::create::make::{MakeFlags, make};
 use crate::context::Context;
@@ -90,7 +90,7 @@ fn budget_object(args: &BudgetArgs) -> Result<Value> {
     )
 }
 
-/// A selector's text in the form that objects carry.
+/// Converts a selector string to a `LabelSelector` object.
 pub fn selector_value(text: &str) -> Result<Value> {
     let selector = LabelSelector::parse(text).map_err(|e| Error::msg(e.to_string()))?;
     let (mut labels, mut expressions) = (Map::new(), Vec::new());

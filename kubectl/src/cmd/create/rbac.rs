@@ -1,4 +1,4 @@
-//! `create role`, `clusterrole`, `rolebinding`, `clusterrolebinding`, `serviceaccount`, `token`
+//! The commands `create role`, `clusterrole`, `rolebinding`, `clusterrolebinding`, `serviceaccount` and `token`.
 
 use crate::client::escape;
 use crate::cmd::create::make::{MakeFlags, make};
@@ -180,7 +180,7 @@ fn verbs(ctx: &Context, given: &[String]) -> Result<Vec<String>> {
     Ok(verbs)
 }
 
-/// kubectl prints this one bare.
+/// kubectl prints this error without the `error:` prefix.
 fn without_prefix(e: Error) -> Error {
     match e {
         Error::Message(text) => Error::Plain(text),
@@ -251,13 +251,13 @@ fn binding(kind: &str, args: &BindingArgs, role_kind: &str, role: &str) -> Resul
     Ok(object)
 }
 
-/// Users and groups as a binding names them.
+/// Users and groups as subjects of a binding.
 pub fn named_subjects(users: &[String], groups: &[String]) -> Vec<Value> {
     let subject = |kind: &'static str| move |name: &String| json!({"kind": kind, "apiGroup": "rbac.authorization.k8s.io", "name": name});
     users.iter().map(subject("User")).chain(groups.iter().map(subject("Group"))).collect()
 }
 
-/// `namespace:name` as a binding names it.
+/// Parses `namespace:name` as a ServiceAccount subject.
 pub fn service_account_subject(text: &str) -> Result<Value> {
     match text.split_once(':') {
         Some((namespace, name)) if !namespace.is_empty() && !name.is_empty() => {

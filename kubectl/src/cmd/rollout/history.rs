@@ -1,5 +1,5 @@
-//! `rollout history`: the templates that a workload has had. A deployment's replica sets keep them, for
-//! the others controller revisions do.
+//! `rollout history`: a workload's previous templates. They are kept in ReplicaSets for a Deployment, and in
+//! ControllerRevisions for the other kinds.
 
 use crate::client::escape;
 use crate::cmd::describe::owned;
@@ -11,19 +11,17 @@ use crate::printers::{Format, OutputFlags, tabwriter};
 use crate::resource::Info;
 use serde_json::Value;
 
-/// What the user said about a change.
+/// The annotation with the user's reason for a change.
 const CAUSE: &str = "kubernetes.io/change-cause";
 
 /// One entry of a workload's history.
 #[derive(Clone, Debug)]
 pub struct Revision {
-    /// Its number.
     pub number: i64,
-    /// What keeps it: a replica set or a controller revision.
+    /// The ReplicaSet or ControllerRevision that stores the revision.
     pub keeper: Value,
-    /// The pod template that it had.
     pub template: Value,
-    /// As an object: the replica set, or the workload as it was.
+    /// The object to print: the ReplicaSet, or the workload at this revision.
     object: Value,
 }
 
@@ -78,7 +76,7 @@ fn of_revisions(items: &[Value], workload: &Value) -> Vec<Revision> {
     items.iter().filter(is_owned).map(entry).collect()
 }
 
-/// Prints the history, or one revision of it unless that is 0.
+/// Prints the revision `wanted`, or the whole history if that is 0.
 pub async fn view(ctx: &Context, info: &Info, wanted: i64, output: &OutputFlags) -> Result<()> {
     let all = of(ctx, info)
         .await?

@@ -1,4 +1,4 @@
-//! `rollout`: how far a workload is, its history, and the way back.
+//! `rollout`: a workload's status and history, and undo, restart, pause and resume.
 
 mod history;
 mod status;
@@ -14,7 +14,7 @@ use crate::resource::{self, Info, SelectFlags, Wanted};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// The name under which these fields are changed.
+/// The field manager of these commands.
 const MANAGER: &str = "kubectl-rollout";
 /// When a template was last restarted.
 const RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
@@ -137,7 +137,7 @@ pub async fn run(ctx: &Context, args: &RolloutArgs) -> Result<()> {
     Error::collect(errors)
 }
 
-/// One of several errors, which kubectl tells without the word.
+/// Removes the `error:` prefix, as kubectl does for each of several errors.
 fn plain(error: Error) -> Error {
     match error {
         Error::Message(text) => Error::Plain(text),
@@ -196,7 +196,7 @@ async fn send_patch(
     change.report(ctx, info, &object, done)
 }
 
-/// Refuses what can't be done with an object of its kind.
+/// Rejects an action that the object's kind does not support.
 fn supported(info: &Info, kinds: &[&str], doing: &str) -> Result<()> {
     if info.resource.group == "apps" && kinds.contains(&info.resource.kind.as_str()) {
         return Ok(());
@@ -231,8 +231,8 @@ fn group_kind(info: &Info) -> String {
     }
 }
 
-/// Why there is no history of a kind. Of the workloads some have none; other kinds are not known to
-/// have pods at all.
+/// kubectl's error for a kind without history. It distinguishes workloads without history from kinds that have no pods
+/// at all.
 fn without_history(info: &Info, what: &str, viewer: &str) -> Error {
     let (group, kind) = (info.resource.group.as_str(), info.resource.kind.as_str());
     let shown = group_kind(info);

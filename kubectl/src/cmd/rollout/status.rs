@@ -1,4 +1,4 @@
-//! `rollout status`: how far a rollout is, until it is done.
+//! `rollout status`: reports a rollout's progress until it is complete.
 
 use crate::client::JSON;
 use crate::context::Context;
@@ -10,7 +10,7 @@ use futures::StreamExt;
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// Follows a rollout for so long; zero is for ever.
+/// Follows a rollout until the timeout; zero means no timeout.
 pub async fn status(
     ctx: &Context,
     info: &Info,
@@ -27,7 +27,7 @@ pub async fn status(
         .unwrap_or_else(|_| Err(Error::msg("timed out waiting for the condition")))
 }
 
-/// Says how far the rollout is, whenever that changes, until it is done.
+/// Prints the rollout's progress on each change, until it is complete.
 async fn follow(ctx: &Context, info: &Info, watch: bool, revision: i64) -> Result<()> {
     let http = ctx.http().await?;
     let mut said = String::new();
@@ -62,7 +62,7 @@ async fn follow(ctx: &Context, info: &Info, watch: bool, revision: i64) -> Resul
     Ok(())
 }
 
-/// How far a rollout is: what to say, and whether it is done.
+/// The progress message, and whether the rollout is complete.
 fn progress(info: &Info, object: &Value, wanted_revision: i64) -> Result<(String, bool)> {
     let name = &info.name;
     match info.resource.kind.as_str() {

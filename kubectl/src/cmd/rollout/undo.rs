@@ -1,4 +1,4 @@
-//! `rollout undo`: back to a template that a workload has had.
+//! `rollout undo`: rolls a workload back to a previous template.
 
 use super::{
     MANAGER,
@@ -13,7 +13,7 @@ use crate::error::{Error, Result};
 use crate::resource::Info;
 use serde_json::{Value, json};
 
-/// Goes back to a revision; 0 is the one before the last.
+/// Rolls back to a revision; 0 means the previous one.
 pub async fn undo(ctx: &Context, info: &Info, to: i64, change: &ChangeFlags) -> Result<()> {
     let history = history::of(ctx, info)
         .await?
@@ -57,7 +57,8 @@ pub async fn undo(ctx: &Context, info: &Info, to: i64, change: &ChangeFlags) -> 
     change.report(ctx, info, &object, "rolled back")
 }
 
-/// The template and what was said about it. Annotations that describe the deployment itself stay.
+/// The patch that restores a revision's template and annotations. Annotations that describe the Deployment itself are
+/// kept.
 fn deployment_patch(deployment: &Value, back: &Revision, template: &Value) -> Value {
     let stays = |key: &str| {
         key.starts_with("deployment.kubernetes.io/")
@@ -76,7 +77,7 @@ fn deployment_patch(deployment: &Value, back: &Revision, template: &Value) -> Va
     ])
 }
 
-/// A template without the label that tells replica sets apart.
+/// A template without the `pod-template-hash` label.
 fn without_hash(template: &Value) -> Value {
     let mut template = template.clone();
     if let Some(labels) = template["metadata"].get_mut("labels").and_then(Value::as_object_mut) {

@@ -4,7 +4,7 @@ use super::functions::{self, show, truth};
 use super::parse::{Node, Operand, Pipeline};
 use serde_json::Value;
 
-/// Most levels of nested templates, since one may include itself.
+/// The maximum nesting depth of templates, since one may include itself.
 const MAX_DEPTH: usize = 100;
 
 pub fn run(
@@ -86,7 +86,7 @@ impl Run<'_> {
         Ok(Flow::Next)
     }
 
-    /// Runs `work` in a scope of its own for variables.
+    /// Runs `work` in a new variable scope.
     fn scoped<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
         let depth = self.variables.len();
         let result = work(self);

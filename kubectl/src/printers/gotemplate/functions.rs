@@ -28,7 +28,7 @@ const NAMES: [&str; 20] = [
     "base64decode",
 ];
 
-/// Whether a template may call this.
+/// Whether `name` is a supported function.
 pub fn is_known(name: &str) -> bool {
     NAMES.contains(&name)
 }
@@ -91,7 +91,7 @@ pub fn call(name: &str, arguments: &[Value]) -> Result<Value, String> {
     })
 }
 
-/// Whether Go takes a value for true.
+/// Whether Go templates treat a value as true.
 pub fn truth(value: &Value) -> bool {
     match value {
         Value::Null => false,
@@ -132,7 +132,7 @@ fn nested(value: &Value) -> String {
     }
 }
 
-/// `%v` of a float: with an exponent from a million on.
+/// Formats a float like `%v`, which uses an exponent from one million up.
 fn float(f: f64) -> String {
     let scientific = format!("{f:e}");
     let (digits, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
@@ -144,7 +144,7 @@ fn float(f: f64) -> String {
     format!("{digits}e{sign}{:02}", exponent.abs())
 }
 
-/// Texts beside each other; between two that are no text stands a space.
+/// Concatenates like Go's `Sprint`: adds a space between two operands if neither is a string.
 fn joined(arguments: &[Value]) -> String {
     let mut out = String::new();
     for (i, value) in arguments.iter().enumerate() {

@@ -14,30 +14,24 @@ pub struct GoTemplate {
     text: String,
     nodes: Vec<parse::Node>,
     defined: Vec<(String, Vec<parse::Node>)>,
-    /// A key that is missing is a failure, not `<no value>`.
+    /// Whether a missing key is an error instead of `<no value>`.
     pub strict: bool,
 }
 
 impl GoTemplate {
-    /// Reads a template.
-    ///
-    /// # Errors
-    /// Go's words for what is wrong.
+    /// Parses a template. Errors use Go's wording.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut defined = Vec::new();
         let nodes = parse::parse(text, &mut defined)?;
         Ok(GoTemplate { text: text.into(), nodes, defined, strict: false })
     }
 
-    /// As it was written.
+    /// The template's source text.
     pub fn text(&self) -> &str {
         &self.text
     }
 
-    /// The text for an object.
-    ///
-    /// # Errors
-    /// Go's words for what does not fit.
+    /// Renders the template for an object. Errors use Go's wording.
     pub fn render(&self, object: &Value) -> Result<String, String> {
         let mut data = object.clone();
         as_floats(&mut data);
@@ -45,7 +39,7 @@ impl GoTemplate {
     }
 }
 
-/// Go reads JSON's numbers as floating point, and prints them so.
+/// Converts numbers to floats, because Go decodes and prints JSON numbers that way.
 fn as_floats(value: &mut Value) {
     match value {
         Value::Number(n) => {
@@ -73,7 +67,7 @@ mod tests {
             .unwrap_or_else(|e| format!("error: {e}"))
     }
 
-    /// As kubectl 1.33 prints them.
+    /// The expected output is that of kubectl 1.33.
     #[test]
     fn as_kubectl_prints_it() {
         for (template, want) in [

@@ -1,4 +1,4 @@
-//! From a template's text to its nodes.
+//! Parses a template into nodes.
 
 use serde_json::Value;
 
@@ -15,15 +15,15 @@ pub enum Node {
     Continue,
 }
 
-/// Commands, each of which gets the value of the one before as its last argument.
+/// A sequence of commands. Each gets the result of the previous one as its last argument.
 #[derive(Debug, Clone, Default)]
 pub struct Pipeline {
     /// Variables that take the value (two in a range: key and value).
     pub variables: Vec<String>,
-    /// They exist already.
+    /// Whether this assigns to existing variables (`=`) instead of declaring them (`:=`).
     pub assigns: bool,
     pub commands: Vec<Vec<Operand>>,
-    /// As it was written.
+    /// The source text.
     pub text: String,
 }
 
@@ -41,7 +41,7 @@ pub enum Operand {
     Function(String),
 }
 
-/// Where a list of nodes ends.
+/// What terminated a list of nodes.
 enum End {
     Eof,
     Closed,
@@ -63,7 +63,7 @@ enum Piece {
     Action(String, usize),
 }
 
-/// Text and actions; `{{-` and `-}}` take the space beside them away.
+/// Splits a template into text and actions. `{{-` and `-}}` trim the adjacent whitespace.
 fn pieces(text: &str) -> Result<Vec<Piece>, String> {
     let mut pieces = Vec::new();
     let mut rest = text;
@@ -102,7 +102,7 @@ fn pieces(text: &str) -> Result<Vec<Piece>, String> {
     }
 }
 
-/// Where `}}` stands that is in no quotes.
+/// Finds the first `}}` outside quotes.
 fn action_end(text: &str) -> Option<usize> {
     let mut quote: Option<char> = None;
     let mut escaped = false;
@@ -200,7 +200,7 @@ impl Parser<'_> {
         })
     }
 
-    /// Up to its `end`: what stands before and behind an `else`.
+    /// Parses up to the matching `end`. Returns the nodes before and after `else`.
     fn body(&mut self) -> Result<(Vec<Node>, Vec<Node>), String> {
         match self.nodes()? {
             (then, End::Closed) => Ok((then, Vec::new())),
@@ -259,7 +259,7 @@ impl Tokens<'_> {
         word.into()
     }
 
-    /// A quoted string, in either quotes.
+    /// Parses a string in double quotes or backticks.
     fn string(&mut self) -> Option<String> {
         self.skip();
         if let Some(raw) = self.rest.strip_prefix('`') {

@@ -20,8 +20,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const PLAIN: &str = "[{name: http, port: 80, protocol: HTTP}]";
 
-/// A Gateway with these listeners and routes, the oldest first, and the Ingress of `app.example`. Of a route its
-/// spec is given; `kind` and `listener` there may say more.
+/// A Gateway with these listeners and routes, oldest first, and the Ingress of `app.example`. Each route is given as
+/// its spec, with the optional extra keys `kind` and `listener`.
 fn table(listeners: &str, routes: &str) -> Table {
     let object = |kind: &str, name: &str, spec| {
         let metadata = json!({"namespace": "shop", "name": name});
@@ -38,7 +38,8 @@ fn table(listeners: &str, routes: &str) -> Table {
     Table::new([&ingress()]).with_gateways(&all.into_iter().collect())
 }
 
-/// Services that are not given say their names, but `none` does not exist and `idle` has no endpoint.
+/// Services that are not in `given` respond with their names, except that `none` does not exist and `idle` has no
+/// endpoint.
 async fn serve(table: Table, given: &[(&str, SocketAddr)], certificates: Certificates) -> Ground {
     let mut upstreams = Vec::new();
     for backend in &table.backends {
@@ -68,7 +69,7 @@ async fn plain(routes: &str, given: &[(&str, SocketAddr)]) -> Ground {
     serve(table(PLAIN, routes), given, Certificates::default()).await
 }
 
-/// The body of a good answer, the status of any other.
+/// The body of a 200 response, or the status of any other.
 fn gist(answer: &str) -> &str {
     match &answer[9..12] {
         "200" => answer.split_once("\r\n\r\n").unwrap().1,

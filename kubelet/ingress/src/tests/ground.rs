@@ -1,4 +1,4 @@
-//! A proxy, and applications behind it.
+//! The test harness: a proxy, and applications behind it.
 
 use crate::port::Port;
 use crate::{Certificate, Certificates, Metrics, Proxy, Settings, Table, Upstream};
@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-/// Longer than anything here takes on a busy machine.
+/// Longer than any step takes on a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A proxy that listens on loopback.
@@ -52,7 +52,7 @@ impl Ground {
         Ground { proxy, http, https, ports, metrics }
     }
 
-    /// One with an application `app.example` at these endpoints.
+    /// A proxy for an application `app.example` with these endpoints.
     pub fn with(endpoints: &[SocketAddr], speech: Speech) -> Self {
         let ground = Self::new();
         ground.show(endpoints, speech, HashMap::new());
@@ -71,7 +71,7 @@ impl Ground {
         self.proxy.show(Arc::new(Table::new([&ingress()])), vec![upstream], certificates);
     }
 
-    /// What the proxy counts, as monitors read it.
+    /// The proxy's metrics in the Prometheus text format.
     pub fn counted(&self) -> String {
         let mut registry = prometheus_client::registry::Registry::default();
         self.metrics.register(&mut registry);
@@ -81,7 +81,7 @@ impl Ground {
     }
 }
 
-/// Leads `app.example` to the Service `app`.
+/// An Ingress that routes `app.example` to the Service `app`.
 pub fn ingress() -> Ingress {
     let backend = json!({"service": {"name": "app", "port": {"number": 80}}});
     let path = json!({"path": "/", "pathType": "Prefix", "backend": backend});
@@ -92,7 +92,7 @@ pub fn ingress() -> Ingress {
     .unwrap()
 }
 
-/// An application that answers each request so, by HTTP/1 or HTTP/2.
+/// An application that handles each request with this function, over HTTP/1 or HTTP/2.
 pub async fn application<F, A, B>(answer: F) -> SocketAddr
 where
     F: Fn(Request<Incoming>) -> A + Clone + Send + Sync + 'static,
@@ -110,7 +110,7 @@ where
             });
             tokio::spawn(async move {
                 let builder = Builder::new(TokioExecutor::new());
-                // It ends as the proxy wants.
+                // The proxy decides how the connection ends.
                 let _ = builder.serve_connection(TokioIo::new(stream), service).await;
             });
         }
@@ -118,12 +118,13 @@ where
     address
 }
 
-/// One that says its name.
+/// An application that responds with its name.
 pub async fn named(name: &'static str) -> SocketAddr {
     application(move |_| async move { Response::new(Full::new(Bytes::from(name))) }).await
 }
 
-/// One that reads `requests` connections' bytes and answers with these, whatever it was asked; gives what it read.
+/// An application that accepts one connection for each response and sends it, whatever the request. Returns the
+/// requests that it read.
 pub async fn raw(answers: Vec<&'static str>) -> (SocketAddr, tokio::task::JoinHandle<Vec<String>>) {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -141,13 +142,13 @@ pub async fn raw(answers: Vec<&'static str>) -> (SocketAddr, tokio::task::JoinHa
     (address, work)
 }
 
-/// Says this on a connection of its own and gives what comes back until the other side closes.
+/// Sends this text on a new connection, and returns everything received until the other side closes.
 pub async fn say(to: SocketAddr, text: &str) -> String {
     let talk = async {
         let mut stream = TcpStream::connect(to).await.unwrap();
         stream.write_all(text.as_bytes()).await.unwrap();
         let mut said = Vec::new();
-        // A reset is an end too.
+        // A reset also ends the response.
         let _ = stream.read_to_end(&mut said).await;
         String::from_utf8_lossy(&said).into_owned()
     };

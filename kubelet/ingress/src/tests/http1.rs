@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-/// Answers with what it was asked: method, target, headers in order, body.
+/// Responds with the request's method, target, sorted headers and body.
 pub async fn echo(request: Request<Incoming>) -> Response<Full<Bytes>> {
     let mut text = format!("{} {}", request.method(), request.uri());
     let mut headers: Vec<String> =
@@ -74,7 +74,7 @@ async fn who_asks_for_nothing_that_is_there_is_told_so() {
     }
 }
 
-/// What one side takes for a body the other must not take for a request.
+/// Request smuggling: what one side treats as a body, the other must not treat as a request.
 #[tokio::test]
 async fn no_request_hides_in_another() {
     let ground = Ground::with(&[application(echo).await], Speech::Plain);
@@ -214,7 +214,7 @@ async fn a_websocket_is_passed_on_both_ways() {
         "{said}"
     );
     assert!(said.contains("connection: upgrade") && said.contains("upgrade: websocket"), "{said}");
-    // A closed port ends no conversation.
+    // Closing the port does not end an upgraded connection.
     ground.ports.clear();
     client.write_all(b"hello").await.unwrap();
     let mut echoed = [0; 5];

@@ -1,4 +1,4 @@
-//! HTTP/2, and gRPC on it.
+//! HTTP/2 and gRPC.
 
 use super::ground::{Ground, application, named};
 use bytes::Bytes;
@@ -27,7 +27,7 @@ pub fn call(path: &str) -> Request<Full<Bytes>> {
     request.body(Full::new(Bytes::from("question"))).unwrap()
 }
 
-/// Answers a call as gRPC does: the status comes after the body.
+/// Responds like a gRPC server: the status comes after the body.
 pub async fn answer(
     request: Request<Incoming>,
 ) -> Response<StreamBody<impl futures::Stream<Item = Result<Frame<Bytes>, Infallible>>>> {

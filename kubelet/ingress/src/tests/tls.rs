@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// A certificate for a host, and what believes it.
+/// A certificate for a host, and a client configuration that trusts it.
 pub fn certificate(host: &str) -> (Certificate, Arc<ClientConfig>) {
     let made = rcgen::generate_simple_self_signed([host.to_owned()]).unwrap();
     let secret = secret(&made.cert.pem(), &made.signing_key.serialize_pem());
@@ -63,7 +63,7 @@ async fn each_host_has_its_certificate_and_a_new_one_ends_no_connection() {
     let mut open = greet(ground.https, "app.example", &believes_old).await.unwrap();
     greet(ground.https, "a.b.example", &believes_wild).await.unwrap();
     assert!(greet(ground.https, "app.example", &believes_wild).await.is_err());
-    // Who asks for a host without a certificate gets one that nobody believes.
+    // A host without a certificate gets the untrusted fallback.
     assert!(greet(ground.https, "c.example", &believes_old).await.is_err());
     show(new);
     greet(ground.https, "app.example", &believes_new).await.unwrap();

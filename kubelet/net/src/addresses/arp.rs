@@ -1,44 +1,43 @@
-//! Who has an address on a network: what machines ask and tell each other by ARP (RFC 826, RFC 5227).
+//! Builds and parses ARP frames (RFC 826, RFC 5227).
 
 use super::message::{Heard, Mac, Message, Word};
 use std::net::Ipv4Addr;
 
-/// What its frames are marked with.
 pub const ETHERTYPE: u16 = 0x0806;
 const EVERYBODY: Mac = [0xff; 6];
 const NOBODY: Mac = [0; 6];
-/// Ethernet, IPv4, and how long their addresses are.
+/// The hardware and protocol types (Ethernet, IPv4) and their address lengths.
 const KIND: [u8; 6] = [0, 1, 8, 0, 6, 4];
 const REQUEST: [u8; 2] = [0, 1];
 const REPLY: [u8; 2] = [0, 2];
-/// An Ethernet frame's head and the message.
+/// The Ethernet header plus the ARP packet.
 const LENGTH: usize = 14 + 28;
 
-/// The frame by which a device says something to all machines of a network.
+/// Builds a broadcast probe or announcement.
 pub fn say(from: Mac, word: Word, ip: Ipv4Addr) -> Vec<u8> {
     let own = if word == Word::Asks { Ipv4Addr::UNSPECIFIED } else { ip };
     frame(EVERYBODY, REQUEST, (from, own), (NOBODY, ip))
 }
 
-/// What a frame means to the device `own`; None if it is something else.
+/// Parses a frame received on the interface `own`; `None` if it is not ARP for IPv4.
 pub fn hear(frame: &[u8], own: Mac) -> Option<Heard> {
     let packet = Packet::read(frame)?;
     let question = packet.wanted().map(|ip| (ip.into(), packet.answer(own)));
     Some(Heard { message: packet.message(), question })
 }
 
-/// What stands in a frame.
+/// An ARP packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Packet {
-    /// Whose device says it, and its own address, if any.
+    /// The sender's MAC and IP address. The IP may be unspecified.
     from: (Mac, Ipv4Addr),
-    /// The address that it is about.
+    /// The target IP address.
     about: Ipv4Addr,
     is_request: bool,
 }
 
 impl Packet {
-    /// Reads a frame; None if it is something else.
+    /// Parses a frame; `None` if it is not ARP for IPv4.
     fn read(frame: &[u8]) -> Option<Self> {
         let message = frame.get(14..LENGTH).filter(|message| message[..6] == KIND)?;
         let ip = |at: usize| Some(Ipv4Addr::from(<[u8; 4]>::try_from(&message[at..at + 4]).ok()?));
@@ -46,7 +45,7 @@ impl Packet {
         Some(Packet { from, about: ip(24)?, is_request: message[6..8] == REQUEST })
     }
 
-    /// What its sender says of an address.
+    /// What the sender claims or probes about an address.
     fn message(&self) -> Option<Message> {
         let (from, own) = self.from;
         let (word, ip) = match (own.is_unspecified(), self.is_request) {
@@ -58,18 +57,18 @@ impl Packet {
         Some(Message { from, word, ip: ip.into() })
     }
 
-    /// The address of which its sender wants to know who has it.
+    /// The address that the sender wants to resolve.
     fn wanted(&self) -> Option<Ipv4Addr> {
         (self.is_request && self.from.1 != self.about).then_some(self.about)
     }
 
-    /// The answer to it: this device has that address.
+    /// The reply that this interface has the requested address.
     fn answer(&self, own: Mac) -> Vec<u8> {
         frame(self.from.0, REPLY, (own, self.about), self.from)
     }
 }
 
-/// A message to a device: of one machine about another one, each with the addresses of its device and its own.
+/// Builds a frame to `to`, with the sender's addresses `of` and the target's addresses `about`.
 fn frame(to: Mac, kind: [u8; 2], of: (Mac, Ipv4Addr), about: (Mac, Ipv4Addr)) -> Vec<u8> {
     let (ethertype, own, other) = (ETHERTYPE.to_be_bytes(), of.1.octets(), about.1.octets());
     let parts: [&[u8]; 9] = [&to, &of.0, &ethertype, &KIND, &kind, &of.0, &own, &about.0, &other];
@@ -112,7 +111,7 @@ mod tests {
 
     #[test]
     fn an_answer_tells_who_has_the_address() {
-        // As a kernel answers a question of nobody.
+        // A kernel's reply to a probe.
         let text =
             "ee0675899c05fe0f28534d8308060001080006040002fe0f28534d830a0900c8ee0675899c0500000000";
         let byte = |at: usize| u8::from_str_radix(&text[at..at + 2], 16).unwrap();

@@ -1,8 +1,8 @@
-//! Which addresses this node has, of those that any of several nodes may have. Pure.
+//! Decides which virtual IPs this node holds, of those that several nodes may hold. Pure.
 //!
-//! There is no list of who has what: nodes ask the network. Who hears no answer three times takes the address and
-//! says so to all; who hears another one ask leaves it at that. So an address moves within a second and a half,
-//! also while no API server answers.
+//! There is no registry of owners: nodes probe the network. A node that gets no reply to three probes claims the
+//! address and announces it; a node that sees another node's probe skips its own. An address therefore fails over
+//! within 1.5 seconds, even while no API server is reachable.
 
 use super::message::{Mac, Message, Word};
 use std::collections::hash_map::DefaultHasher;
@@ -11,34 +11,34 @@ use std::hash::{Hash, Hasher};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-/// How long an answer is good.
+/// How long a reply stays valid before the next probe.
 const REST: Duration = Duration::from_millis(400);
-/// Nodes wait differently long, so that one of them asks and the others hear it.
+/// The maximum per-node jitter, so that one node probes and the others observe the probe.
 const SPREAD: Duration = Duration::from_millis(200);
-/// How long an answer may take.
+/// How long to wait for a reply.
 const STEP: Duration = Duration::from_millis(200);
-/// So many questions without an answer mean that nobody has it.
+/// After this many unanswered probes the address is considered free.
 const TRIES: u32 = 3;
-/// How often who has an address says so: machines forget, and some words are lost.
+/// How often the holder announces an address: neighbor caches expire, and frames get lost.
 const REPEAT: Duration = Duration::from_secs(5);
-/// Who has an address and has not said so for this long is no node that runs.
+/// A holder that has not announced its address for this long is not a running node.
 const SILENCE: Duration = Duration::from_secs(16);
 
-/// What is to be said or told.
+/// An action for the caller to execute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Deed {
-    /// Say this to all on the link.
+    /// Broadcast this message on the link.
     Say(Word, IpAddr),
-    /// Tell this to people.
+    /// Report this to the user.
     Tell(News),
 }
 
-/// What people want to know.
+/// A change that is reported to the user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum News {
-    /// This node has it from now on, and nobody objects: two may have taken it in one moment.
+    /// This node has claimed the address, and no other node has contested it. Two may claim it at the same moment.
     Took(IpAddr),
-    /// A machine has it that is no node, or one without an agent.
+    /// The address is in use by a machine that is not a node, or whose agent is not running.
     Strange(IpAddr, Mac),
 }
 
@@ -60,28 +60,29 @@ impl std::fmt::Display for News {
 
 #[derive(Clone, Debug)]
 struct Claim {
-    /// When there is something to do.
+    /// When the next action is due.
     at: Instant,
-    /// So many words were said in a row: questions without an answer, or that it is ours.
+    /// The number of consecutive unanswered probes, or of announcements.
     said: u32,
     is_held: bool,
-    /// It was said that this node took it.
+    /// Whether the claim has been reported.
     is_known: bool,
-    /// Who has it, and when that was last heard.
+    /// The current holder, and when it was last seen.
     holder: Option<Mac>,
     heard: Instant,
-    /// When its holder last told all, or this node began to listen; None once it was found strange.
+    /// When the holder last announced the address, or when this node began to listen. `None` once a conflict has been
+    /// reported.
     told: Option<Instant>,
 }
 
-/// The addresses that this node may have on one link.
+/// The addresses that this node may claim on one link.
 #[derive(Debug)]
 pub struct Claims {
     own: Mac,
     all: BTreeMap<IpAddr, Claim>,
 }
 
-/// How long one node waits longer than others.
+/// This node's jitter for an address.
 fn wait(own: Mac, ip: IpAddr) -> Duration {
     let mut hasher = DefaultHasher::new();
     (own, ip).hash(&mut hasher);
@@ -89,13 +90,14 @@ fn wait(own: Mac, ip: IpAddr) -> Duration {
 }
 
 impl Claims {
-    /// None yet; `own` is the address of the node's device.
+    /// `own` is the MAC address of the node's interface.
     pub fn new(own: Mac) -> Self {
         Claims { own, all: BTreeMap::new() }
     }
 
-    /// The node may have these, and no others. It has `held` already, from before its agent started. Gives those
-    /// that it leaves: who asks for them says so, and others needn't wait until they notice.
+    /// Sets the addresses that this node may claim. It already holds `held`, from before the agent started. Returns the
+    /// addresses that it releases: the caller probes for them, so that other nodes take over without waiting for a
+    /// timeout.
     pub fn set(
         &mut self,
         wanted: &BTreeSet<IpAddr>,
@@ -114,24 +116,24 @@ impl Claims {
         left
     }
 
-    /// Those that this node has.
+    /// The addresses that this node holds.
     pub fn held(&self) -> impl Iterator<Item = IpAddr> {
         self.all.iter().filter(|(_, claim)| claim.is_held).map(|(ip, _)| *ip)
     }
 
-    /// When there is something to do.
+    /// When the next action is due.
     pub fn next(&self) -> Option<Instant> {
         self.all.values().map(|claim| claim.at).min()
     }
 
-    /// Takes in what somebody says.
+    /// Processes a message from another machine.
     pub fn hear(&mut self, message: &Message, now: Instant) -> Option<Deed> {
         let (Message { from, word, ip }, own) = (*message, self.own);
         let claim = self.all.get_mut(&ip).filter(|_| from != own)?;
         let later = now + REST + wait(own, ip);
         match (word, claim.is_held) {
             (Word::Asks, true) => None,
-            // Who had it asks because it has left it.
+            // A probe from the holder means that it has released the address.
             (Word::Asks, false) if claim.holder == Some(from) => {
                 (claim.holder, claim.said, claim.at) = (None, TRIES - 1, now + wait(own, ip));
                 None
@@ -144,7 +146,8 @@ impl Claims {
                 }
                 None
             }
-            // Two have it after the network was parted: one has to give way, and the other one says it once more.
+            // Two nodes hold the address after a network partition. The one with the lower MAC keeps it and announces
+            // it again.
             (_, true) if own < from => {
                 (claim.is_known, claim.said, claim.at) = (false, 0, now);
                 None
@@ -161,7 +164,7 @@ impl Claims {
                 }
                 self.rest(Some(from), now);
                 match was_held {
-                    // The other one has to know of it, to say it once more.
+                    // Notify the other holder, so that it announces the address again.
                     true => Some(Deed::Say(Word::Tells, ip)),
                     false => is_strange.then_some(Deed::Tell(News::Strange(ip, from))),
                 }
@@ -169,7 +172,8 @@ impl Claims {
         }
     }
 
-    /// Who answers for one address is alive for all that it has, for a while.
+    /// A holder that replies for one address is alive, so this postpones the probes for its other addresses, up to a
+    /// limit.
     fn rest(&mut self, holder: Option<Mac>, now: Instant) {
         if holder.is_none() {
             return;
@@ -181,7 +185,7 @@ impl Claims {
         }
     }
 
-    /// Does what it is time for.
+    /// Returns the actions that are due.
     pub fn due(&mut self, now: Instant) -> Vec<Deed> {
         let mut deeds = Vec::new();
         for (ip, claim) in self.all.iter_mut().filter(|(_, claim)| claim.at <= now) {
@@ -211,16 +215,17 @@ mod tests {
     const TICK: Duration = Duration::from_millis(10);
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// Nodes on one link whose time is made up. Kernels answer for what their node has.
+    /// Simulated nodes on one link, with a fake clock. Each node's kernel replies for the addresses that the node
+    /// holds.
     struct Link {
         now: Instant,
         nodes: Vec<Claims>,
-        /// Those whose words reach nobody.
+        /// The nodes that are partitioned from the others.
         cut: BTreeSet<usize>,
-        /// A machine with addresses of its own.
+        /// The addresses of a machine that is not a node.
         stranger: BTreeSet<IpAddr>,
         questions: usize,
-        /// Who said that it took an address.
+        /// The reported claims, each with its node.
         took: Vec<(IpAddr, usize)>,
         strange: Vec<IpAddr>,
     }
@@ -298,7 +303,7 @@ mod tests {
             }
         }
 
-        /// Who has an address, of those that can be heard.
+        /// The reachable nodes that hold an address.
         fn holders(&self, ip: IpAddr) -> Vec<usize> {
             let heard = (0..self.nodes.len()).filter(|node| !self.cut.contains(node));
             heard.filter(|node| self.nodes[*node].held().any(|held| held == ip)).collect()
@@ -337,7 +342,7 @@ mod tests {
             link.cut.insert(dead);
             link.pass(SECOND * 3 / 2);
             assert!((1..=20).all(|n| link.holder(ip(n)) != dead));
-            // Back again, it finds that others have them.
+            // After the partition heals, the node finds that others hold its addresses.
             link.cut.clear();
             link.pass(6 * SECOND);
             for ip in (1..=20).map(ip) {

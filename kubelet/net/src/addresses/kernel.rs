@@ -1,7 +1,7 @@
-//! Addresses for which the kernel answers, and from which it never speaks.
+//! Configures addresses for which the kernel accepts traffic, but which it never uses as a source address.
 //!
-//! For IPv4 a route of type `local` does that. IPv6 answers only for what a device has, so there it is a deprecated
-//! address; its metric marks it as ours.
+//! For IPv4 a route of type `local` does that. IPv6 responds only for addresses on an interface, so a deprecated
+//! address is used; its metric marks it as ours.
 
 use crate::command::{NetError, ip_json};
 use crate::devices::entries;
@@ -10,10 +10,10 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// The devices by address.
+/// The interface of each address.
 type Held = BTreeMap<IpAddr, String>;
 
-/// Those that are there.
+/// Reads the addresses that are currently configured.
 pub async fn read() -> Result<Held, NetError> {
     let routes =
         ip_json(&["-4", "route", "show", "table", "local", "proto", &PROTO.to_string()]).await?;
@@ -30,7 +30,7 @@ pub async fn read() -> Result<Held, NetError> {
     Ok(v4.chain(v6).filter_map(held).collect())
 }
 
-/// The commands of `ip` that lead from the addresses that are there to those that this node has.
+/// The `ip` commands that change the configured addresses `there` to `held`.
 pub fn script(there: &Held, held: &Held) -> String {
     let gone = there.iter().filter(|(ip, device)| held.get(ip) != Some(device));
     let gone = gone.map(|(ip, device)| match ip {

@@ -1,4 +1,4 @@
-//! The networks that this machine shares with others, and sockets that hear and say there who has an address.
+//! The networks that this machine shares with others, and the packet sockets that send and receive ARP and NDP on them.
 
 use super::message::{Heard, Mac, Word};
 use super::{arp, ndp};
@@ -14,22 +14,17 @@ use std::net::IpAddr;
 use std::os::fd::AsRawFd;
 use tokio::io::unix::AsyncFd;
 
-/// A device of this machine, and a network that it is on.
+/// An interface of this machine, and one network that it is on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Link {
-    /// The device's name.
+    /// The interface's name.
     pub name: String,
-    /// Its address.
     pub mac: Mac,
-    /// The network.
     pub net: IpNet,
     device: LinkAddr,
 }
 
-/// Those with other machines on them.
-///
-/// # Errors
-/// The kernel's.
+/// Lists the links that can have other machines on them.
 pub fn links() -> io::Result<Vec<Link>> {
     let all: Vec<InterfaceAddress> = getifaddrs()?.collect();
     let device = |found: &InterfaceAddress| {
@@ -54,19 +49,16 @@ fn ip(address: SockaddrStorage) -> Option<IpAddr> {
     v4.or_else(|| address.as_sockaddr_in6().map(|v6| v6.ip().into()))
 }
 
-/// Hears and says words on a link.
+/// Sends and receives ARP or NDP messages on a link.
 pub struct Ear {
     socket: AsyncFd<Socket>,
     link: Link,
-    /// A member of the groups that are asked for addresses of IPv6.
+    /// Holds the memberships of the IPv6 solicited-node multicast groups.
     member: Option<Socket>,
 }
 
 impl Ear {
-    /// From now on.
-    ///
-    /// # Errors
-    /// The kernel's.
+    /// Opens a packet socket on the link.
     pub fn open(link: &Link) -> io::Result<Self> {
         let is_v6 = link.net.addr().is_ipv6();
         let ethertype = if is_v6 { ndp::ETHERTYPE } else { arp::ETHERTYPE };
@@ -77,16 +69,13 @@ impl Ear {
         }
         socket.set_nonblocking(true)?;
         bind(socket.as_raw_fd(), &link.device as &dyn SockaddrLike)?;
-        // Its successor is unsafe; a socket owns its descriptor and always gives the same one.
+        // The replacement is unsafe. A socket owns its descriptor and always returns the same one.
         #[expect(deprecated)]
         let socket = AsyncFd::new(socket)?;
         Ok(Ear { socket, link: link.clone(), member: None })
     }
 
-    /// Hears questions about these: those of IPv6 don't go to everybody.
-    ///
-    /// # Errors
-    /// The kernel's.
+    /// Joins the multicast groups for these addresses, because IPv6 solicitations are not broadcast.
     pub fn listen_for(&mut self, addresses: &BTreeSet<IpAddr>) -> io::Result<()> {
         let groups = addresses.iter().filter_map(|ip| match ip {
             IpAddr::V4(_) => None,
@@ -103,10 +92,11 @@ impl Ear {
         Ok(())
     }
 
-    /// What is said next. Nothing is lost if nobody waits for it to the end.
+    /// Receives the next message. Cancel-safe.
     ///
     /// # Errors
-    /// The kernel's: the device is gone, say.
+    ///
+    /// Fails if the socket does, for example because the interface is gone.
     pub async fn next(&self) -> io::Result<Heard> {
         loop {
             let mut frame = [0; 128];
@@ -121,14 +111,14 @@ impl Ear {
         }
     }
 
-    /// Sends a frame. One that is lost is asked for or said again.
+    /// Sends a frame. A failure is only logged, because requests and announcements are repeated.
     pub fn send(&self, frame: &[u8]) {
         if let Err(error) = self.socket.get_ref().write_all(frame) {
             tracing::debug!(%error, link = self.link.name, "failed to send an ARP or NDP frame");
         }
     }
 
-    /// Says it to all.
+    /// Broadcasts a message.
     pub fn say(&self, word: Word, ip: IpAddr) {
         self.send(&match ip {
             IpAddr::V4(ip) => arp::say(self.link.mac, word, ip),
@@ -136,7 +126,6 @@ impl Ear {
         });
     }
 
-    /// Where it is.
     pub fn link(&self) -> &Link {
         &self.link
     }

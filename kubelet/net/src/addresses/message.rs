@@ -1,37 +1,35 @@
-//! What machines say to each other of an address, be it by ARP or by neighbour discovery.
+//! Address resolution messages, common to ARP and IPv6 neighbor discovery.
 
 use std::net::IpAddr;
 
-/// The address of a machine's device.
+/// A MAC address.
 pub type Mac = [u8; 6];
 
-/// What somebody says of an address.
+/// What a message states about an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Word {
-    /// Who has it? I don't.
+    /// The sender does not have the address and checks whether any machine does.
     Asks,
-    /// I have it, I say to one who asked or to whom I speak.
+    /// The sender has the address: a reply, or a request that it sends from that address.
     Has,
-    /// I have it, I say to all.
+    /// The sender announces to all machines that it has the address.
     Tells,
 }
 
-/// A message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Message {
-    /// Whose device says it.
+    /// The sender.
     pub from: Mac,
-    /// What.
     pub word: Word,
-    /// Of which address.
+    /// The address that the message is about.
     pub ip: IpAddr,
 }
 
-/// What a frame means.
+/// A parsed frame.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Heard {
-    /// What its sender says of an address.
+    /// What the sender claims or probes.
     pub message: Option<Message>,
-    /// The address of which its sender wants to know who has it, and the frame which says that we do.
+    /// The address that the sender wants to resolve, and the reply to send if this node holds it.
     pub question: Option<(IpAddr, Vec<u8>)>,
 }

@@ -1,8 +1,8 @@
-//! Addresses that belong to no machine: one node at a time has each, and another one takes it when that is gone.
+//! Virtual IPs: one node at a time holds each, and another node takes over when that one fails.
 //!
-//! The kernel answers for those of Services, since it is told that they are the machine's own: so they
-//! stay where they are while an agent is restarted. One that is to go with its process is answered for by that
-//! ([`Addresses::of_process`]), and has a [`Redirect`].
+//! The IPs of Services are configured in the kernel, which responds for them, so they stay in place while an agent
+//! restarts. For an IP that must disappear with its process, the process responds itself ([`Addresses::of_process`])
+//! and uses a [`Redirect`].
 
 pub(crate) mod arp;
 mod claims;
@@ -26,44 +26,45 @@ use std::io;
 use std::net::IpAddr;
 use std::time::Instant;
 
-/// What [`Addresses::wait`] has waited for.
+/// The result of [`Addresses::wait`].
 pub enum Event {
-    /// A word on one of the links, or none any more.
+    /// A frame or an error was received on the link with this index.
     Heard(usize, io::Result<Heard>),
-    /// There is something to say.
+    /// A probe or an announcement is due.
     Due,
-    /// Somebody has changed this machine's routes or devices.
+    /// This machine's routes or interfaces have changed.
     Changed,
 }
 
-/// A link with addresses that this node may have.
+/// A link with addresses that this node may claim.
 struct Place {
     ear: Ear,
     claims: Claims,
 }
 
-/// Those addresses that this node may have.
+/// The virtual IPs that this node may claim.
 #[derive(Default)]
 pub struct Addresses {
     wanted: BTreeSet<IpAddr>,
     places: Vec<Place>,
-    /// What the kernel knows, by address the device; None if that has to be read.
+    /// The addresses that are configured in the kernel, with their interfaces; `None` if they must be read again.
     there: Option<BTreeMap<IpAddr, String>>,
     notices: Option<RouteNotices>,
-    /// The kernel knows nothing of them.
+    /// The addresses are not configured in the kernel; this process responds for them.
     are_of_process: bool,
 }
 
 impl Addresses {
-    /// Those for which this process answers itself, so that they end with it.
+    /// Creates a set for which this process responds itself, so that the addresses disappear with it.
     pub fn of_process() -> Self {
         Addresses { are_of_process: true, ..Addresses::default() }
     }
 
-    /// This node may have these from now on, as far as it is on their networks.
+    /// Sets the addresses that this node may claim. Those outside its networks are ignored.
     ///
     /// # Errors
-    /// The kernel's, or that of `ip`; the same call tries again.
+    ///
+    /// Fails if a socket or `ip` does. Repeating the call retries.
     pub async fn set(&mut self, wanted: BTreeSet<IpAddr>) -> Result<(), NetError> {
         if self.there.is_some() && self.wanted == wanted {
             return Ok(());
@@ -76,7 +77,7 @@ impl Addresses {
         self.look().await
     }
 
-    /// Waits until there is something to do for [`Addresses::act`]; nothing is lost if nobody waits to the end.
+    /// Waits for the next event for [`Addresses::act`]. Cancel-safe.
     pub async fn wait(&mut self) -> Event {
         let next = self.places.iter().filter_map(|place| place.claims.next()).min();
         let due = async {
@@ -107,10 +108,11 @@ impl Addresses {
         }
     }
 
-    /// Does what an event asks for.
+    /// Handles an event.
     ///
     /// # Errors
-    /// As of [`Addresses::set`].
+    ///
+    /// The same as for [`Addresses::set`].
     pub async fn act(&mut self, event: Event) -> Result<Vec<News>, NetError> {
         let now = Instant::now();
         let deeds: Vec<(usize, Deed)> = match event {
@@ -181,7 +183,7 @@ impl Addresses {
         Ok(())
     }
 
-    /// Lets the kernel answer for the addresses that this node has, and for no others.
+    /// Configures exactly the addresses that this node holds in the kernel.
     async fn sync(&mut self) -> Result<(), NetError> {
         if self.are_of_process {
             return Ok(());
@@ -218,7 +220,7 @@ impl Place {
         Ok(Place { ear, claims })
     }
 
-    /// Answers one who looks for an address that this node has.
+    /// Replies to a request for an address that this node holds.
     fn answer(&self, heard: &Heard) {
         if let Some((wanted, answer)) = &heard.question
             && self.claims.held().any(|ip| ip == *wanted)
@@ -228,10 +230,7 @@ impl Place {
     }
 }
 
-/// Removes them all from this machine; says how many there were.
-///
-/// # Errors
-/// When `ip` is missing or refuses.
+/// Removes all virtual IPs from this machine, and returns how many there were.
 pub async fn remove_all() -> Result<usize, NetError> {
     let mut all = Addresses::default();
     let count = all.read().await?.len();

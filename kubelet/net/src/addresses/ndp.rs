@@ -1,33 +1,34 @@
-//! Who has an address of IPv6 on a network: solicitations and advertisements of neighbours (RFC 4861, RFC 4862).
+//! Builds and parses IPv6 neighbor solicitations and advertisements (RFC 4861, RFC 4862).
 
 use super::message::{Heard, Mac, Message, Word};
 use socket2::SockFilter;
 use std::net::Ipv6Addr;
 
-/// What its frames are marked with, as all of IPv6.
+/// The EtherType of all IPv6 traffic.
 pub const ETHERTYPE: u16 = 0x86dd;
 const ICMP: u8 = 58;
-/// The hop limit of what no router has passed on.
+/// The hop limit of a packet that no router has forwarded.
 const UNROUTED: u8 = 255;
 const SOLICITATION: u8 = 135;
 const ADVERTISEMENT: u8 = 136;
-/// Flags of an advertisement: somebody asked for it; it counts before what is known.
+/// Advertisement flags: the message is a reply; it overrides cached entries.
 const SOLICITED: u8 = 0x40;
 const OVERRIDE: u8 = 0x20;
-/// The head of the option that names the device which has the address.
+/// The type and length of the target link-layer address option.
 const DEVICE: [u8; 2] = [2, 1];
-/// A nonce (RFC 3971), which others ignore. A kernel's answer goes to all as well, and is told from a node's word by it.
+/// A nonce option (RFC 3971), which other hosts ignore. It distinguishes a node's announcement from a kernel's reply,
+/// which is multicast as well.
 const OF_NODE: [u8; 8] = *b"\x0e\x01rkube\0";
 const EVERYBODY: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 
-/// Where a frame has the kind of its payload, the sender, the kind of message, its address and its options.
+/// Frame offsets of the next header, the source address, the ICMP type, the target address and the options.
 const AT_PROTOCOL: usize = 20;
 const AT_SOURCE: usize = 22;
 const AT_KIND: usize = 54;
 const AT_TARGET: usize = 62;
 const AT_OPTIONS: usize = 78;
 
-/// Has the kernel keep all other packets of IPv6 to itself.
+/// A BPF filter that drops all other IPv6 packets in the kernel.
 pub const FILTER: [SockFilter; 7] = {
     const LOAD_BYTE: u16 = 0x30;
     const SKIP_IF_EQUAL: u16 = 0x15;
@@ -43,10 +44,10 @@ pub const FILTER: [SockFilter; 7] = {
     ]
 };
 
-/// A sender or a receiver.
+/// The addresses of a sender or a receiver.
 type End = (Mac, Ipv6Addr);
 
-/// The group that is asked for an address.
+/// The solicited-node multicast group of an address.
 pub fn group_of(ip: Ipv6Addr) -> Ipv6Addr {
     Ipv6Addr::new(0xff02, 0, 0, 0, 0, 1, 0xff00, 0) | ip & Ipv6Addr::from_bits(0xff_ffff)
 }
@@ -56,7 +57,7 @@ fn members(group: Ipv6Addr) -> End {
     ([0x33, 0x33, a, b, c, d], group)
 }
 
-/// The frame by which a device says something to all whom it concerns.
+/// Builds a multicast frame of the given kind.
 pub fn say(from: Mac, word: Word, ip: Ipv6Addr) -> Vec<u8> {
     match word {
         Word::Asks => {
@@ -68,7 +69,7 @@ pub fn say(from: Mac, word: Word, ip: Ipv6Addr) -> Vec<u8> {
     }
 }
 
-/// What a frame means to the device `own`; None if it is something else.
+/// Parses a frame received on the interface `own`; `None` if it is not neighbor discovery.
 pub fn hear(frame: &[u8], own: Mac) -> Option<Heard> {
     let options = frame.get(AT_OPTIONS..)?;
     if frame[AT_PROTOCOL..AT_SOURCE] != [ICMP, UNROUTED] {
@@ -108,7 +109,7 @@ fn frame(from: End, to: End, [kind, flags]: [u8; 2], body: &[u8]) -> Vec<u8> {
     [&ethernet[..], &[0x60, 0, 0, 0], &length, &[ICMP, UNROUTED], &ends, &message].concat()
 }
 
-/// The Internet's (RFC 1071), of an even number of bytes.
+/// The Internet checksum (RFC 1071) of an even number of bytes.
 fn checksum(bytes: &[u8]) -> u16 {
     let add = |sum: u16, word: &[u8; 2]| {
         let (sum, carry) = sum.overflowing_add(u16::from_be_bytes(*word));

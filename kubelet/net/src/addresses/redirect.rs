@@ -1,4 +1,4 @@
-//! Connections to an address that are led on, as long as this process lives.
+//! DNAT for connections to an address, which lasts only as long as this process.
 
 use crate::command::{NetError, tables};
 use crate::family::Spelling;
@@ -9,21 +9,22 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, Command};
 
-/// How often, and at what distance, it is looked whether the rules are there.
+/// How many times, and at what interval, to check whether the table exists.
 const LOOKS: u32 = 100;
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Gone when it is dropped, and when this process ends, however that happens: the table belongs to an `nft` that ends
-/// with its input.
+/// The redirect is removed on drop and when this process exits for any reason: the table is owned by an `nft` process
+/// that exits when its stdin closes.
 pub struct Redirect(
     #[expect(dead_code, reason = "held so that the process is killed on drop")] Child,
 );
 
 impl Redirect {
-    /// Leads what comes for `from` to `to`, from other machines and from this one.
+    /// Redirects connections for `from` to `to`, both from other machines and from this one.
     ///
     /// # Errors
-    /// When `nft` is missing or refuses, as on kernels before 5.12.
+    ///
+    /// Fails if `nft` is missing or rejects the table, as on kernels before 5.12.
     pub async fn start(from: SocketAddr, to: SocketAddr) -> Result<Self, NetError> {
         let table = Family::of(from.ip()).table(&format!("rkube-port-{}", from.port()));
         let start = |source| NetError::Start { tool: "nft", source };

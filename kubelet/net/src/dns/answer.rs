@@ -1,4 +1,4 @@
-//! The answer to a question: from what the node knows of the cluster, or from others.
+//! Resolves a query, either from the cluster's Services or through upstream servers.
 
 use super::message::{Code, Foreign, Question, Reply, kind};
 use super::names::{Data, Found, Record, look_up};
@@ -9,12 +9,12 @@ use rkube_api::coredns::{Custom, Host, Route};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-/// Seconds for which an answer may be kept.
+/// The TTL of cluster records, in seconds.
 const TTL: u32 = 5;
-/// Names that lead to names that lead to names.
+/// The maximum length of a CNAME chain.
 const DEPTH: usize = 8;
 
-/// Answers names of the cluster, and passes on the others.
+/// Resolves cluster names and forwards all others.
 pub struct Resolver {
     domain: String,
     services: Arc<RwLock<Services>>,
@@ -23,25 +23,25 @@ pub struct Resolver {
     custom: RwLock<Custom>,
 }
 
-/// What comes of a question at once.
+/// The immediate outcome of a query.
 #[derive(Debug)]
 pub enum Answer {
-    /// A message; none for what is no question.
+    /// The response; `None` if the message is not a query.
     Now(Option<Vec<u8>>),
-    /// Others are to be asked.
+    /// Upstream servers must be queried.
     Later(Later),
 }
 
-/// A question that others know more about.
+/// A query that needs upstream servers.
 #[derive(Debug)]
 pub struct Later {
     question: Question,
-    /// What the cluster says about it: names that lead on.
+    /// The CNAME records that the cluster has contributed so far.
     records: Vec<Record>,
     forward: Forward,
 }
 
-/// A query to other servers.
+/// A query to upstream servers.
 #[derive(Debug)]
 struct Forward {
     name: String,
@@ -51,14 +51,15 @@ struct Forward {
     servers: Vec<SocketAddr>,
 }
 
-/// How far the cluster's own names lead.
+/// Where resolution within the cluster ends.
 enum Way {
     End(Code),
     Elsewhere(Forward),
 }
 
 impl Resolver {
-    /// A resolver for `domain`, `cluster.local` for example, that asks all others but the one at `own`.
+    /// Creates a resolver for `domain`, for example `cluster.local`. It never forwards to `own`, which is its own
+    /// address.
     pub fn new(own: IpAddr, domain: &str, services: Arc<RwLock<Services>>) -> Self {
         let domain = domain.trim_matches('.').to_lowercase();
         let (address, custom) = (SocketAddr::new(own, PORT), RwLock::default());
@@ -71,12 +72,12 @@ impl Resolver {
         self.others.clear_cache();
     }
 
-    /// Who is asked about names that are none of the cluster's.
+    /// Sets the upstream servers for names outside the cluster.
     pub fn forward(&self, forwarding: Forwarding) {
         self.others.set(forwarding);
     }
 
-    /// Answers a message as far as nobody has to be asked.
+    /// Resolves a query as far as possible without upstream servers.
     pub fn answer(&self, message: &[u8], by: Transport) -> Answer {
         let question = match Question::read(message) {
             Ok(question) => question,
@@ -104,7 +105,7 @@ impl Resolver {
         }
     }
 
-    /// Answers with the help of others.
+    /// Completes a query through upstream servers.
     pub async fn ask(&self, later: Later, message: &[u8], by: Transport) -> Vec<u8> {
         let Later { question, mut records, forward } = later;
         if forward.name == question.name && records.is_empty() {
@@ -128,7 +129,7 @@ impl Resolver {
         self.finish(&question, message, code, &mut records, by)
     }
 
-    /// Gathers what the cluster says about a question, from name to name.
+    /// Collects the cluster's records for a question, following CNAMEs.
     fn follow(&self, question: &Question, records: &mut Vec<Record>) -> Way {
         let (services, custom) = (self.services.read(), self.custom.read());
         let mut name = question.name.clone();
@@ -151,7 +152,7 @@ impl Resolver {
                     let (rewritten, servers) = (route.name.into_owned(), servers.to_vec());
                     return Way::Elsewhere(Forward { name: rewritten, owner: name, servers });
                 }
-                // Nobody may believe that a name isn't there because this node has just started.
+                // A node that has just started must not return NXDOMAIN for a name that exists.
                 _ if !services.are_complete() => return Way::End(Code::ServerFailure),
                 Found::Nothing if records.is_empty() => return Way::End(Code::NameError),
                 Found::Nothing => return Way::End(Code::NoError),
@@ -194,7 +195,7 @@ impl Resolver {
         records: &mut [Record],
         by: Transport,
     ) -> Vec<u8> {
-        // Who takes the first of several addresses is to find another one each time.
+        // Rotate the records, so that clients that use the first address are spread across all of them.
         if !records.is_empty() && !matches!(records[0].1, Data::Cname(_)) {
             let turn = usize::from(question.id) % records.len();
             records.rotate_left(turn);
@@ -206,7 +207,7 @@ impl Resolver {
         question.answer(message, code, &Reply { domain: &self.domain, records, ttl: TTL, room })
     }
 
-    /// The response of other servers for a name; None if there is none.
+    /// The upstream response for a name; `None` if there is none.
     async fn addresses_elsewhere(&self, forward: &Forward, wanted: u16) -> Option<Foreign> {
         let message = Question::about(&forward.name, wanted);
         let question = Question::read(&message).ok()?;

@@ -1,32 +1,32 @@
-//! Answers of other servers, kept for as long as they say themselves: the absence of a name too, since a pod
-//! asks for each foreign name in all its search domains first.
+//! Caches upstream responses for their TTL. Negative responses are cached too, because a pod first tries each external
+//! name in all its search domains.
 
 use super::message::{Code, Foreign, Question};
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-/// Nothing is kept for longer: what changed elsewhere is known here soon.
+/// The maximum TTL in seconds, so that upstream changes are seen soon.
 const LONGEST: u32 = 30;
-/// How many answers are kept. They are small, and go within seconds.
+/// Entries are small and expire within seconds.
 const ROOM: usize = 4096;
 
 #[derive(Debug)]
 struct Kept {
     answer: Vec<u8>,
-    /// Where its records' times stand.
+    /// The offsets of the records' TTL fields.
     times: Vec<usize>,
     since: Instant,
     ttl: Duration,
 }
 
-/// What others answered lately.
+/// Recent upstream responses.
 #[derive(Debug, Default)]
 pub struct Cache {
     answers: HashMap<Vec<u8>, Kept>,
 }
 
 impl Cache {
-    /// The answer to `question`, which is `message`, if it is known. Its records have aged.
+    /// The cached response to `question`, which was parsed from `message`, with its TTLs reduced by its age.
     pub fn get(&self, question: &Question, message: &[u8], now: Instant) -> Option<Vec<u8>> {
         let kept = self.answers.get(&question.essence(message))?;
         let age = now.saturating_duration_since(kept.since);
@@ -43,7 +43,7 @@ impl Cache {
         Some(answer)
     }
 
-    /// Keeps an answer if it is one to keep.
+    /// Stores a response if it is cacheable.
     pub fn put(&mut self, question: &Question, message: &[u8], answer: &[u8], now: Instant) {
         let Some(foreign) = Foreign::read(answer) else { return };
         let says_what_is = [Code::NoError as u16, Code::NameError as u16].contains(&foreign.code);
@@ -61,7 +61,6 @@ impl Cache {
         self.answers.insert(question.essence(message), kept);
     }
 
-    /// Forgets everything.
     pub fn clear(&mut self) {
         self.answers.clear();
     }

@@ -1,17 +1,17 @@
-//! Messages of DNS (RFC 1035) as far as a server of our kind reads and writes them: questions of any type,
-//! answers with the records of [`Data`], and how long the answers of others may be kept.
+//! Parses and writes the parts of DNS messages (RFC 1035) that cluster DNS needs: queries of any type, responses with
+//! the records of [`Data`], and the TTLs of upstream responses.
 
 use super::names::{Data, Record};
 use std::ops::Range;
 
-/// What every message begins with.
+/// The length of the header.
 const HEADER: usize = 12;
-/// What a client takes by UDP that does not say it (RFC 1035, section 2.3.4).
+/// The UDP payload size of a client without EDNS (RFC 1035, section 2.3.4).
 const SMALLEST: u16 = 512;
-/// What fits into a frame everywhere (DNS flag day 2020).
+/// The UDP payload size that avoids fragmentation on all networks (DNS flag day 2020).
 const LARGEST: u16 = 1232;
 
-/// Types of records.
+/// Record types.
 pub mod kind {
     pub const A: u16 = 1;
     pub const CNAME: u16 = 5;
@@ -24,11 +24,11 @@ pub mod kind {
     pub const ANY: u16 = 255;
 }
 
-/// Internet, and whatever there is.
+/// The classes IN and ANY.
 const IN: u16 = 1;
 const ANY_CLASS: u16 = 255;
 
-// Bits of the second word.
+// Bits of the header's flags field.
 const RESPONSE: u16 = 1 << 15;
 const OPCODE: u16 = 0b1111 << 11;
 const AUTHORITATIVE: u16 = 1 << 10;
@@ -36,27 +36,27 @@ const TRUNCATED: u16 = 1 << 9;
 const RECURSION_DESIRED: u16 = 1 << 8;
 const RECURSION_AVAILABLE: u16 = 1 << 7;
 
-/// How a question was answered.
+/// A response code (RCODE).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u16)]
 pub enum Code {
-    /// With what there is
+    /// NOERROR.
     NoError = 0,
-    /// The question can't be read.
+    /// FORMERR: the query cannot be parsed.
     FormatError = 1,
-    /// Not now
+    /// SERVFAIL: a temporary failure.
     ServerFailure = 2,
-    /// There is no such name.
+    /// NXDOMAIN: the name does not exist.
     NameError = 3,
-    /// Not this kind of question
+    /// NOTIMP: the opcode is not supported.
     NotImplemented = 4,
-    /// Not here
+    /// REFUSED.
     Refused = 5,
-    /// A version of EDNS that is not known; its upper bits stand in the OPT record.
+    /// BADVERS: an unknown EDNS version. The code's upper bits are in the OPT record.
     BadVersion = 16,
 }
 
-/// Reads a message from its beginning.
+/// A cursor over a message.
 struct Reader<'a> {
     message: &'a [u8],
     at: usize,
@@ -77,7 +77,7 @@ impl<'a> Reader<'a> {
         Some(u32::from(self.word()?) << 16 | u32::from(self.word()?))
     }
 
-    /// The next label; empty at a name's end and where it goes on elsewhere.
+    /// The next label; empty at the end of a name and at a compression pointer.
     fn label(&mut self) -> Option<&'a [u8]> {
         match self.take(1)?[0] {
             length @ 0..64 => self.take(length.into()),
@@ -92,34 +92,35 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// What a client says of itself beside its question (EDNS, RFC 6891).
+/// A client's EDNS parameters (RFC 6891).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Extension {
     room: u16,
     version: u8,
 }
 
-/// A question.
+/// A parsed query.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Question {
-    /// By which its answer is known.
+    /// The transaction ID.
     pub id: u16,
     flags: u16,
-    /// The name in lower case without the last dot. A byte that no name of the cluster has is a `?`.
+    /// The name in lower case, without the trailing dot. Bytes that cannot occur in a cluster name are replaced by `?`.
     pub name: String,
-    /// The type of record asked for: see [`kind`].
+    /// The queried record type: see [`kind`].
     pub kind: u16,
     class: u16,
-    /// Where it stands in the message.
+    /// The position of the question section in the message.
     place: Range<usize>,
     extension: Option<Extension>,
 }
 
 impl Question {
-    /// Reads a message.
+    /// Parses a query.
     ///
     /// # Errors
-    /// The answer to what is none; None if it deserves none.
+    ///
+    /// The error response to send, or `None` if the message gets no response.
     pub fn read(message: &[u8]) -> Result<Question, Option<Vec<u8>>> {
         let mut reader = Reader { message, at: 0 };
         let mut word = || reader.word().ok_or(None);
@@ -138,7 +139,7 @@ impl Question {
         read.ok_or_else(|| bare(Code::FormatError))
     }
 
-    /// Reads what follows the header.
+    /// Parses the sections after the header.
     fn with_body(mut self, reader: &mut Reader, records: u32) -> Option<Question> {
         loop {
             let label = reader.label()?;
@@ -169,7 +170,7 @@ impl Question {
         Some(self)
     }
 
-    /// The message that asks for records of this type at a name.
+    /// Builds a query for the records of this type at a name.
     pub fn about(name: &str, kind: u16) -> Vec<u8> {
         let mut out = Vec::new();
         for word in [rand::random(), RECURSION_DESIRED, 1, 0, 0, 0] {
@@ -181,7 +182,7 @@ impl Question {
         out
     }
 
-    /// Why it can't be answered whatever the name is.
+    /// The error code for a query that cannot be served, whatever its name.
     pub fn fault(&self) -> Option<Code> {
         match self.extension {
             Some(Extension { version: 1.., .. }) => Some(Code::BadVersion),
@@ -190,12 +191,12 @@ impl Question {
         }
     }
 
-    /// What the client takes by UDP.
+    /// The largest UDP response that the client accepts.
     pub fn room(&self) -> usize {
         self.extension.map_or(SMALLEST, |e| e.room).clamp(SMALLEST, LARGEST).into()
     }
 
-    /// What two questions with the same answer have in common: all but the id and the case of the name.
+    /// The query without its ID and with the name in lower case. Queries with the same key get the same response.
     pub fn essence(&self, message: &[u8]) -> Vec<u8> {
         let mut essence = message[2..].to_vec();
         // The name is followed by type and class, whose bytes may look like letters.
@@ -203,7 +204,7 @@ impl Question {
         essence
     }
 
-    /// Makes the answer to a question with the same essence one to this, which is `message`.
+    /// Adapts the response to a query with the same cache key, so that it matches this query, which is `message`.
     pub fn put_into(&self, message: &[u8], answer: &mut [u8]) {
         answer[..2].copy_from_slice(&message[..2]);
         if let Some(place) = answer.get_mut(self.place.clone()) {
@@ -211,7 +212,7 @@ impl Question {
         }
     }
 
-    /// Whether `answer` is one to this question, which is `message`. Who can't answer need not repeat it.
+    /// Whether `response` belongs to this query, which is `message`. An error response need not repeat the question.
     pub fn is_answered_by(&self, message: &[u8], answer: &[u8]) -> bool {
         let Some(flags) = answer.get(3).filter(|_| answer.len() >= HEADER) else { return false };
         let says_what_is = [Code::NoError as u8, Code::NameError as u8].contains(&(flags & 0b1111));
@@ -221,9 +222,9 @@ impl Question {
             && repeated.is_some_and(|theirs| theirs.eq_ignore_ascii_case(&message[place]))
     }
 
-    /// An answer of the cluster's own to this question, which is `message`. One without records says for how
-    /// long that may be believed (RFC 2308). What has no room is left out, and the client told so: some make
-    /// do with what they got, others ask again by TCP.
+    /// Builds the cluster's response to this query, which is `message`. A response without records includes the
+    /// negative caching TTL (RFC 2308). Records that do not fit are omitted and the TC bit is set: some clients use
+    /// what they got, others retry over TCP.
     pub fn answer(&self, message: &[u8], code: Code, reply: &Reply) -> Vec<u8> {
         let end = self.extension.map_or(0, |_| OPT_LENGTH);
         let mut out = header(self.id, self.flags, code, 1, [0; 3]);
@@ -261,7 +262,7 @@ impl Question {
         out
     }
 
-    /// The name that was asked for is not written twice.
+    /// Writes the queried name as a compression pointer.
     fn write_name(&self, out: &mut Vec<u8>, name: &str) {
         if name == self.name {
             out.extend([0xc0, HEADER as u8]);
@@ -271,20 +272,19 @@ impl Question {
     }
 }
 
-/// What an answer says.
+/// The content of a response.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Reply<'a> {
-    /// The cluster's domain, for which it speaks; empty for none.
+    /// The cluster domain, for which the response is authoritative; empty for none.
     pub domain: &'a str,
-    /// The records.
     pub records: &'a [Record],
-    /// Seconds for which it may be kept.
+    /// The TTL in seconds.
     pub ttl: u32,
-    /// How long the message may get.
+    /// The maximum length of the message.
     pub room: usize,
 }
 
-/// An OPT record without options.
+/// The length of an OPT record without options.
 const OPT_LENGTH: usize = 11;
 
 fn header(id: u16, asked: u16, code: Code, questions: u16, others: [u16; 3]) -> Vec<u8> {
@@ -297,8 +297,8 @@ fn header(id: u16, asked: u16, code: Code, questions: u16, others: [u16; 3]) -> 
     out
 }
 
-/// A name in full. What has labels that no name may have is left as far as it goes: names of the cluster are
-/// checked when they are made, and names of others come from messages.
+/// Writes an uncompressed name. Empty labels are skipped and overlong ones truncated: cluster names are validated on
+/// creation, and upstream names come from DNS messages.
 fn write_name(out: &mut Vec<u8>, name: &str) {
     for label in name.split('.').filter(|label| !label.is_empty()) {
         let label = &label.as_bytes()[..label.len().min(63)];
@@ -308,14 +308,14 @@ fn write_name(out: &mut Vec<u8>, name: &str) {
     out.push(0);
 }
 
-/// All of a record but its name.
+/// Writes a record without its name.
 fn write_record(out: &mut Vec<u8>, data: &Data, ttl: u32) {
     write_fields(out, data.kind(), ttl, |out| match data {
         Data::Address(std::net::IpAddr::V4(ip)) => out.extend(ip.octets()),
         Data::Address(std::net::IpAddr::V6(ip)) => out.extend(ip.octets()),
         Data::Cname(name) | Data::Ptr(name) => write_name(out, name),
         Data::Srv(port, name) => {
-            // Priority and weight: all are alike.
+            // Priority and weight are the same for all targets.
             out.extend([0, 0, 0, 100]);
             out.extend(port.to_be_bytes());
             write_name(out, name);
@@ -338,36 +338,36 @@ fn write_fields(out: &mut Vec<u8>, kind: u16, ttl: u32, data: impl FnOnce(&mut V
     out[length_at..length_at + 2].copy_from_slice(&length.to_be_bytes());
 }
 
-/// Who says that there is nothing, and for how long.
+/// Writes the SOA record of a negative response.
 fn write_authority(out: &mut Vec<u8>, domain: &str, ttl: u32) {
     write_name(out, domain);
     write_fields(out, kind::SOA, ttl, |out| {
         write_name(out, &format!("ns.dns.{domain}"));
         write_name(out, &format!("hostmaster.{domain}"));
-        // Serial, refresh, retry, expire, and how long there is nothing.
+        // Serial, refresh, retry, expire and the negative caching TTL.
         for number in [1, 7200, 1800, 86400, ttl] {
             out.extend(number.to_be_bytes());
         }
     });
 }
 
-/// Somebody else's answer.
+/// A parsed upstream response.
 #[derive(Debug)]
 pub struct Foreign {
-    /// How it answers.
+    /// The response code.
     pub code: u16,
-    /// Whether something has been left out.
+    /// Whether the TC bit is set.
     pub is_cut: bool,
-    /// Where the records' times stand, and the shortest of them.
+    /// The offsets of the records' TTL fields.
     pub times: Vec<usize>,
-    /// Seconds for which all of it may be kept; None if nothing says so.
+    /// The smallest TTL, in seconds; `None` if there is no record.
     pub ttl: Option<u32>,
-    /// The names and addresses that it answers with.
+    /// The address and CNAME records of the answer section.
     pub records: Vec<Record>,
 }
 
 impl Foreign {
-    /// Reads an answer; None if it is damaged.
+    /// Parses a response; `None` if it is malformed.
     pub fn read(answer: &[u8]) -> Option<Foreign> {
         let mut reader = Reader { message: answer, at: 2 };
         let flags = reader.word()?;
@@ -407,7 +407,7 @@ impl Foreign {
     }
 }
 
-/// The name that begins at `at` and may go on at earlier places.
+/// Decodes the name at `at`, following compression pointers.
 fn full_name(message: &[u8], mut at: usize) -> Option<String> {
     let mut name = String::new();
     loop {
@@ -422,7 +422,7 @@ fn full_name(message: &[u8], mut at: usize) -> Option<String> {
             }
             192.. => {
                 let to = usize::from(length & 0b11_1111) << 8 | usize::from(*message.get(at + 1)?);
-                // Only backwards: so it ends.
+                // Follow only backward pointers, so that the loop terminates.
                 at = (to < at).then_some(to)?;
             }
             _ => return None,

@@ -1,7 +1,7 @@
-//! Cluster DNS, answered by every node for its own pods: no system pods, and no hop to another node.
+//! Cluster DNS, served by every node for its own pods: no system pods, and no hop to another node.
 //!
-//! [`names`] decides what a name leads to, [`answer`] what a question gets, with the help of [`others`] for
-//! names that are none of the cluster's. [`message`] reads and writes, [`server`] has the sockets.
+//! [`names`] looks up cluster names, [`resolver`] resolves a query, and [`upstream`] forwards names outside the
+//! cluster. [`message`] parses and writes messages, and [`server`] owns the sockets.
 
 pub mod answer;
 mod cache;

@@ -1,4 +1,4 @@
-//! Names of the cluster's domain, as Kubernetes' DNS specification 1.1.0 has them.
+//! The names in the cluster domain, as defined by the Kubernetes DNS specification 1.1.0.
 
 use super::message::kind;
 use crate::services::{Endpoint, EndpointPort, Name, Service, Services, Target};
@@ -7,18 +7,15 @@ use std::net::{IpAddr, Ipv6Addr};
 /// The version of the specification.
 const VERSION: &str = "1.1.0";
 
-/// What a record says.
+/// The data of a record.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Data {
-    /// An address.
+    /// An A or AAAA record.
     Address(IpAddr),
-    /// Another name.
     Cname(String),
-    /// The name of an address.
     Ptr(String),
-    /// A port at a name.
+    /// The port and the target name.
     Srv(u16, String),
-    /// Text.
     Txt(&'static str),
 }
 
@@ -35,28 +32,28 @@ impl Data {
         }
     }
 
-    /// Whether who asks for this type gets the record: another name leads on whatever is asked.
+    /// Whether the record matches a query for this type. A CNAME matches every type.
     pub fn fits(&self, wanted: u16) -> bool {
         matches!(self, Data::Cname(_)) || [kind::ANY, self.kind()].contains(&wanted)
     }
 }
 
-/// A name and what is said of it.
+/// A record's name and data.
 pub type Record = (String, Data);
 
-/// What there is at a name.
+/// The result of a lookup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Found {
-    /// These records, of whatever type; none if the name only has others below it.
+    /// The records at the name, of any type; empty if the name only has subdomains.
     Records(Vec<Record>),
     /// The name does not exist.
     Nothing,
-    /// It is none of the cluster's.
+    /// The name is outside the cluster domain.
     Foreign,
 }
 
-/// Looks a name up: its labels in lower case, the first one first. `domain` is `cluster.local`, and
-/// `wanted` is the type of the query.
+/// Looks up a name, given as its lower-case labels from left to right. `domain` is the cluster domain, and `wanted` is
+/// the type of the query.
 pub fn look_up(services: &Services, domain: &str, labels: &[&str], wanted: u16) -> Found {
     let name = labels.join(".");
     if let Some(reversed) =
@@ -92,7 +89,7 @@ pub fn look_up(services: &Services, domain: &str, labels: &[&str], wanted: u16) 
     records.map_or(Found::Nothing, Found::Records)
 }
 
-/// `["7", "0", "43", "10", "in-addr"]` is 10.43.0.7; before `ip6` stand 32 hexadecimal digits.
+/// `["7", "0", "43", "10", "in-addr"]` is 10.43.0.7; `ip6` is preceded by 32 hexadecimal digits.
 fn address_of(reversed: &[&str]) -> Option<IpAddr> {
     let parts: Vec<&str> = reversed.iter().rev().copied().collect();
     match &parts[..] {
@@ -104,12 +101,12 @@ fn address_of(reversed: &[&str]) -> Option<IpAddr> {
     }
 }
 
-/// The whole name of a Service.
+/// The fully qualified name of a Service.
 fn name_of((namespace, service): &Name, domain: &str) -> String {
     format!("{service}.{namespace}.svc.{domain}")
 }
 
-/// The names that an address has: a Service's, or those of endpoints with a name of their own.
+/// The reverse names of an address: that of its Service, or those of endpoints with a hostname.
 fn names_of(services: &Services, domain: &str, ip: IpAddr) -> Vec<String> {
     let mut names = Vec::new();
     for (key, service) in services.iter() {
@@ -127,12 +124,12 @@ fn names_of(services: &Services, domain: &str, ip: IpAddr) -> Vec<String> {
     names
 }
 
-/// The name of an endpoint below its Service's.
+/// An endpoint's label under its Service's name.
 fn host_of(endpoint: &Endpoint) -> String {
     endpoint.hostname.clone().unwrap_or_else(|| endpoint.ip.to_string().replace(['.', ':'], "-"))
 }
 
-/// A Service that names are looked up below.
+/// A lookup under one Service's name.
 struct Lookup<'a> {
     services: &'a Services,
     domain: &'a str,
@@ -195,7 +192,7 @@ fn some(records: Vec<Record>) -> Option<Vec<Record>> {
     (!records.is_empty()).then_some(records)
 }
 
-/// An endpoint may stand in several slices.
+/// An endpoint may appear in several slices.
 fn unique(mut records: Vec<Record>) -> Vec<Record> {
     records.sort_unstable();
     records.dedup();

@@ -1,4 +1,4 @@
-//! What other name servers know: those of the machine, or who is named for a domain.
+//! Forwards queries to upstream name servers: the machine's own, or those configured for a domain.
 
 use super::cache::Cache;
 use super::message::{Code, Question};
@@ -12,39 +12,36 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
-/// Where name servers listen.
+/// The DNS port.
 pub const PORT: u16 = 53;
-/// The largest message.
+/// The maximum length of a message.
 pub const MESSAGE: usize = u16::MAX as usize;
-/// How long another server has for its answer.
+/// How long to wait for an upstream server's response.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// For how long the machine's list of servers is not read again.
+/// How long the machine's list of servers is cached.
 const LIST_IS_FRESH: Duration = Duration::from_secs(1);
 
-/// How a message travels.
+/// The transport of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Transport {
-    /// As one datagram
+    /// One datagram per message.
     Udp,
-    /// With its length before it
+    /// Length-prefixed messages.
     Tcp,
 }
 
-/// Who is asked about which names, as a cluster's administrator says it.
+/// The upstream servers that the administrator has configured.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Forwarding {
-    /// The servers of these domains and all below them.
+    /// The servers for these domains and their subdomains.
     pub domains: BTreeMap<String, Vec<SocketAddr>>,
-    /// The servers of all other names; those of the machine if there are none.
+    /// The servers for all other names; empty for the machine's servers.
     pub others: Vec<SocketAddr>,
 }
 
 impl Forwarding {
-    /// Reads the settings that kube-dns has in its ConfigMap, each of them JSON: `stubDomains` and
-    /// `upstreamNameservers`. An address may have a port.
-    ///
-    /// # Errors
-    /// What can't be read, and why.
+    /// Parses the kube-dns ConfigMap's keys `stubDomains` and `upstreamNameservers`, both JSON. An address may have a
+    /// port. The error names the invalid key and the cause.
     pub fn read(settings: &BTreeMap<String, String>) -> Result<Self, String> {
         fn json<T: serde::de::DeserializeOwned + Default>(
             settings: &BTreeMap<String, String>,
@@ -72,7 +69,7 @@ impl Forwarding {
         })
     }
 
-    /// The servers for a name in lower case; None for those of the machine.
+    /// The servers for a lower-case name; `None` for the machine's servers.
     fn servers(&self, name: &str) -> Option<&[SocketAddr]> {
         let mut rest = Some(name);
         while let Some(domain) = rest {
@@ -85,26 +82,26 @@ impl Forwarding {
     }
 }
 
-/// The machine's own servers, as they were read.
+/// The machine's name servers, and when they were read.
 #[derive(Debug)]
 struct List {
     servers: Arc<[SocketAddr]>,
     read: Instant,
 }
 
-/// All servers but the cluster's.
+/// The upstream servers and the response cache.
 #[derive(Debug)]
 pub struct Others {
     own: IpAddr,
     forwarding: RwLock<Forwarding>,
     list: Mutex<Option<List>>,
-    /// Who answered last after another had not: it is asked first.
+    /// The server that last responded after another had failed. It is tried first.
     helper: Mutex<Option<SocketAddr>>,
     cache: Mutex<Cache>,
 }
 
 impl Others {
-    /// All but the one at `own`.
+    /// `own` is the cluster DNS address, which is never queried.
     pub fn new(own: IpAddr) -> Self {
         Others {
             own,
@@ -115,7 +112,7 @@ impl Others {
         }
     }
 
-    /// From now on these are asked.
+    /// Replaces the forwarding configuration.
     pub fn set(&self, forwarding: Forwarding) {
         let mut current = self.forwarding.write();
         if *current != forwarding {
@@ -129,13 +126,13 @@ impl Others {
         self.cache.lock().clear();
     }
 
-    /// What was answered lately to `question`, which is `message`.
+    /// The cached response to `question`, which was parsed from `message`.
     pub fn known(&self, question: &Question, message: &[u8]) -> Option<Vec<u8>> {
         self.cache.lock().get(question, message, Instant::now())
     }
 
-    /// Passes a question on, as it is, to one server after another. Who says that it can't answer is
-    /// believed if no other one can. `servers` replace the configured ones unless the list is empty.
+    /// Forwards a query unchanged to one server after another. SERVFAIL or REFUSED is returned only if no other server
+    /// does better. `servers` replace the configured ones unless the list is empty.
     pub async fn ask(
         &self,
         question: &Question,
@@ -176,7 +173,7 @@ impl Others {
         refusal
     }
 
-    /// The servers for a name, in the order in which they are asked.
+    /// The servers for a name, in the order in which they are tried.
     fn servers(&self, name: &str, given: &[SocketAddr]) -> Vec<SocketAddr> {
         let named = match given {
             [] => self.forwarding.read().servers(name).map(<[_]>::to_vec),
@@ -202,8 +199,8 @@ impl Others {
     }
 }
 
-/// The machine's name servers. A node in a network namespace of its own doesn't reach one on loopback, but
-/// systemd tells elsewhere whom its own one asks.
+/// The machine's name servers. A node in a separate network namespace cannot reach one on loopback, so
+/// systemd-resolved's upstream servers are added in that case.
 fn name_servers(own: IpAddr) -> Vec<SocketAddr> {
     let read = |path: &str| servers_in(&std::fs::read_to_string(path).unwrap_or_default());
     let mut all = read("/etc/resolv.conf");
@@ -238,7 +235,7 @@ async fn ask_by_udp(
     let mut buffer = vec![0; MESSAGE];
     loop {
         let length = socket.recv(&mut buffer).await?;
-        // Port, id and question tell the answer from a guessed one.
+        // The port, ID and question distinguish the real response from a spoofed one.
         if question.is_answered_by(message, &buffer[..length]) {
             buffer.truncate(length);
             return Ok(buffer);
@@ -260,7 +257,7 @@ async fn ask_by_tcp(
     }
 }
 
-/// A message by TCP has its length before it (RFC 1035, section 4.2.2).
+/// Reads a length-prefixed message (RFC 1035, section 4.2.2).
 pub async fn read_message(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
     let mut message = vec![0; stream.read_u16().await?.into()];
     stream.read_exact(&mut message).await?;

@@ -20,9 +20,9 @@ use tokio::time::timeout;
 
 /// The port that the server binds.
 const LISTEN_PORT: u16 = 10253;
-/// Questions under way at once; more are dropped, and asked again by who wants to know.
+/// The limit for queries in flight. Further ones are dropped, and clients retry.
 const AT_ONCE: usize = 1024;
-/// How long a TCP client has for its next question.
+/// How long a TCP client may take to send its next query.
 const IDLE: Duration = Duration::from_secs(10);
 
 /// The nftables chains that deliver port 53 of `own` to the server. `services` is the chain for Service addresses.
@@ -60,10 +60,11 @@ pub(crate) fn chains(own: IpAddr, services: &str) -> String {
     )
 }
 
-/// Takes the address `own` and answers there until dropped.
+/// Adds the address `own` to the loopback interface and serves DNS on it until dropped.
 ///
 /// # Errors
-/// When the address can't be taken.
+///
+/// Fails if the address cannot be added or bound.
 pub async fn run(own: IpAddr, resolver: Arc<Resolver>) -> Result<(), NetError> {
     let at = SocketAddr::from((own, LISTEN_PORT));
     ip_batch(&add_address(own, "lo")).await?;
@@ -76,7 +77,7 @@ pub async fn run(own: IpAddr, resolver: Arc<Resolver>) -> Result<(), NetError> {
     }
 }
 
-/// Answers what comes by UDP. Only who has to ask others gets a task of its own.
+/// Serves UDP queries. Only a query that needs upstream servers gets a separate task.
 pub async fn datagrams(
     socket: Arc<UdpSocket>,
     resolver: Arc<Resolver>,
@@ -84,7 +85,7 @@ pub async fn datagrams(
     let mut under_way = JoinSet::new();
     let mut buffer = vec![0; MESSAGE];
     loop {
-        // An error here is that of an earlier answer, whose client is gone.
+        // An error here stems from an earlier response whose client is gone.
         let Ok((length, from)) = socket.recv_from(&mut buffer).await else { continue };
         let message = &buffer[..length];
         let later = match resolver.answer(message, Transport::Udp) {

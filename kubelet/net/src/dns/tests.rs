@@ -1,4 +1,4 @@
-//! Answers as another implementation of DNS reads them.
+//! Checks responses with an independent DNS implementation.
 
 use super::answer::{Answer, Resolver};
 use super::others::{Forwarding, Transport};
@@ -49,7 +49,7 @@ async fn answer(resolver: &Resolver, message: &[u8], by: Transport) -> Option<Ve
     }
 }
 
-/// How it is answered, and how many answers and authorities there are.
+/// The response code, and the number of answer and authority records.
 fn summary(answer: &[u8]) -> (RCODE, usize, usize) {
     let answer = Packet::parse(answer).unwrap();
     assert!(answer.has_flags(PacketFlag::RESPONSE));
@@ -65,13 +65,13 @@ async fn answers_say_what_they_are() {
         assert!(Packet::parse(&answer).unwrap().has_flags(PacketFlag::AUTHORITATIVE_ANSWER));
         summary(&answer)
     };
-    // Whatever the case, in which some ask to be sure who answers.
+    // Names are case-insensitive. Some clients randomize the case to detect spoofing.
     assert_eq!(ask("WEB.shop.svc.Cluster.local", TYPE::A).await, (RCODE::NoError, 1, 0));
     assert_eq!(ask("peers.shop.svc.cluster.local", TYPE::A).await, (RCODE::NoError, 2, 0));
-    // A name without such an address is not a name that isn't there.
+    // A name without records of the queried type gets NODATA, not NXDOMAIN.
     assert_eq!(ask("web.shop.svc.cluster.local", TYPE::AAAA).await, (RCODE::NoError, 0, 1));
     assert_eq!(ask("no.shop.svc.cluster.local", TYPE::A).await, (RCODE::NameError, 0, 1));
-    // Another name comes with what it leads to.
+    // A CNAME comes with the records of its target.
     assert_eq!(ask("away.shop.svc.cluster.local", TYPE::A).await, (RCODE::NoError, 2, 0));
     assert_eq!(ask("away.shop.svc.cluster.local", TYPE::CNAME).await, (RCODE::NoError, 1, 0));
     let port = "_http._tcp.web.shop.svc.cluster.local";
@@ -114,7 +114,7 @@ async fn what_has_no_room_is_left_out_and_whole_by_tcp() {
         assert!(cut.len() <= room);
         let cut = Packet::parse(&cut).unwrap();
         assert!(cut.has_flags(PacketFlag::TRUNCATION));
-        // Some clients never ask by TCP.
+        // Some clients never retry over TCP.
         assert!(cut.answers.len() >= at_least, "{}", cut.answers.len());
         let whole = answer(&resolver, &question, Transport::Tcp).await.unwrap();
         assert_eq!(summary(&whole), (RCODE::NoError, 200, 0));
@@ -157,7 +157,7 @@ async fn before_all_is_known_nothing_is_denied() {
     assert_eq!(summary(&answer), (RCODE::ServerFailure, 0, 0));
 }
 
-/// A server that knows `db.corp.example` and counts the questions.
+/// An upstream server that knows `db.corp.example` and counts the queries.
 async fn other(code: RCODE) -> (SocketAddr, Arc<AtomicUsize>) {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let (at, asked) = (socket.local_addr().unwrap(), Arc::new(AtomicUsize::new(0)));
@@ -212,7 +212,7 @@ async fn others_are_asked_once_for_what_they_know_and_for_what_they_do_not() {
     }
     assert_eq!(asked.load(Ordering::Relaxed), 2);
     assert_eq!(refusals.load(Ordering::Relaxed), 1, "a failing server is tried last");
-    // A name of the cluster that leads there brings the address with it.
+    // A cluster name that is a CNAME for an external one includes its address.
     assert_eq!(ask("outside.shop.svc.cluster.local").await, (RCODE::NoError, 2, 0));
 }
 
@@ -247,7 +247,7 @@ async fn coredns_custom_adds_hosts_rewrites_and_forwards() {
     assert_eq!(summary(&ask("no.lan", TYPE::A).await).0, RCODE::NameError);
 }
 
-/// Whatever comes, from clients and from other servers: no panic, and no answer that has no room.
+/// No input from clients or upstream servers causes a panic or an oversized response.
 #[test]
 fn damaged_messages_do_no_harm() {
     use rand::rngs::StdRng;

@@ -1,7 +1,7 @@
-//! firewalld, which has a zone for those who may do everything.
+//! Allows traffic in firewalld through its `trusted` zone.
 //!
-//! What is said to it holds until it is loaded anew; that changes its table, so it is told again. What an
-//! administrator has told it for good stays.
+//! Runtime changes last until firewalld reloads. A reload changes its table, which triggers reapplying them. The
+//! administrator's permanent configuration is left alone.
 
 use super::Pass;
 use crate::command::{NetError, run, tables};
@@ -12,7 +12,7 @@ const COMMAND: &str = "firewall-cmd";
 const ZONE: &str = "--zone=trusted";
 
 impl Pass {
-    /// What the zone has for it. firewalld itself lets pass what a Service leads on.
+    /// The zone member for this traffic. firewalld already allows traffic that a Service has translated.
     fn member(&self) -> Option<(&'static str, String)> {
         match self {
             Pass::By(device, _) => Some(("interface", device.clone())),
@@ -26,7 +26,7 @@ async fn is_there() -> Result<bool, NetError> {
     Ok(tables().await?.iter().any(|table| table == TABLE))
 }
 
-/// Puts these into the zone.
+/// Adds these to the zone.
 pub async fn let_pass(wanted: &[Pass]) -> Result<(), NetError> {
     if !is_there().await? {
         return Ok(());
@@ -37,7 +37,7 @@ pub async fn let_pass(wanted: &[Pass]) -> Result<(), NetError> {
     Ok(())
 }
 
-/// Takes these out of the zone.
+/// Removes these from the zone, unless they are in the permanent configuration.
 pub async fn take_back(given: &[Pass]) -> Result<bool, NetError> {
     let mut changed = false;
     if !is_there().await? {
@@ -61,7 +61,7 @@ mod tests {
     use crate::firewall;
     use rkube_api::family::Family;
 
-    /// Its daemon beside a bus, until dropped.
+    /// A running firewalld, killed on drop.
     struct Daemon(std::process::Child);
 
     impl Drop for Daemon {

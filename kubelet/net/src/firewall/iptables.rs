@@ -1,4 +1,4 @@
-//! The filter table that iptables writes: Docker's and ufw's.
+//! Allows traffic in the iptables filter table, which Docker and ufw use.
 
 use super::Pass;
 use crate::command::{NetError, run};
@@ -25,12 +25,12 @@ impl Pass {
     }
 }
 
-/// What leads from the filter table in `saved`, which is what `iptables-save` wrote, to one that lets these
-/// pass; in the form that `iptables-restore` reads, empty if nothing is to be done. `mark` tells our rules.
+/// The `iptables-restore` script that changes the filter table in `saved` (the output of `iptables-save`) to allow
+/// `wanted`; empty if nothing has to change. `mark` is the comment that identifies our rules.
 fn plan(saved: &str, mark: &str, wanted: &[Pass]) -> String {
     let ending = format!(" -m comment --comment {mark} -j ACCEPT");
     let lines: Vec<&str> = saved.lines().collect();
-    // A chain without rules that lets everything pass needs none of ours.
+    // A chain that accepts by default and has no other rules needs none of ours.
     let drops = |chain: &str| {
         let of_others = format!("-A {chain} ");
         lines.iter().any(|line| line.starts_with(&format!(":{chain} DROP")))
@@ -48,14 +48,14 @@ fn plan(saved: &str, mark: &str, wanted: &[Pass]) -> String {
     for rule in there.iter().filter(|rule| !wanted.iter().any(|w| w == *rule)) {
         let _ = writeln!(script, "-D {rule}");
     }
-    // Before all others: what comes later may never be reached.
+    // Insert at the top, because later rules may never be reached.
     for rule in wanted.iter().filter(|rule| !there.contains(&rule.as_str())) {
         let _ = writeln!(script, "-I {rule}");
     }
     if script.is_empty() { script } else { format!("*filter\n{script}COMMIT\n") }
 }
 
-/// See [`super::let_pass`].
+/// See [`super::allow`].
 pub async fn let_pass(mark: &str, wanted: &[Pass]) -> Result<bool, NetError> {
     let v4 = let_family_pass(Family::V4, mark, wanted).await?;
     Ok(let_family_pass(Family::V6, mark, wanted).await? || v4)
@@ -69,7 +69,7 @@ async fn let_family_pass(family: Family, mark: &str, wanted: &[Pass]) -> Result<
     let wanted: Vec<Pass> = wanted.iter().filter(|pass| pass.family() == family).cloned().collect();
     let saved = match run(save, &["-t", "filter"], "").await {
         Ok(saved) => saved,
-        // Who has no iptables has no Docker or ufw either.
+        // A machine without iptables has no Docker or ufw either.
         Err(NetError::Start { .. }) => return Ok(false),
         // A kernel may have no IPv6.
         Err(_) if family == Family::V6 && wanted.is_empty() => return Ok(false),

@@ -1,8 +1,7 @@
-//! Leave for the cluster's packets to pass the machine's own firewall.
+//! Allows cluster traffic through the host firewall.
 //!
-//! What one table drops, no other can save. Docker, ufw and firewalld drop whatever they don't know, so they
-//! get rules of ours: as few as will do, none where nothing is dropped, and all of them go when the cluster
-//! does.
+//! A packet that one table drops cannot be accepted by another. Docker, ufw and firewalld drop unknown traffic, so
+//! rkube adds rules to them: as few as possible, none where nothing is dropped, and all are removed with the cluster.
 
 mod firewalld;
 mod iptables;
@@ -15,22 +14,22 @@ use std::convert::Infallible;
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// Marks the rules of a node.
+/// The comment that identifies a node's rules.
 pub const OF_NODE: &str = "rkube";
-/// How long after a change the firewall is looked at, and after a failure.
+/// The delays before the firewall is checked after a change, and after a failure.
 const SETTLED: Duration = Duration::from_millis(200);
 const RETRY: Duration = Duration::from_secs(10);
 
-/// Packets that are to pass.
+/// Traffic to allow.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Pass {
-    /// To the machine itself or through it, by this device.
+    /// Input or forwarded traffic on this interface.
     By(String, Family),
-    /// Through the machine, from or to these addresses.
+    /// Forwarded traffic from or to this range.
     Through(IpNet),
-    /// To the machine itself at this address.
+    /// Input traffic to this address.
     To(IpAddr),
-    /// To the machine itself by way of a Service.
+    /// Input traffic that a Service has translated.
     ByService(Family),
 }
 
@@ -44,26 +43,21 @@ impl Pass {
     }
 }
 
-/// Lets these pass. `mark` tells whose rules they are: others under it go. Says whether anything has changed.
-///
-/// # Errors
-/// When the machine's firewall refuses.
+/// Allows this traffic. `mark` identifies the owner of the rules; its other rules are removed. Returns whether the
+/// iptables rules changed.
 pub async fn let_pass(mark: &str, wanted: &[Pass]) -> Result<bool, NetError> {
     let changed = iptables::let_pass(mark, wanted).await?;
     firewalld::let_pass(wanted).await?;
     Ok(changed)
 }
 
-/// Takes back the leave of these.
-///
-/// # Errors
-/// When the machine's firewall refuses.
+/// Removes the rules for this traffic. Returns whether anything changed.
 pub async fn take_back(mark: &str, given: &[Pass]) -> Result<bool, NetError> {
     let changed = iptables::let_pass(mark, &[]).await?;
     Ok(firewalld::take_back(given).await? || changed)
 }
 
-/// Keeps their leave as long as it is polled, whoever writes the firewall anew.
+/// Keeps this traffic allowed for as long as it is polled, even if another process rewrites the firewall.
 pub async fn keep(mark: &str, wanted: &[Pass]) -> Infallible {
     loop {
         let Err(error) = keep_once(mark, wanted).await;

@@ -1,13 +1,12 @@
-//! Ports of the node that lead to pods, for programs of the node itself: on 127.0.0.1 and ::1, and the ports
-//! of load balancers on the node's other addresses too.
+//! Forwards node ports to pods for the node's local processes: on 127.0.0.1 and ::1, and for load balancer ports on the
+//! node's other addresses too.
 //!
-//! Rules alone could lead 127.0.0.1 to a pod only with `route_localnet`, which opens the node's loopback
-//! services to its neighbours (CVE-2020-8558). So a connection on the loopback device that nobody listens for
-//! is handed to a socket of ours (`tproxy`), which passes it on. That takes no port: a program of the node that
-//! listens on one has it, whenever it starts.
+//! DNAT from 127.0.0.1 to a pod would require `route_localnet`, which opens the node's loopback services to its
+//! neighbors (CVE-2020-8558). Instead, `tproxy` hands a loopback connection that has no listener to one of our sockets,
+//! which proxies it. This occupies no port: a local process that listens on one gets its traffic, whenever it starts.
 //!
-//! Sockets and rules are there as long as a port leads somewhere. Connections outlive their port, as those that
-//! the kernel leads do.
+//! The sockets and rules exist while any port is forwarded. Connections outlive their port's forwarding, as they do
+//! with DNAT.
 
 mod socket;
 mod tcp;
@@ -27,30 +26,30 @@ use tokio::task::JoinSet;
 
 /// The table's family and name.
 pub const TABLE: &str = "inet rkube-loopback";
-/// Marks what our sockets send, so that it never comes back to them.
+/// Marks the packets that our sockets send, so that they are never redirected back.
 const MARK: u32 = 0x524b_0000;
-/// Connections and clients at a time.
+/// The limit for concurrent TCP connections and UDP clients.
 const MOST: usize = 4096;
-/// How long an endpoint may take to answer before the next one is tried.
+/// How long connecting to an endpoint may take before the next one is tried.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// Before another try when no connection can be taken.
+/// The delay after a failed accept or receive.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Where a port leads.
+/// A forwarding rule for a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Way {
-    /// Only what is asked for at this address.
+    /// Matches only this destination address, if set.
     pub at: Option<IpAddr>,
-    /// To any of these.
+    /// The endpoints.
     pub to: Vec<SocketAddr>,
-    /// To the same one every time.
+    /// Always prefer the same endpoint.
     pub is_sticky: bool,
 }
 
-/// Where the node's ports lead. Of several ways the first one counts.
+/// The forwarding rules of each port. The first matching rule wins.
 pub type Ways = BTreeMap<(Protocol, u16), Vec<Way>>;
 
-/// The ways of pods' host ports; those at other addresses than loopback are led by rules.
+/// The rules for pods' host ports. Host ports on non-loopback addresses are handled by nftables.
 pub fn to_pods(led: &Led) -> Ways {
     let mut ways = Ways::new();
     for (pod, port) in led.iter().filter(|(_, p)| p.host_ip.is_none_or(|ip| ip.is_loopback())) {
@@ -61,23 +60,23 @@ pub fn to_pods(led: &Led) -> Ways {
     ways
 }
 
-/// The ways, as they change.
+/// The current rules, shared with the serving tasks.
 type Known = Arc<RwLock<Ways>>;
-/// What goes on now, ended with its owner.
+/// The running connections, which are aborted when their owner is dropped.
 type Running = Arc<Mutex<JoinSet<()>>>;
 
-/// The ports of a node, as its own programs find them.
+/// The proxy for the node's local processes.
 #[derive(Default)]
 pub struct Loopback {
     /// The address of cluster DNS, whose port 53 is never forwarded to a pod.
     dns: Option<IpAddr>,
     ways: Known,
     running: Running,
-    /// Whether a table of an earlier agent has been looked for.
+    /// Whether a table from a previous agent has been checked for.
     has_begun: bool,
-    /// The table is there, as far as we know.
+    /// Whether the table is assumed to exist.
     has_table: bool,
-    /// What listens; none as long as no port leads anywhere.
+    /// The listening sockets; `None` while no port is forwarded.
     open: Option<(Ports, JoinSet<()>)>,
 }
 
@@ -101,10 +100,11 @@ impl Loopback {
         Loopback { dns: Some(dns), ..Loopback::default() }
     }
 
-    /// Leads the node's ports there from now on, and no others.
+    /// Forwards exactly these ports from now on.
     ///
     /// # Errors
-    /// When no socket can be had or `nft` refuses. The next call then begins anew.
+    ///
+    /// Fails if a socket cannot be opened or `nft` fails. The next call starts over.
     pub async fn set(&mut self, ways: Ways) -> Result<(), NetError> {
         let is_kept = *self.ways.read() == ways && self.has_table != ways.is_empty();
         if is_kept && std::mem::replace(&mut self.has_begun, true) {
@@ -130,12 +130,12 @@ impl Loopback {
         Ok(())
     }
 
-    /// Whether the table has to be there.
+    /// Whether the table should exist.
     pub fn has_table(&self) -> bool {
         self.has_table
     }
 
-    /// The table is gone. The next [`Loopback::set`] writes it anew.
+    /// Records that the table was removed. The next [`Loopback::set`] recreates it.
     pub fn forget(&mut self) {
         self.has_table = false;
     }
@@ -159,7 +159,7 @@ impl Loopback {
     }
 }
 
-/// Where a connection to `asked` may go, in the order in which to try.
+/// The endpoints for a connection to `requested`, in the order in which to try them.
 fn find(ways: &Ways, protocol: Protocol, asked: SocketAddr) -> Vec<SocketAddr> {
     let ways = ways.get(&(protocol, asked.port())).into_iter().flatten();
     let Some(way) = { ways }.find(|way| way.at.is_none_or(|at| at == asked.ip())) else {
@@ -173,12 +173,12 @@ fn find(ways: &Ways, protocol: Protocol, asked: SocketAddr) -> Vec<SocketAddr> {
     to
 }
 
-/// Whether `to` still is one of the places for `asked`.
+/// Whether `to` is still an endpoint for `requested`.
 fn leads(ways: &Ways, protocol: Protocol, asked: SocketAddr, to: SocketAddr) -> bool {
     find(ways, protocol, asked).contains(&to)
 }
 
-/// The whole table. Only the loopback device's packets get beyond its first line.
+/// The whole table. Only packets on the loopback interface get past its first rule.
 fn script(ports: Ports, keys: &[(Protocol, u16)], dns: Option<IpAddr>) -> String {
     let dns =
         dns.map(|ip| format!("{} daddr {ip} return", Family::of(ip).word())).unwrap_or_default();

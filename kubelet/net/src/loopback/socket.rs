@@ -1,5 +1,5 @@
-//! Sockets that speak for addresses and ports which they were not bound to (`IP_TRANSPARENT`), and those that
-//! carry what comes to endpoints.
+//! Transparent sockets (`IP_TRANSPARENT`), which handle addresses and ports that they are not bound to, and marked
+//! sockets to endpoints.
 
 use super::MARK;
 use nix::sys::socket::{SockaddrIn, SockaddrIn6, SockaddrStorage, setsockopt, sockopt};
@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr, UdpSocket as PlainSocket};
 use std::os::fd::AsFd;
 use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 
-/// A socket that may speak for any address.
+/// A transparent TCP socket.
 pub fn tcp(ip: IpAddr) -> Result<TcpSocket> {
     let socket = if ip.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     setsockopt(&socket.as_fd(), sockopt::IpTransparent, &true)?;
@@ -22,7 +22,7 @@ pub async fn connect(to: SocketAddr) -> Result<TcpStream> {
     socket.connect(to).await
 }
 
-/// A socket at `at`, be it taken or not, for whose datagrams it is told where they were sent.
+/// A transparent UDP socket at `at`, even if that is in use. It reports each datagram's original destination.
 pub fn udp(at: SocketAddr) -> Result<UdpSocket> {
     use nix::sys::socket::{AddressFamily, SockFlag, SockType, bind, socket};
     let family = if at.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
@@ -38,7 +38,7 @@ pub fn udp(at: SocketAddr) -> Result<UdpSocket> {
     UdpSocket::from_std(PlainSocket::from(new))
 }
 
-/// A socket that speaks with an endpoint.
+/// A UDP socket that is connected to an endpoint.
 pub async fn udp_to(to: SocketAddr) -> Result<UdpSocket> {
     let any: SocketAddr =
         if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }.parse().map_err(Error::other)?;
@@ -48,7 +48,7 @@ pub async fn udp_to(to: SocketAddr) -> Result<UdpSocket> {
     Ok(socket)
 }
 
-/// A datagram's length, its sender, and where it was sent.
+/// Receives a datagram, and returns its length, source and original destination.
 pub fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> Result<(usize, SocketAddr, SocketAddr)> {
     use nix::sys::socket::{ControlMessageOwned as Told, MsgFlags, recvmsg};
     let mut space = nix::cmsg_space!(nix::libc::sockaddr_in6, nix::libc::sockaddr_in);

@@ -1,4 +1,4 @@
-//! Connections.
+//! Proxies TCP connections from local processes to endpoints.
 
 use super::{Known, MOST, PATIENCE, PAUSE, Running, find, socket};
 use crate::nft::Protocol;
@@ -6,7 +6,6 @@ use std::net::{IpAddr, SocketAddr};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 
-/// How many may wait to be taken.
 const WAITING: u32 = 1024;
 
 pub fn listen(ip: IpAddr) -> std::io::Result<TcpListener> {
@@ -15,7 +14,7 @@ pub fn listen(ip: IpAddr) -> std::io::Result<TcpListener> {
     socket.listen(WAITING)
 }
 
-/// Passes connections on as long as it is polled.
+/// Proxies connections for as long as it is polled.
 pub async fn serve(listener: TcpListener, ways: Known, running: Running) {
     loop {
         let Ok((near, _)) = listener.accept().await else {
@@ -31,7 +30,7 @@ pub async fn serve(listener: TcpListener, ways: Known, running: Running) {
 }
 
 async fn pass_on(mut near: TcpStream, ways: Known) {
-    // What the client asked for, not where we listen.
+    // On a transparent socket this is the original destination, not the listening address.
     let Ok(asked) = near.local_addr() else { return };
     let to = find(&ways.read(), Protocol::Tcp, asked);
     for place in to {
@@ -39,10 +38,10 @@ async fn pass_on(mut near: TcpStream, ways: Known) {
             continue;
         };
         let (_, _) = (near.set_nodelay(true), far.set_nodelay(true));
-        // Either end may break off; the other one learns of it.
+        // Either side may disconnect; the other side is then closed.
         let _ = copy_bidirectional(&mut near, &mut far).await;
         return;
     }
-    // Nobody is there: that is an error to the client, not an empty answer.
+    // No endpoint is reachable. Reset the connection, so that the client sees an error and not an empty response.
     let _ = near.set_zero_linger();
 }

@@ -1,5 +1,5 @@
-//! Datagrams. The first one of a client comes to the socket that listens; from then on one of the client's own
-//! speaks for the port that it asked.
+//! Proxies UDP datagrams from local processes to endpoints. A client's first datagram arrives on the listening socket;
+//! after that, a dedicated socket for the client handles the requested port.
 
 use super::{Known, MOST, PAUSE, Running, find, leads, socket};
 use crate::nft::Protocol;
@@ -10,19 +10,18 @@ use std::time::Duration;
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
-/// After this long without a word a client is forgotten.
+/// A client's session expires after this long without a datagram.
 const SILENCE: Duration = Duration::from_secs(60);
-/// The longest datagram.
 const LONGEST: usize = 65_535;
 
 pub fn listen(ip: IpAddr) -> std::io::Result<UdpSocket> {
     socket::udp(SocketAddr::new(ip, 0))
 }
 
-/// The endpoints' sides by client and port.
+/// The sockets to the endpoints, by client and requested address.
 type Clients = HashMap<(SocketAddr, SocketAddr), Weak<UdpSocket>>;
 
-/// Passes datagrams on as long as it is polled.
+/// Proxies datagrams for as long as it is polled.
 pub async fn serve(listener: UdpSocket, ways: Known, running: Running) {
     let mut clients = Clients::new();
     let mut buffer = vec![0; LONGEST];
@@ -33,14 +32,14 @@ pub async fn serve(listener: UdpSocket, ways: Known, running: Running) {
             tokio::time::sleep(PAUSE).await;
             continue;
         };
-        // More may have come before the client had its own socket.
+        // More datagrams may have arrived before the client's dedicated socket existed.
         let known = clients.get(&(client, asked)).and_then(Weak::upgrade);
         let far = match known {
             Some(far) => Some(far),
             None => begin(client, asked, &ways, &running, &mut clients).await,
         };
         if let Some(far) = far {
-            // A datagram may get lost, as anywhere.
+            // UDP tolerates the loss of a datagram.
             let _ = far.send(&buffer[..length]).await;
         }
     }
@@ -80,7 +79,7 @@ async fn pass_on(near: UdpSocket, far: Arc<UdpSocket>, is_open: impl Fn() -> boo
                 length = far.recv(&mut answered) => near.send(&answered[..length?]).await,
             }
         };
-        // Refused, silent or gone: the client's next datagram begins anew.
+        // On an error, a timeout or a removed endpoint, the client's next datagram starts a new session.
         if !matches!(tokio::time::timeout(SILENCE, passed).await, Ok(Ok(_))) || !is_open() {
             return;
         }

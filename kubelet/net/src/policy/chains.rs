@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::net::IpAddr;
 
-/// The longest name of a policy that goes into a chain's, which may have 127 bytes.
+/// The maximum length of a chain name that is derived from a policy's name. nftables allows 127 bytes.
 const LONGEST: usize = 100;
 
 /// The chains of policies that isolate pods of this node.
@@ -25,23 +25,23 @@ pub struct Chains {
 struct Chain {
     name: String,
     rules: String,
-    /// The sets that the rules name.
+    /// The sets that the rules reference.
     sets: Vec<u32>,
 }
 
 impl Chains {
-    /// A policy has changed.
+    /// Drops the cached chains of a policy that has changed.
     pub fn forget(&mut self, policy: &Name) {
         for way in Way::ALL {
             self.made.remove(&(way, policy.clone()));
         }
     }
 
-    /// All rules for this node's pods. Sets that they need are filled, others forgotten.
+    /// All rules for this node's pods. Fills the sets that they need and drops the others.
     pub fn rules(&mut self, known: &Known, sets: &mut Sets) -> Ruleset {
         let mut all = Ruleset::default();
         let mut used = BTreeSet::new();
-        // An address may be that of a pod which has ended: then the one that runs here counts.
+        // A terminated pod may still have the same IP in the API. The pod that runs here comes last and wins.
         let (old, new): (Vec<_>, Vec<_>) =
             known.pods.iter().partition(|(name, _)| !known.started.contains_key(*name));
         for (name, pod) in old.into_iter().chain(new) {
@@ -80,18 +80,18 @@ impl Chain {
     }
 }
 
-/// The name of the chain of what a policy allows in a direction.
+/// The name of the chain for a policy's rules in one direction.
 fn chain_of(way: Way, (namespace, name): &Name, policy: &Policy) -> String {
     let whole = format!("{}/{namespace}/{name}", way.word());
     if whole.len() <= LONGEST { whole } else { format!("{}/{}", way.word(), policy.uid) }
 }
 
-/// What an address of this node may be sent, or send: all, or what one of these policies allows. A pod
-/// always reaches itself.
+/// Adds the verdict for a local pod IP in one direction: accept all, or what one of these policies allows. A pod can
+/// always reach itself.
 fn add_pod(rules: &mut Ruleset, way: Way, ip: IpAddr, isolating: &[(&Name, &Policy)]) {
     let family = Family::of(ip);
     let key = (map(way, family), ip.to_string());
-    // IPv6 addresses have colons, which no chain's name may have.
+    // Chain names must not contain the colons of IPv6 addresses.
     let own = format!("{}/{}", way.word(), ip.to_string().replace(':', "_"));
     if isolating.is_empty() {
         rules.chains.remove(&own);

@@ -1,4 +1,4 @@
-//! The table in the kernel: what never changes of it, and how it follows what is wanted.
+//! The NetworkPolicy table in the kernel: its static part, and syncing it with the desired state.
 
 use super::table::Table;
 use crate::command::{NetError, nft, tables};
@@ -16,32 +16,32 @@ pub const TABLE: &str = "inet rkube-policies";
 /// own pods, such as probes, which no policy restricts.
 pub const PROXY_MARK: u32 = 0x72;
 
-/// This node, as far as the rules depend on it.
+/// The properties of this node that the rules depend on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Place {
-    /// The ranges of its pods.
+    /// The pod CIDRs.
     pub pods: Vec<IpNet>,
-    /// Where it serves cluster DNS itself.
+    /// The addresses on which the node serves cluster DNS.
     pub dns: Vec<IpAddr>,
-    /// The node's own addresses.
+    /// The node IPs.
     pub node: Vec<IpAddr>,
 }
 
 impl Place {
-    /// The families of its pods.
+    /// The IP families of the node's pods.
     pub fn families(&self) -> Vec<Family> {
         let families: BTreeSet<Family> =
             self.pods.iter().map(|net| Family::of(net.addr())).collect();
         families.into_iter().collect()
     }
 
-    /// Whether an address is of a pod of this node.
+    /// Whether an address is in this node's pod CIDRs.
     pub fn has(&self, ip: IpAddr) -> bool {
         self.pods.iter().any(|range| range.contains(&ip))
     }
 }
 
-/// The name of the map from pods' addresses to what they may send or be sent.
+/// The name of the verdict map from pod IPs to their chains.
 pub(super) fn map(way: Way, family: Family) -> &'static str {
     match (way, family) {
         (Way::Egress, Family::V4) => "egress-ip",
@@ -51,20 +51,17 @@ pub(super) fn map(way: Way, family: Family) -> &'static str {
     }
 }
 
-/// A direction, as seen by a pod.
+/// A traffic direction, from the pod's point of view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Way {
-    /// What it is sent.
     Ingress,
-    /// What it sends.
     Egress,
 }
 
 impl Way {
-    /// Both.
     pub const ALL: [Way; 2] = [Way::Ingress, Way::Egress];
 
-    /// As policies call it.
+    /// The name that policies use.
     pub fn word(self) -> &'static str {
         match self {
             Way::Ingress => "ingress",
@@ -72,8 +69,7 @@ impl Way {
         }
     }
 
-    /// Where the kernel keeps the address of the pod that is judged: the client's as it was before any
-    /// change, the server's as its answers come from it.
+    /// The conntrack direction whose source is the pod being evaluated: the client before NAT, or the server after NAT.
     pub fn own(self) -> &'static str {
         match self {
             Way::Ingress => "reply",
@@ -81,7 +77,7 @@ impl Way {
         }
     }
 
-    /// Where it keeps the other end's.
+    /// The conntrack direction whose source is the peer.
     pub fn other(self) -> &'static str {
         match self {
             Way::Ingress => "original",
@@ -89,7 +85,7 @@ impl Way {
         }
     }
 
-    /// Where the pod's address stands in a packet that belongs to no connection.
+    /// The field with the pod's IP, for packets without a tracked connection.
     fn field(self) -> &'static str {
         match self {
             Way::Ingress => "daddr",
@@ -98,9 +94,9 @@ impl Way {
     }
 }
 
-/// What never changes. A pod of this node that is not in the maps is not known yet, so nothing passes: the
-/// node itself reaches all its pods and they it, as neither is forwarded. Only cluster DNS counts as
-/// any other server, and the Ingress proxy as any other client.
+/// The static part of the table. A local pod that is not in the maps is not known yet, so its traffic is dropped.
+/// Traffic between the node and its pods always passes, because it is not forwarded. The exceptions are cluster DNS,
+/// which is treated like any other server, and the Ingress proxy, which is treated like any other client.
 fn base(place: &Place) -> String {
     let mut out = format!("table {TABLE} {{ }}\ndelete table {TABLE}\ntable {TABLE} {{\n");
     let mut line = |text: std::fmt::Arguments| {
@@ -118,7 +114,7 @@ fn base(place: &Place) -> String {
     for way in Way::ALL {
         let (word, own, field) = (way.word(), way.own(), way.field());
         line(format_args!("chain {word} {{"));
-        // That a packet was too long, or nobody listens: of a connection that was judged.
+        // Allow ICMP errors (packet too big, port unreachable) that relate to an evaluated connection.
         line(format_args!("meta l4proto {{ icmp, ipv6-icmp }} ct state related accept"));
         for family in families.iter().copied() {
             let (map, ip) = (map(way, family), family.word());
@@ -151,16 +147,13 @@ fn base(place: &Place) -> String {
 /// The table as it is in the kernel.
 #[derive(Debug, Default)]
 pub struct Kernel {
-    /// None if it isn't known what is there.
+    /// The last written state; `None` if the kernel's state is unknown.
     made: Option<(Place, Table)>,
 }
 
 impl Kernel {
-    /// Makes this the kernel's table, in one transaction. One that somebody else has emptied or removed is
-    /// written anew.
-    ///
-    /// # Errors
-    /// When `nft` refuses.
+    /// Syncs the kernel's table in one transaction. A table that another process has flushed or deleted is rewritten in
+    /// full.
     pub async fn sync(&mut self, place: &Place, wanted: Table) -> Result<(), NetError> {
         let known = self.made.take().filter(|(of, _)| of == place);
         let script = known.map(|(_, made)| wanted.script(&made, TABLE));
@@ -175,15 +168,12 @@ impl Kernel {
         Ok(())
     }
 
-    /// The table is gone. The next [`Kernel::sync`] writes it anew.
+    /// Records that the table was removed. The next [`Kernel::sync`] recreates it.
     pub fn forget(&mut self) {
         self.made = None;
     }
 
-    /// Removes the table if it is there.
-    ///
-    /// # Errors
-    /// When `nft` refuses.
+    /// Removes the table if it exists.
     pub async fn remove(&mut self) -> Result<(), NetError> {
         self.made = None;
         match tables().await?.iter().any(|table| table == TABLE) {

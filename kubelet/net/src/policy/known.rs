@@ -1,4 +1,4 @@
-//! What a node knows of the cluster for its policies.
+//! The cluster state that a node needs to evaluate NetworkPolicies.
 
 use super::kernel::Place;
 use super::kernel::Way;
@@ -20,25 +20,26 @@ pub struct Known {
     pub policies: BTreeMap<Name, Policy>,
     /// The labels of all namespaces.
     pub namespaces: BTreeMap<String, Labels>,
-    /// All pods with addresses, those that were started here as they are here.
+    /// All pods that have IPs. For pods that were started here, the local IPs are used.
     pub pods: BTreeMap<Name, Pod>,
-    /// Those that were started here.
+    /// The pods that were started here.
     pub started: BTreeMap<Name, Started>,
     /// The source addresses of all nodes' Ingress proxies.
     pub proxies: Vec<IpAddr>,
 }
 
-/// A pod that was started here, and what the API says of it.
+/// A pod that was started here, in its local and its API version.
 #[derive(Debug)]
 pub struct Started {
-    /// As it was started.
+    /// The pod as it was started.
     pub here: Pod,
-    /// As the API has it.
+    /// The pod as last seen in the API.
     pub seen: Option<Pod>,
 }
 
 impl Started {
-    /// Where it is, we know before the API does; its labels may have changed there.
+    /// Merges both versions: the IPs are known locally before the API has them, but the labels may have changed in the
+    /// API.
     pub fn shown(&self) -> Pod {
         match &self.seen {
             Some(seen) if seen.uid == self.here.uid => {

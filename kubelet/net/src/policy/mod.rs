@@ -1,12 +1,11 @@
-//! NetworkPolicies on one node: what its pods may send and be sent, as rules of nftables.
+//! Enforces NetworkPolicies for one node's pods with nftables.
 //!
-//! [`Policies`] knows the cluster's policies, namespaces and pods, and follows their changes; from them
-//! come the chains for the pods of this node and the sets that they name, as a [`table::Table`] of which
-//! [`kernel`] writes what differs.
+//! [`Policies`] tracks the cluster's policies, namespaces and pods. From them it builds a [`table::Table`] with the
+//! chains for the local pods and the sets that they reference, and [`kernel`] writes the difference.
 //!
-//! Both ends of a connection are judged as the kernel remembers them: the client as it was before, the
-//! server as it is after Services were looked up. Every packet is judged, so a connection ends with
-//! the policy that allowed it, and answers need no rule of their own.
+//! Both ends of a connection are taken from conntrack: the client before NAT, the server after Service translation.
+//! Every packet is evaluated, so a connection is cut when the policy that allowed it is removed, and replies need no
+//! separate rule.
 
 mod chains;
 pub mod kernel;

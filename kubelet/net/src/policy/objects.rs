@@ -1,4 +1,4 @@
-//! Pods and policies in the few fields that the rules come from.
+//! Pods and NetworkPolicies, reduced to the fields that the rules need.
 
 use super::kernel::Way;
 use crate::nft::Protocol;
@@ -13,14 +13,12 @@ use std::net::IpAddr;
 /// The labels of an object.
 pub type Labels = BTreeMap<String, String>;
 
-/// A pod with addresses of its own.
+/// A pod with separate IPs, that is, not on the host network.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pod {
-    /// Tells it from an earlier one of its name.
+    /// Distinguishes the pod from an earlier one with the same name.
     pub uid: String,
-    /// Its labels.
     pub labels: Labels,
-    /// Its addresses.
     pub ips: Vec<IpAddr>,
     /// Its named ports.
     pub ports: Vec<(Protocol, String, u16)>,
@@ -29,20 +27,20 @@ pub struct Pod {
 /// A NetworkPolicy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Policy {
-    /// Tells it from an earlier one of its name.
+    /// Distinguishes the policy from an earlier one with the same name.
     pub uid: String,
     /// The pods of its namespace that it isolates.
     pub pods: LabelSelector,
-    /// What they may be sent; None if it says nothing of that.
+    /// The ingress rules; `None` if the policy does not apply to ingress.
     pub ingress: Option<Vec<Rule>>,
-    /// What they may send; None if it says nothing of that.
+    /// The egress rules; `None` if the policy does not apply to egress.
     pub egress: Option<Vec<Rule>>,
 }
 
-/// What is allowed.
+/// An ingress or egress rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rule {
-    /// The other end; everybody if None.
+    /// The allowed peers; all if `None`.
     pub peers: Option<Vec<Peer>>,
     /// The server's ports; all of all protocols if None.
     pub ports: Option<Vec<Port>>,
@@ -53,25 +51,23 @@ pub struct Rule {
 pub enum Peer {
     /// Pods of the cluster.
     Pods(Selector),
-    /// A range of addresses without some parts.
+    /// A CIDR and its exceptions.
     Block(IpNet, Vec<IpNet>),
 }
 
-/// Pods by their labels and those of their namespaces.
+/// Selects pods by their labels and by their namespace.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Selector {
-    /// Where they are.
     pub place: Place,
-    /// Which of them.
     pub pods: LabelSelector,
 }
 
-/// Namespaces.
+/// Selects namespaces.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Place {
-    /// One, by name.
+    /// The policy's own namespace.
     Own(String),
-    /// Those with such labels.
+    /// The namespaces with matching labels.
     Labelled(LabelSelector),
 }
 
@@ -80,28 +76,27 @@ pub enum Place {
 pub struct Port {
     /// The transport protocol.
     pub protocol: Protocol,
-    /// Which of its ports.
     pub number: Number,
 }
 
-/// Which ports.
+/// A port range or a named port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Number {
-    /// From one to another; both count.
+    /// An inclusive range.
     Range(u16, u16),
-    /// What the server's pod calls so.
+    /// A named port of the server's pod.
     Named(String),
 }
 
 impl Selector {
-    /// Whether a pod is meant that lies in this namespace.
+    /// Whether a pod in this namespace matches.
     pub fn matches(&self, namespace: &str, of_namespace: Option<&Labels>, labels: &Labels) -> bool {
         self.place.matches(namespace, of_namespace) && self.pods.matches(labels)
     }
 }
 
 impl Place {
-    /// Whether a namespace with these labels is meant; None if it isn't known.
+    /// Whether a namespace matches. `labels` is `None` if the namespace is unknown.
     pub fn matches(&self, namespace: &str, labels: Option<&Labels>) -> bool {
         match self {
             Place::Own(own) => own == namespace,
@@ -110,13 +105,13 @@ impl Place {
     }
 }
 
-/// A selector of an object that the API server has checked: one that can't be read selects nothing.
+/// Converts a selector that the API server has validated. An invalid one selects nothing.
 fn selector(typed: &meta::LabelSelector) -> LabelSelector {
     LabelSelector::from_typed(typed).unwrap_or_else(|_| LabelSelector::nothing())
 }
 
 impl Policy {
-    /// What it says of a direction; None if nothing.
+    /// The rules for a direction; `None` if the policy does not apply to it.
     pub fn rules(&self, way: Way) -> Option<&[Rule]> {
         match way {
             Way::Ingress => self.ingress.as_deref(),
@@ -124,7 +119,7 @@ impl Policy {
         }
     }
 
-    /// What a policy of this namespace says.
+    /// Converts a NetworkPolicy.
     pub fn of(object: &networking::NetworkPolicy) -> Option<Self> {
         let namespace = object.metadata.namespace.as_deref()?;
         let spec = object.spec.as_ref()?;
@@ -156,7 +151,7 @@ fn peers(namespace: &str, all: Option<&[networking::NetworkPolicyPeer]>) -> Opti
     let peers = all.map(|peer| {
         if let Some(block) = &peer.ip_block {
             let except = block.except.iter().flatten().filter_map(|net| net.parse().ok());
-            // What can't be read allows nobody.
+            // An invalid CIDR allows nothing.
             return match block.cidr.parse::<IpNet>() {
                 Ok(net) => Peer::Block(net.trunc(), IpNet::aggregate(&except.collect())),
                 Err(_) => Peer::Pods(nobody()),

@@ -1,4 +1,4 @@
-//! Pods as every node may read them: the kind `PodPeer` of `rkube.dev`.
+//! The `PodPeer` kind of `rkube.dev`: the view of all pods that every node may read.
 
 use super::objects::Pod;
 use crate::nft::Protocol;
@@ -8,23 +8,20 @@ use k8s_openapi::{Metadata, NamespaceResourceScope, Resource};
 use serde::Deserialize;
 use std::net::IpAddr;
 
-/// A pod in the fields that policies ask for.
+/// A pod, reduced to the fields that policies need.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct PodPeer {
     /// Name, namespace, uid and labels.
     pub metadata: ObjectMeta,
-    /// What it was made with.
     pub spec: Spec,
-    /// Where it is.
     pub status: Status,
 }
 
-/// What a pod was made with.
+/// The relevant part of a pod's spec.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Spec {
-    /// It has the node's addresses.
     pub host_network: bool,
     /// Its named ports.
     pub ports: Vec<Port>,
@@ -34,21 +31,17 @@ pub struct Spec {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Port {
-    /// Its name.
     pub name: String,
-    /// Its number.
     pub port: u16,
-    /// TCP if it is not said.
+    /// TCP if unset.
     pub protocol: Option<String>,
 }
 
-/// Where a pod is.
+/// The relevant part of a pod's status.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Status {
-    /// How far it has come.
     pub phase: Option<String>,
-    /// Its addresses.
     #[serde(rename = "podIPs")]
     pub pod_ips: Vec<IpAddr>,
 }
@@ -75,7 +68,7 @@ impl Metadata for PodPeer {
 }
 
 impl PodPeer {
-    /// What policies need of it. None for what has no address of its own, or none any more.
+    /// Converts the pod for policy evaluation. `None` if it uses the host network, has no IP or has terminated.
     pub fn pod(self) -> Option<Pod> {
         let has_ended = matches!(self.status.phase.as_deref(), Some("Succeeded" | "Failed"));
         if has_ended || self.spec.host_network || self.status.pod_ips.is_empty() {
@@ -93,7 +86,7 @@ impl PodPeer {
     }
 }
 
-/// A pod of this node with the addresses that it was just given.
+/// Converts a local pod, with the IPs that it was just assigned.
 pub fn of_node(pod: &core::Pod, ips: Vec<IpAddr>) -> Pod {
     let spec = pod.spec.as_ref();
     let containers = spec

@@ -1,4 +1,4 @@
-//! The state from which the table of policies follows, kept up with the cluster's changes.
+//! Maintains the state from which the policy table is built, as the cluster changes.
 
 use super::chains::Chains;
 use super::kernel::Place;
@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// How pods find cluster DNS where it is made of pods: policies let them by these names.
+/// The namespace and label by which policies select the DNS pods in clusters that have them.
 const DNS: (&str, &str, &str) = ("kube-system", "k8s-app", "kube-dns");
 
 /// Policies, namespaces and pods, with the rules that they need on this node.
@@ -23,15 +23,15 @@ pub struct Policies {
     known: Known,
     sets: Sets,
     chains: Chains,
-    /// None if they have to be made anew.
+    /// `None` if the rules must be rebuilt.
     rules: Option<Arc<Ruleset>>,
 }
 
 impl Policies {
-    /// None yet, for a node in this place.
+    /// Creates an empty state for this node.
     pub fn new(place: Place) -> Self {
         let (namespace, label, value) = DNS;
-        // Cluster DNS is no pod here, and counts as the one that manifests name.
+        // Cluster DNS is not a pod here, so add a synthetic one that matches the usual manifests.
         let ports = [(Protocol::Udp, "dns"), (Protocol::Tcp, "dns-tcp")];
         let dns = Pod {
             uid: String::new(),
@@ -58,7 +58,7 @@ impl Policies {
         self.rules = None;
     }
 
-    /// A policy is new, has changed or is gone.
+    /// Adds, updates or removes a policy.
     pub fn set_policy(&mut self, name: Name, new: Option<Policy>) {
         self.chains.forget(&name);
         match new {
@@ -86,7 +86,7 @@ impl Policies {
         all.into_iter().for_each(|(name, labels)| self.set_namespace(name, Some(labels)));
     }
 
-    /// A namespace is new, has other labels or is gone.
+    /// Adds, updates or removes a namespace.
     pub fn set_namespace(&mut self, name: String, new: Option<Labels>) {
         let old = self.known.namespaces.get(&name);
         if old != new.as_ref() {
@@ -109,16 +109,16 @@ impl Policies {
         }
     }
 
-    /// Replaces the pods that the API had with a list, except those that `keep` selects.
+    /// Replaces the pods from the API with a list, except those that `keep` selects.
     pub fn see_pods(&mut self, all: BTreeMap<Name, Pod>, keep: impl Fn(&Name) -> bool) {
         let known = self.known.pods.keys().filter(|name| !all.contains_key(*name) && !keep(name));
-        // Cluster DNS has no name.
+        // The synthetic cluster DNS pod has an empty name.
         let gone: BTreeSet<Name> = known.filter(|name| !name.1.is_empty()).cloned().collect();
         gone.into_iter().for_each(|name| self.see_pod(name, None));
         all.into_iter().for_each(|(name, pod)| self.see_pod(name, Some(pod)));
     }
 
-    /// The API has a new pod, has changed or forgotten one, or it has no address of its own any more.
+    /// Adds or updates a pod from the API. `None` means that it was deleted or no longer has a pod IP.
     pub fn see_pod(&mut self, name: Name, seen: Option<Pod>) {
         let shown = match self.known.started.get_mut(&name) {
             Some(started) => {
@@ -130,7 +130,7 @@ impl Policies {
         self.put_pod(name, shown);
     }
 
-    /// Puts all pods that were started here in the place of those that were.
+    /// Replaces the set of pods that were started here.
     pub fn set_started(&mut self, all: &BTreeMap<Name, Pod>) {
         let known = self.known.started.keys();
         let ended: Vec<Name> = known.filter(|name| !all.contains_key(*name)).cloned().collect();
@@ -149,7 +149,7 @@ impl Policies {
             let started = Started { here: here.clone(), seen };
             let shown = started.shown();
             self.known.started.insert(name.clone(), started);
-            // Whose address counts may have changed.
+            // The pod that owns an IP may have changed.
             self.rules = None;
             self.put_pod(name.clone(), Some(shown));
         }
@@ -172,7 +172,7 @@ impl Policies {
         };
     }
 
-    /// The table that follows.
+    /// Builds the table for the current state.
     pub fn table(&mut self) -> Table {
         let rules = match self.rules.take() {
             Some(rules) => rules,

@@ -1,4 +1,4 @@
-//! From what a policy says to rules of nftables.
+//! Translates a policy's rules to nftables rules.
 
 use super::kernel::Way;
 use super::known::Known;
@@ -12,7 +12,7 @@ use rkube_api::family::Family;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-/// A condition of a rule, and the family that it is for if it is for one alone.
+/// A match condition, and its IP family if it applies to only one.
 type Condition = (Option<Family>, String);
 
 /// Appends the rules that accept what `rule` allows in a direction. `name` gives the name of a set.
@@ -42,7 +42,7 @@ pub fn write(
     }
 }
 
-/// That the other end is this peer.
+/// The conditions that the other end is this peer.
 fn of_peer(
     peer: &Peer,
     way: Way,
@@ -78,8 +78,8 @@ fn in_set(set: &str, way: Way, families: &[Family]) -> Vec<Condition> {
     families.iter().map(|family| (Some(*family), of(*family))).collect()
 }
 
-/// That the server's port is one of these: a condition for the numbers of each protocol, and one for each
-/// name.
+/// The conditions that the server's port is one of these: one for the numbers of each protocol, and one for each named
+/// port.
 fn of_ports(
     ports: &[Port],
     families: &[Family],
@@ -124,7 +124,7 @@ fn range((first, last): &(u16, u16)) -> String {
     if first == last { first.to_string() } else { format!("{first}-{last}") }
 }
 
-/// Ranges without overlaps, which nftables refuses.
+/// Merges overlapping ranges, which nftables rejects.
 fn merged(mut ranges: Vec<(u16, u16)>) -> Vec<(u16, u16)> {
     ranges.retain(|(first, last)| first <= last);
     ranges.sort_unstable();

@@ -1,4 +1,4 @@
-//! The sets of addresses that the rules name. Policies that mean the same pods share one.
+//! The address sets that the rules reference. Policies that select the same pods share a set.
 
 use super::known::{Known, in_namespace};
 use super::objects::{Labels, Place, Pod, Selector};
@@ -18,11 +18,11 @@ pub enum Key {
     Proxies,
 }
 
-/// The sets in use, which follow pods and namespaces.
+/// The sets in use, kept up to date with pods and namespaces.
 #[derive(Debug, Default)]
 pub struct Sets {
     all: HashMap<Key, Members>,
-    /// Sets that there ever were.
+    /// The number of sets created so far.
     made: u32,
 }
 
@@ -49,7 +49,7 @@ impl Sets {
         self.made
     }
 
-    /// Forgets all sets but these.
+    /// Drops all sets except these.
     pub fn keep(&mut self, used: &BTreeSet<u32>) {
         self.all.retain(|_, members| used.contains(&members.number));
     }
@@ -70,7 +70,7 @@ impl Sets {
         }
     }
 
-    /// A namespace has other labels; `pods` are all there are.
+    /// Updates the sets after a namespace's labels have changed. `pods` are all pods of the cluster.
     pub fn change_namespace(
         &mut self,
         name: &str,
@@ -122,7 +122,7 @@ impl Members {
     }
 }
 
-/// What a set has of one pod.
+/// The elements that one pod contributes to a set.
 fn elements(key: &Key, namespace: &str, labels: Option<&Labels>, pod: &Pod) -> Vec<Element> {
     match key {
         Key::Pods(selector) if selector.matches(namespace, labels, &pod.labels) => {
@@ -137,7 +137,7 @@ fn elements(key: &Key, namespace: &str, labels: Option<&Labels>, pod: &Pod) -> V
     }
 }
 
-/// What a set has of all pods.
+/// The elements that all pods contribute to a set.
 fn fill(key: &Key, known: &Known) -> Elements {
     let mut all = Elements::new();
     let mut add = |namespace: &str, pod: &Pod| {

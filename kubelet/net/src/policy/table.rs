@@ -1,7 +1,7 @@
-//! The table of policies as data, and the script that leads from one to another.
+//! The policy table as data, and the script that changes one table into another.
 //!
-//! Sets are shared between a table and its successor and compared only if they are not the same one, so
-//! that a pod more costs little however many there are.
+//! A table shares unchanged sets with its successor, and only sets that are not shared are compared. Adding a pod is
+//! therefore cheap, however many pods there are.
 
 use crate::family::Spelling;
 use crate::services::ruleset::Ruleset;
@@ -13,27 +13,25 @@ use std::sync::Arc;
 
 /// An address, with a port in a set of ports.
 pub type Element = (IpAddr, Option<u16>);
-/// The elements of a set, each with how many pods have it: an address may pass on to a new pod before the
-/// old one is forgotten.
+/// The elements of a set, each with a reference count: an IP may be reused by a new pod before the old one is removed.
 pub type Elements = BTreeMap<Element, usize>;
 
 /// A set of addresses, or of addresses with ports.
 #[derive(Clone, Debug)]
 pub struct Set {
-    /// With ports.
     pub has_ports: bool,
-    /// What is in it, of all families.
+    /// The elements of all IP families.
     pub elements: Arc<Elements>,
 }
 
 /// The whole table.
 #[derive(Clone, Debug, Default)]
 pub struct Table {
-    /// The families that the node's pods have: each has sets of its own.
+    /// The IP families of the node's pods. Each has separate nftables sets.
     pub families: Vec<Family>,
     /// Sets by name.
     pub sets: BTreeMap<String, Set>,
-    /// Chains, and which of them are for which pod.
+    /// The chains, and the map from pod IPs to chains.
     pub rules: Arc<Ruleset>,
 }
 
@@ -50,7 +48,7 @@ fn text((ip, port): &Element) -> String {
 }
 
 impl Table {
-    /// The script that makes `self` of `old` in `table` (family and name); empty if they are alike.
+    /// The script that changes `old` into `self` in `table` (family and name); empty if they are equal.
     pub fn script(&self, old: &Table, table: &str) -> String {
         let mut out = String::new();
         for (name, set) in &self.sets {

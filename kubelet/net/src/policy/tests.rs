@@ -1,5 +1,5 @@
-//! The rules against the definition: random policies, pods and changes, and an interpreter of ours for
-//! what is written to the kernel.
+//! Checks the generated rules against the NetworkPolicy semantics, with random policies, pods and changes, and an
+//! interpreter for the nftables rules.
 
 use super::objects::{Pod, Policy};
 use super::table::Table;
@@ -13,12 +13,12 @@ use std::net::IpAddr;
 
 const NAMESPACES: [&str; 3] = ["x", "y", "z"];
 const PORTS: [u16; 3] = [80, 81, 82];
-/// Protocols, as Kubernetes and nftables call them.
+/// The Kubernetes and nftables names of the protocols.
 const PROTOCOLS: [(&str, &str); 2] = [("TCP", "tcp"), ("UDP", "udp")];
 
 // --- The definition, over the objects as they are in the API. ---
 
-/// A pod: namespace, labels, address, and what its port 81 is called.
+/// A pod: namespace, labels, address, and the name of its port 81.
 #[derive(Clone, Debug, PartialEq)]
 struct Peer {
     namespace: String,
@@ -87,7 +87,7 @@ impl World {
             }
     }
 
-    /// Whether a pod may talk in a direction to the other end.
+    /// Whether a pod's policies allow traffic with the other end in a direction.
     fn allows(
         &self,
         way: &str,
@@ -122,7 +122,7 @@ impl World {
 
 // --- The kernel, as far as our rules use it. ---
 
-/// A connection as the kernel remembers it.
+/// A connection as conntrack records it.
 struct Connection {
     client: IpAddr,
     server: IpAddr,
@@ -202,7 +202,7 @@ fn verdict(table: &Table, chain: &str, connection: &Connection) -> Option<bool> 
     None
 }
 
-/// Whether one of a list that ends with `}` is meant.
+/// Whether any element of a list that ends with `}` matches.
 fn listed<'a>(next: &mut impl FnMut() -> &'a str, is: impl Fn(&str) -> bool) -> bool {
     let mut found = false;
     loop {
@@ -316,7 +316,7 @@ fn place() -> Place {
     }
 }
 
-/// One change, told to both.
+/// Applies one random change to both the model and the implementation.
 fn change(chance: &mut Chance, world: &mut World, policies: &mut Policies) {
     let namespace = chance.of(&NAMESPACES).to_owned();
     let name = (namespace.clone(), chance.of(&["1", "2", "3"]).to_owned());

@@ -1,7 +1,7 @@
 //! Routes to the pods of other nodes.
 //!
-//! A node on the same link is the next hop itself. Any other is reached through [`vxlan`], and so is a neighbour if
-//! the network drops what is not the nodes' own; through [`wireguard`] if one of the two asks for that ([`Mode`]).
+//! A node on the same link is itself the next hop. Any other node is reached through [`vxlan`], and so is a neighbor if
+//! the network drops packets with pod IPs. [`wireguard`] is used if either node requests it ([`Mode`]).
 
 mod nodes;
 #[cfg(test)]
@@ -23,20 +23,19 @@ use std::net::IpAddr;
 /// What the kernel does with packets for a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Hop {
-    /// It hands them to this neighbour.
+    /// Forward them to this neighbor.
     Via(IpAddr),
-    /// WireGuard has them, and refuses them as long as it knows no key of their node.
+    /// Send them through WireGuard, which rejects them until it has their node's key.
     Wireguard,
-    /// It refuses them: they are to be encrypted, and this node can't.
+    /// Reject them, because they must be encrypted and this node cannot do that.
     Prohibited,
 }
 
-/// A route of ours.
+/// A route that rkube manages.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Route {
-    /// Where to.
+    /// The destination.
     pub to: IpNet,
-    /// How.
     pub hop: Hop,
     /// Through VXLAN to this node.
     pub tunnel_to: Option<IpAddr>,
@@ -45,7 +44,7 @@ pub struct Route {
 /// One change of the routing table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Action {
-    /// Make the VXLAN device.
+    /// Create the VXLAN interface.
     AddTunnel,
     /// Add or replace a route, and the tunnel's neighbour with it.
     Replace(Route),
@@ -53,8 +52,8 @@ enum Action {
     Delete(IpNet),
 }
 
-/// The routes that `local` needs to reach the pods of its peers; `encrypted` is what becomes of packets for
-/// WireGuard. Where no tunnel leads to a node behind a router, the router knows the way.
+/// The routes that `local` needs to reach its peers' pods. `encrypted` is the hop for packets that require WireGuard. A
+/// node behind a router that has no tunnel gets no route: the router is expected to have one.
 fn wanted(local: &Local, peers: &[Peer], encrypted: Hop) -> BTreeSet<Route> {
     let route = |peer: &Peer, to: IpNet| {
         let end = peer.node_ips.primary();
@@ -72,10 +71,10 @@ fn wanted(local: &Local, peers: &[Peer], encrypted: Hop) -> BTreeSet<Route> {
     others.flat_map(|peer| peer.pod_cidrs.iter().filter_map(|to| route(peer, to))).collect()
 }
 
-/// What leads from the routes that are there to those that are wanted.
+/// The actions that change the existing routes into the wanted ones.
 ///
-/// Of a route that is there only range and next hop can be read back, and a tunnel's next hop does
-/// not tell which node it leads to: a tunnel counts only if it is among those `made` before.
+/// Only the destination and next hop of a route can be read back, and a tunnel's next hop does not identify the node. A
+/// tunnel route therefore counts as present only if it is in `applied`.
 fn plan(wanted: &BTreeSet<Route>, have: &[(IpNet, Hop)], made: &BTreeSet<Route>) -> Vec<Action> {
     let mut actions = Vec::new();
     for (to, _) in have {
@@ -93,7 +92,7 @@ fn plan(wanted: &BTreeSet<Route>, have: &[(IpNet, Hop)], made: &BTreeSet<Route>)
     actions
 }
 
-/// The commands of `ip` for these actions.
+/// The `ip` commands for these actions.
 fn script(local: &Local, actions: &[Action], tunnel: vxlan::Device) -> String {
     let commands = |action: &Action| match action {
         Action::AddTunnel => tunnel.script(local),
@@ -112,7 +111,7 @@ fn script(local: &Local, actions: &[Action], tunnel: vxlan::Device) -> String {
     actions.iter().map(commands).collect()
 }
 
-/// The forwarding entries of the tunnel, as commands of `bridge`.
+/// The `bridge` commands for the tunnel's forwarding entries.
 fn forwarding_script(actions: &[Action]) -> String {
     let ends = actions.iter().filter_map(|action| match action {
         Action::Replace(route) => route.tunnel_to,
@@ -121,12 +120,12 @@ fn forwarding_script(actions: &[Action]) -> String {
     ends.map(|ip| format!("fdb replace {} dev {VXLAN} dst {ip}\n", vxlan::mac(ip))).collect()
 }
 
-/// Our routes that are there.
+/// Our routes in the kernel.
 async fn existing() -> Result<Vec<Value>, NetError> {
     ip_routes(&["proto", &PROTO.to_string()]).await
 }
 
-/// What one of them says, if it leads to another node's pods.
+/// The destination and hop of a route, if it leads to another node's pods.
 fn to_pods(route: &Value) -> Option<(IpNet, Hop)> {
     let hop = match route["gateway"].as_str() {
         Some(via) => Hop::Via(via.parse().ok()?),
@@ -137,8 +136,8 @@ fn to_pods(route: &Value) -> Option<(IpNet, Hop)> {
     Some((route["dst"].as_str()?.parse().ok()?, hop))
 }
 
-/// Gives connections to Services a way to begin, and this node as their sender: where they end is decided once
-/// they are under way. The default gateway must not see them, and there may be none.
+/// Adds a route for the Service CIDR, so that connections to Services can start, with the node IP as their source; DNAT
+/// picks the endpoint afterwards. They must not reach the default gateway, and there may be none.
 pub async fn to_services(services: IpNet, node_ip: IpAddr) -> Result<(), NetError> {
     ip_batch(&format!("route replace {services} {}\n", service_route(node_ip).await?)).await
 }
@@ -172,7 +171,7 @@ async fn service_route(node_ip: IpAddr) -> Result<String, NetError> {
     Ok(format!("dev {} src {node_ip} proto {PROTO}", device.as_deref().unwrap_or("lo")))
 }
 
-/// Removes our routes, whoever made them; says how many led to other nodes' pods.
+/// Removes all our routes, including those of earlier processes. Returns how many led to other nodes' pods.
 pub async fn remove_all() -> Result<usize, NetError> {
     let all = existing().await?;
     let ranges = all.iter().filter_map(|route| route["dst"].as_str());
@@ -181,19 +180,17 @@ pub async fn remove_all() -> Result<usize, NetError> {
     Ok(all.iter().filter_map(to_pods).count())
 }
 
-/// The ways to other nodes' pods, as this process has made them; none at its start, so that tunnels are made anew.
+/// The routes to other nodes' pods that this process has applied. Empty at startup, so that tunnel entries are
+/// rewritten.
 #[derive(Debug, Default)]
 pub struct Routes {
     made: BTreeSet<Route>,
-    /// This node's public key, or why it has none; None if nobody asks for WireGuard.
+    /// This node's public key, or why it has none; `None` if no node requests WireGuard.
     pub wireguard: Option<Result<String, NetError>>,
 }
 
 impl Routes {
-    /// Makes them what they should be.
-    ///
-    /// # Errors
-    /// When `ip` is missing or refuses.
+    /// Syncs the kernel's routes with the peers.
     pub async fn sync(&mut self, local: &Local, peers: &[Peer]) -> Result<(), NetError> {
         let is_encrypted =
             |p: &&Peer| local.is_other(p) && local.transport(p) == Transport::Wireguard;

@@ -1,4 +1,4 @@
-//! What nodes say of themselves, and how packets travel between the pods of two of them. Pure.
+//! Chooses the transport between the pods of two nodes from what the nodes publish. Pure.
 
 use crate::devices::Links;
 use base64::Engine;
@@ -7,22 +7,23 @@ use ipnet::IpNet;
 use rkube_api::family::Dual;
 use std::net::{IpAddr, SocketAddr};
 
-/// How a node wants packets between its pods and those of others to travel. Of two wishes the later one counts.
+/// A node's requested transport for traffic between its pods and those of other nodes. If two nodes differ, the later
+/// variant wins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Mode {
-    /// By routes between neighbours, and by VXLAN to all others.
+    /// Direct routes to neighbors, and VXLAN to all other nodes.
     #[default]
     Auto,
-    /// By routes alone: the network between the nodes knows where pods are.
+    /// Direct routes only: the network between the nodes has routes for the pod CIDRs.
     Routes,
-    /// By VXLAN alone: the network drops what is not the nodes' own.
+    /// VXLAN only: the network drops packets with pod IPs.
     Vxlan,
-    /// Encrypted by WireGuard: the network is not to be trusted.
+    /// WireGuard encryption: the network is not trusted.
     Wireguard,
 }
 
 impl Mode {
-    /// Its name.
+    /// The mode's name in flags and annotations.
     pub fn word(self) -> &'static str {
         match self {
             Mode::Auto => "auto",
@@ -52,7 +53,7 @@ impl std::fmt::Display for Mode {
 /// What carries packets between the pods of two nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Transport {
-    /// The network itself.
+    /// The underlying network, without a tunnel.
     Direct,
     /// VXLAN
     Vxlan,
@@ -60,17 +61,18 @@ pub enum Transport {
     Wireguard,
 }
 
-/// A node's end of WireGuard; as text `KEY@ADDRESS:PORT`.
+/// A node's WireGuard key and endpoint; as text `KEY@ADDRESS:PORT`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WireguardEnd {
     /// Its public key, in Base64.
     pub key: String,
-    /// Where it listens, as others see it.
+    /// The address at which other nodes reach it.
     pub endpoint: SocketAddr,
 }
 
 impl WireguardEnd {
-    /// None for what `wg` would refuse, and all other nodes with it.
+    /// Parses the text form. `None` for a value that `wg` would reject, which would fail the update for all other peers
+    /// too.
     pub fn read(text: &str) -> Option<Self> {
         let (key, endpoint) = text.split_once('@')?;
         let is_key = STANDARD.decode(key).is_ok_and(|bytes| bytes.len() == 32);
@@ -89,24 +91,22 @@ impl std::fmt::Display for WireguardEnd {
 pub struct Peer {
     /// Its addresses; tunnels end at the primary one.
     pub node_ips: Dual<IpAddr>,
-    /// The ranges of its pods.
     pub pod_cidrs: Dual<IpNet>,
-    /// How it wants to be reached.
+    /// The transport that the node requests.
     pub mode: Mode,
-    /// None as long as it needs none.
+    /// `None` while the node does not use WireGuard.
     pub wireguard: Option<WireguardEnd>,
 }
 
 /// This node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Local {
-    /// The address at which its tunnels end.
+    /// The local address of the node's tunnels.
     pub node_ip: IpAddr,
-    /// The ranges of its pods.
     pub pod_cidrs: Dual<IpNet>,
-    /// How it wants to reach others.
+    /// The transport that this node requests.
     pub mode: Mode,
-    /// The networks it is directly on.
+    /// The directly attached networks.
     pub links: Links,
 }
 
@@ -116,7 +116,7 @@ impl Local {
         self.links.nets.iter().any(|net| net.contains(&node_ip))
     }
 
-    /// Whether a node is another one, which can be reached: simulated ones are of IPv4 in any cluster.
+    /// Whether a peer is a different node that can be routed to. Hollow nodes have IPv4 addresses in every cluster.
     pub fn is_other(&self, peer: &Peer) -> bool {
         let theirs = peer.node_ips.primary();
         theirs != self.node_ip
@@ -124,7 +124,7 @@ impl Local {
             && peer.pod_cidrs != self.pod_cidrs
     }
 
-    /// What leads to the pods of another node. Both have to do the same, so the one that needs more decides.
+    /// The transport to another node's pods. Both nodes must agree, so the stricter mode wins.
     pub fn transport(&self, peer: &Peer) -> Transport {
         match self.mode.max(peer.mode) {
             Mode::Auto if peer.node_ips.iter().all(|ip| self.is_neighbour(ip)) => Transport::Direct,
@@ -134,20 +134,20 @@ impl Local {
         }
     }
 
-    /// The largest packet that still fits when the heads of a tunnel are added.
+    /// The MTU that remains after the tunnel's headers.
     pub fn mtu(&self, transport: Transport) -> u32 {
         let heads = match transport {
             Transport::Direct => 0,
-            // Those of IP, UDP, VXLAN and Ethernet.
+            // The IP, UDP, VXLAN and Ethernet headers.
             Transport::Vxlan if self.node_ip.is_ipv4() => 50,
             Transport::Vxlan => 70,
-            // Its peers may be at addresses of either family.
+            // WireGuard peers may have addresses of either IP family.
             Transport::Wireguard => 80,
         };
         self.links.mtu.saturating_sub(heads)
     }
 
-    /// The largest packet that a pod may send.
+    /// The MTU of pod interfaces.
     pub fn pod_mtu(&self) -> u32 {
         self.mtu(match self.mode {
             Mode::Routes => Transport::Direct,

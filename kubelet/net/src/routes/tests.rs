@@ -1,4 +1,4 @@
-//! Which routes follow from what nodes say.
+//! Tests of the routes that result from the nodes' modes and addresses.
 
 use super::vxlan::Device;
 use super::*;
@@ -29,7 +29,7 @@ fn peer(ip: &str, cidr: &str) -> Peer {
 #[test]
 fn who_needs_a_tunnel_decides_for_both() {
     let peers = [peer("10.0.0.2", "10.42.1.0/24"), peer("10.9.0.3", "10.42.2.0/24")];
-    // The ways to the neighbour and to the node behind a router.
+    // The transports to the neighbor and to the node behind a router.
     let ways = |own: Mode, theirs: Mode| {
         let peers = peers.clone().map(|peer| Peer { mode: theirs, ..peer });
         let routes = wanted(&Local { mode: own, ..local() }, &peers);

@@ -1,5 +1,5 @@
-//! The VXLAN tunnel. Each node's end has the node's addresses among its pods, and a MAC made from the node's own
-//! address, so that every node can compute all others'.
+//! The VXLAN tunnel. Each node's interface has the node's addresses within its pod CIDRs, and a MAC derived from the
+//! node IP, so that every node can compute the MACs of all others.
 
 use super::nodes::{Local, Transport};
 use crate::command::{add_address, ip_json};
@@ -9,15 +9,15 @@ use ipnet::IpNet;
 use std::net::{IpAddr, Ipv6Addr};
 
 const ID: u32 = 42;
-/// Its UDP port: Linux' own default.
+/// The UDP port: the Linux default.
 pub const PORT: u16 = 8472;
 
-/// The device, as it was found.
+/// The current state of the VXLAN interface.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Device {
     Missing,
     Ours,
-    /// Made when the node had another address.
+    /// Created when the node had a different IP.
     Outdated,
 }
 
@@ -34,7 +34,7 @@ impl Device {
         }
     }
 
-    /// The commands of `ip` that make it what the node needs.
+    /// The `ip` commands that bring the interface into the required state.
     pub fn script(self, local: &Local) -> String {
         let (mtu, ip) = (local.mtu(Transport::Vxlan), local.node_ip);
         let add = format!(
@@ -52,7 +52,7 @@ impl Device {
     }
 }
 
-/// Four bytes that stand for a node.
+/// Four bytes that identify a node.
 fn number(node_ip: IpAddr) -> u32 {
     match node_ip {
         IpAddr::V4(ip) => ip.to_bits(),
@@ -60,13 +60,14 @@ fn number(node_ip: IpAddr) -> u32 {
     }
 }
 
-/// The MAC of a node's end: a locally administered one.
+/// The locally administered MAC of a node's VXLAN interface.
 pub(super) fn mac(node_ip: IpAddr) -> String {
     let [a, b, c, d] = number(node_ip).to_be_bytes();
     format!("0a:52:{a:02x}:{b:02x}:{c:02x}:{d:02x}")
 }
 
-/// The next hop to a range of a node's pods. It only names the MAC; IPv6 takes none that another route leads to.
+/// The next hop to a node's pod CIDR. It only serves to select the MAC. IPv6 rejects a next hop that another route
+/// covers.
 pub(super) fn next_hop(to: IpNet, node_ip: IpAddr) -> IpAddr {
     match to {
         IpNet::V4(_) => own_address(to),

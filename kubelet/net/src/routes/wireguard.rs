@@ -1,6 +1,7 @@
-//! The WireGuard tunnel, by `wg`.
+//! The WireGuard tunnel, configured with `wg`.
 //!
-//! The private key is made with the device and is nowhere else: it outlives the agent, and a boot brings a new one.
+//! The private key is generated with the interface and stored nowhere else: it outlives the agent, and a reboot
+//! replaces it.
 
 use super::nodes::{Local, Peer, Transport};
 use crate::command::{NetError, add_address, ip_batch, ip_json, run};
@@ -11,14 +12,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::UNIX_EPOCH;
 
-/// Its UDP port: not the usual one, which the machine's own WireGuard may have.
+/// The UDP port. It differs from the default, which another WireGuard interface on the machine may use.
 pub const PORT: u16 = 51842;
-/// Seconds between packets that keep the way through a home's router open.
+/// The keepalive interval in seconds, which keeps a NAT mapping open.
 const KEEPALIVE: u32 = 25;
-/// Peers that hear each other shake hands within so many seconds.
+/// Connected peers complete a handshake at least once in this many seconds.
 const SESSION: u64 = 180;
 
-/// Sets the device up for these peers and no others, and gives its public key.
+/// Configures the interface for exactly these peers, and returns its public key.
 pub(super) async fn sync(local: &Local, peers: &[&Peer]) -> Result<String, NetError> {
     set_up(local).await?;
     let mut state = State::read().await?;
@@ -52,13 +53,13 @@ async fn set_up(local: &Local) -> Result<(), NetError> {
     ip_batch(&script).await
 }
 
-/// The kernel's, or else that of a program which ends with the device.
+/// Creates a kernel interface, or else starts `wireguard-go`, which exits with its interface.
 async fn add_device() -> Result<(), NetError> {
     let Err(refusal) = ip_batch(&format!("link add {WIREGUARD} type wireguard")).await else {
         return Ok(());
     };
-    // In a session of its own, so that a Ctrl-C for the agent does not end it. With a level for its log it would
-    // keep our pipes, and its errors go to standard output.
+    // Use a new session, so that Ctrl-C for the agent does not stop it. With a log level set it would keep our pipes
+    // open. It writes its errors to standard output.
     let start = format!("LOG_LEVEL= setsid --wait wireguard-go {WIREGUARD} >&2");
     let started = run("sh", &[], &start).await;
     started.map(drop).map_err(|error| NetError::NoWireguard(format!("{refusal}; {error}")))
@@ -68,7 +69,7 @@ async fn give_key() -> Result<(), NetError> {
     run("wg", &["set", WIREGUARD, "listen-port", &PORT.to_string()], "").await?;
     let key = run("wg", &["genkey"], "").await?;
     match run("wg", &["set", WIREGUARD, "private-key", "/dev/stdin"], &key).await {
-        // Errors are logged.
+        // Errors are logged, so remove the private key from them.
         Err(NetError::Refused { tool, message, .. }) => {
             Err(NetError::Refused { tool, message, script: "a key".into() })
         }
@@ -76,13 +77,13 @@ async fn give_key() -> Result<(), NetError> {
     }
 }
 
-/// What the device knows.
+/// The state of the WireGuard interface.
 #[derive(Debug)]
 pub(super) struct State {
-    /// The public one.
+    /// The public key.
     key: Option<String>,
     port: u16,
-    /// By their keys.
+    /// The peers by public key.
     peers: BTreeMap<String, Known>,
 }
 
@@ -90,7 +91,7 @@ pub(super) struct State {
 struct Known {
     endpoint: Option<SocketAddr>,
     ranges: BTreeSet<IpNet>,
-    /// The last one, in seconds since 1970.
+    /// The Unix time of the last handshake.
     handshake: u64,
 }
 
@@ -99,7 +100,7 @@ impl State {
         Ok(State::of(&run("wg", &["show", WIREGUARD, "dump"], "").await?))
     }
 
-    /// By what `wg show … dump` says: a line for the device, and one for each peer.
+    /// Parses `wg show … dump`: one line for the interface, and one for each peer.
     pub fn of(dump: &str) -> Self {
         let mut state = State { key: None, port: 0, peers: BTreeMap::new() };
         for line in dump.lines() {
@@ -122,8 +123,8 @@ impl State {
         state
     }
 
-    /// What `wg set` is to be told. A peer that is heard stays where it is heard from: behind a router that is
-    /// not where it believes to be.
+    /// The arguments for `wg set`. A peer with a recent handshake keeps its observed endpoint, which behind NAT differs
+    /// from the one that it publishes.
     pub fn changes(&self, peers: &[&Peer], now: u64) -> Vec<String> {
         let wanted =
             || peers.iter().filter_map(|peer| Some((peer.wireguard.as_ref()?, peer.pod_cidrs)));

@@ -1,4 +1,4 @@
-//! A Service's port as chains of nftables, and what leads to them.
+//! Builds the nftables chains for each Service port, and the map elements that jump to them.
 
 use super::places::{Place, places};
 use super::ruleset::Ruleset;
@@ -9,20 +9,20 @@ use rkube_api::family::{Family, OfFamily};
 use std::fmt::Write as _;
 use std::net::{IpAddr, SocketAddr};
 
-/// Chains by the address, protocol and port that lead to them.
+/// The verdict map from address, protocol and port to a chain.
 pub(super) const ADDRESSES: &str = "addresses";
-/// Chains by protocol and port of the node.
+/// The verdict map from protocol and node port to a chain.
 pub(super) const NODE_PORTS: &str = "node-ports";
-/// Chains by protocol and port of the node, for Services whose load balancer it is.
+/// The verdict map from protocol and port to a chain, for the Services whose load balancer this node is.
 pub(super) const BALANCERS: &str = "balancers";
-/// Leaves a port to the program of the node that listens on it.
+/// Leaves a port to the local process that listens on it.
 pub(super) const UNLESS_TAKEN: &str = "socket wildcard <= 1 return";
 
-/// Up to so many endpoints have a rule each. A map finds one in a single step, but making one takes the kernel the
-/// longer the more it has: with one for each of 10,000 Services a table takes ten times as long.
+/// Up to this many endpoints get one rule each. A map selects an endpoint in a single step, but the kernel creates maps
+/// more slowly the more it has: with one for each of 10,000 Services, loading a table takes ten times as long.
 const FEW: usize = 16;
 
-/// The rules that do one of these, each as likely as any other.
+/// The rules that execute one of these actions, each with the same probability.
 fn one_of(deeds: impl ExactSizeIterator<Item = String>) -> String {
     let rules = (1..=deeds.len()).rev().zip(deeds).map(|(left, deed)| match left {
         1 => format!("{deed}\n"),
@@ -31,7 +31,7 @@ fn one_of(deeds: impl ExactSizeIterator<Item = String>) -> String {
     rules.collect()
 }
 
-/// A port of a Service, whose rules are being made.
+/// Builds the rules for one Service port.
 struct Leading<'a> {
     services: &'a Services,
     here: &'a Here,
@@ -51,7 +51,7 @@ impl Leading<'_> {
         places(self.services, self.name, self.port, self.family, self.here, local)
     }
 
-    /// Adds a chain that leads to one of these places, behind the rules of `first`.
+    /// Adds a chain that selects one of these endpoints, after the rules in `first`.
     fn add(&self, rules: &mut Ruleset, chain: &str, first: String, places: &[Place]) {
         let choice = match self.service.affinity {
             Some(seconds) => self.sticky(rules, chain, places, seconds),
@@ -75,12 +75,12 @@ impl Leading<'_> {
         )
     }
 
-    /// The rules that lead a client where it was led before. Each place gets a chain and a set of its clients.
+    /// The rules for session affinity. Each endpoint gets a chain and a set of its clients.
     fn sticky(&self, rules: &mut Ruleset, chain: &str, places: &[Place], seconds: u32) -> String {
         let ip = self.family.word();
         let (mut known, mut choices) = (String::new(), Vec::new());
         for place @ (address, port) in places {
-            // No name may have a colon.
+            // Names must not contain colons.
             let own = format!("{chain}/{address}/{port}").replace(':', "_");
             let clients = format!("clients-{own}");
             let _ = writeln!(known, "{ip} saddr @{clients} goto {own}");
@@ -100,8 +100,8 @@ impl Leading<'_> {
             || self.service.is_balanced_by(self.here)
     }
 
-    /// The chain for what comes from outside. Pods and the node itself are inside wherever they ask: a local
-    /// policy is not for them.
+    /// The chain for external traffic. Traffic from pods and from the node itself counts as internal at any address, so
+    /// `externalTrafficPolicy: Local` does not apply to it.
     fn outside(&self, rules: &mut Ruleset, all: &[Place]) -> String {
         let Service { internal_local, external_local, .. } = self.service;
         if !external_local && !internal_local {
@@ -126,14 +126,14 @@ impl Leading<'_> {
         external
     }
 
-    /// The chain for what comes through a load balancer: `to`, for those who may.
+    /// The chain for load balancer traffic: it continues to `to` for the allowed source ranges.
     fn balanced(&self, rules: &mut Ruleset, to: String) -> String {
         if self.service.sources.is_empty() {
             return to;
         }
         let chain = self.chain("allowed");
         let ranges = self.service.sources.iter().copied().filter(|r| r.family() == self.family);
-        // The kernel takes no ranges that lie in each other.
+        // The kernel rejects overlapping ranges.
         let ranges = IpNet::aggregate(&ranges.collect());
         let ranges: Vec<String> = ranges.iter().map(ToString::to_string).collect();
         let text = match ranges.is_empty() {
@@ -190,7 +190,7 @@ fn add_port(rules: &mut Ruleset, leading: &Leading) {
     }
 }
 
-/// The rules that these Services need on this node, in one family.
+/// The rules that these Services need on this node, for one IP family.
 pub fn rules(services: &Services, here: &Here, family: Family) -> Ruleset {
     let mut rules = Ruleset::default();
     for (name, service) in services.iter().filter(|(_, service)| !service.foreign_proxy) {
@@ -250,7 +250,7 @@ mod tests {
             "externalTrafficPolicy": "Local"});
         let rules = of(spec(fields), &[("ready", "10.42.1.5"), ("local", "10.42.0.5")]);
         let outside = &rules.chains["external/shop/web/tcp/80"];
-        // Pods and the node itself are led to all.
+        // Traffic from pods and from the node itself goes to all endpoints.
         let everywhere = "service/shop/web/tcp/80";
         assert_eq!(
             *outside,
@@ -310,7 +310,7 @@ mod tests {
             rules.chains[chain],
             "socket wildcard <= 1 return\ngoto service/shop/web/tcp/80\n"
         );
-        // Nothing leads the address itself anywhere: another node's port is that node's business.
+        // The address itself gets no rule: each node handles its own port.
         assert!(!rules.elements.contains_key(&(ADDRESSES, "10.0.0.1 . tcp . 80".into())));
         let other = balanced(json!({}), json!({"ip": "10.0.0.2", "ipMode": "Proxy"}));
         assert!(other.elements.keys().all(|(map, _)| *map != BALANCERS));

@@ -1,6 +1,6 @@
-//! Where datagrams for Services and pods' host ports may be answered from. The kernel leads all datagrams of a
-//! client to where the first one went, for as long as it sends: who is led to an endpoint that is gone, or to
-//! nobody, has to be forgotten.
+//! Finds stale UDP conntrack entries of Services and host ports. Conntrack sends all datagrams of a client to the same
+//! destination for as long as the client keeps sending, so entries that point to a removed endpoint, or to none, must
+//! be deleted.
 
 use super::{EndpointPort, Here, Name, Port, Service, Services, Target};
 use crate::conntrack::Flow;
@@ -8,7 +8,7 @@ use crate::nft::{Led, Protocol};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-/// What a client sends to.
+/// A destination that clients send to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Front {
     /// An address and port.
@@ -17,12 +17,12 @@ enum Front {
     Node(u16),
 }
 
-/// The endpoints behind each front.
+/// The endpoints behind each frontend.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Fronts(BTreeMap<Front, BTreeSet<SocketAddr>>);
 
 impl Fronts {
-    /// Those of this node.
+    /// Collects this node's UDP frontends.
     pub fn new(services: &Services, here: &Here, host_ports: &Led) -> Self {
         let mut fronts = Fronts::default();
         for (pod, port) in host_ports.iter().filter(|(_, p)| p.protocol == Protocol::Udp) {
@@ -42,7 +42,7 @@ impl Fronts {
         fronts
     }
 
-    /// These, and those that were there before and have nobody behind them now.
+    /// These frontends, plus those that existed before and now have no endpoints.
     pub fn since(&self, before: &Fronts) -> Fronts {
         let mut all = self.clone();
         for front in before.0.keys() {
@@ -51,7 +51,7 @@ impl Fronts {
         all
     }
 
-    /// Whether a client is led where it should not be.
+    /// Whether a flow goes to a destination that is not an endpoint of its frontend.
     pub fn is_stale(&self, flow: &Flow, here: &Here) -> bool {
         let is_here = here.addresses.contains(&flow.asked.ip());
         let node = is_here.then_some(Front::Node(flow.asked.port()));
@@ -60,7 +60,7 @@ impl Fronts {
     }
 }
 
-/// All endpoints that answer; which of them new clients are led to does not count.
+/// All ready or serving endpoints, regardless of which ones new clients are sent to.
 fn behind(services: &Services, name: &Name, port: &Port) -> BTreeSet<SocketAddr> {
     let fits = |p: &&EndpointPort| p.name == port.name && p.protocol == port.protocol;
     let mut behind = BTreeSet::new();
@@ -122,12 +122,12 @@ mod tests {
         assert!(stale(&one, "10.43.0.7:53", "10.42.1.4:5353"));
         assert!(stale(&one, "10.0.0.1:30053", "10.42.1.4:5353"));
         assert!(stale(&one, "10.0.0.1:9053", "10.42.0.8:53"));
-        // There was nobody when the client began.
+        // There was no endpoint when the flow began.
         assert!(stale(&one, "10.43.0.7:53", "10.43.0.7:53"));
-        // What concerns no Service is nobody's business, nor is another machine's port.
+        // Flows to other addresses and to other machines' ports are left alone.
         assert!(!stale(&one, "10.43.0.8:53", "10.42.1.4:5353"));
         assert!(!stale(&one, "10.0.0.2:30053", "10.42.1.4:5353"));
-        // A Service that is gone has no endpoints.
+        // A deleted Service has no endpoints.
         let none = Fronts::default();
         assert!(!stale(&none, "10.43.0.7:53", "10.42.1.5:5353"));
         assert!(stale(&none.since(&one), "10.43.0.7:53", "10.42.1.5:5353"));

@@ -1,7 +1,7 @@
-//! What a node knows of the cluster's Services: the rules of [`proxy`], the answers of
-//! [`crate::dns`] and what the node's own programs find on its ports ([`ways`]) follow from it.
+//! A node's view of the cluster's Services. It is the input for the rules of [`proxy`], the records of [`crate::dns`]
+//! and the ports for local processes ([`node_ports`]).
 //!
-//! Services and EndpointSlices are kept in the few fields that both need.
+//! Services and EndpointSlices are reduced to the fields that these need.
 
 mod chains;
 pub mod fronts;
@@ -29,16 +29,14 @@ const SERVICE_NAME: &str = "kubernetes.io/service-name";
 /// Namespace and name.
 pub type Name = (String, String);
 
-/// What the cluster knows of this node, as far as Services depend on it.
+/// The properties of this Node that Services depend on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Here {
-    /// Its name.
     pub name: String,
-    /// Its zone, if it has one.
     pub zone: Option<String>,
-    /// Its addresses, those outside of a cloud's network too.
+    /// The node's internal and external addresses.
     pub addresses: Vec<IpAddr>,
-    /// It takes no traffic from outside.
+    /// Whether the node is excluded from external load balancers.
     pub is_excluded: bool,
     /// The cluster's pod ranges, each with the source address of the Ingress proxy's connections into it.
     pub proxy_sources: Vec<(ipnet::IpNet, IpAddr)>,
@@ -57,92 +55,89 @@ pub struct Port {
     pub node_port: Option<u16>,
 }
 
-/// What a Service's name leads to.
+/// What a Service's name resolves to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// An address of its own for each of its families.
+    /// A cluster IP for each of the Service's IP families.
     Address(Dual<IpAddr>),
-    /// Its endpoints.
+    /// The IPs of the endpoints.
     Headless,
-    /// Another name.
+    /// An ExternalName.
     External(String),
 }
 
 /// A Service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Service {
-    /// Since when it is there.
+    /// The creation timestamp.
     pub since: Option<Time>,
-    /// What its name leads to.
     pub target: Target,
-    /// The first of its families.
+    /// The primary IP family.
     pub family: Family,
     /// Its `externalIPs`.
     pub external: Vec<IpAddr>,
-    /// Addresses of a load balancer that deliver to every node: they lead to it from anywhere.
+    /// The load balancer IPs in VIP mode, which every node translates to the Service.
     pub balancer: Vec<IpAddr>,
-    /// Those of them that are the Service's own, for one node at a time to take.
+    /// The Service's virtual IPs among them, which one node at a time claims.
     pub own_addresses: Option<Dual<IpAddr>>,
-    /// The addresses of nodes that are its load balancer, each for itself.
+    /// The IPs of the nodes that act as the Service's load balancer.
     pub nodes: Vec<IpAddr>,
-    /// From where its load balancer takes connections; from anywhere if there are none.
+    /// `loadBalancerSourceRanges`; empty allows all sources.
     pub sources: Vec<IpNet>,
-    /// The port at which a load balancer asks whether this node has endpoints.
+    /// `healthCheckNodePort`
     pub health_port: Option<u16>,
-    /// Its ports.
     pub ports: Vec<Port>,
-    /// Seconds for which a client stays with an endpoint.
+    /// The session affinity timeout in seconds.
     pub affinity: Option<u32>,
     /// `internalTrafficPolicy: Local`
     pub internal_local: bool,
     /// `externalTrafficPolicy: Local`
     pub external_local: bool,
-    /// Rules are somebody else's business.
+    /// Another service proxy implements this Service.
     pub foreign_proxy: bool,
 }
 
 impl Service {
-    /// Whether this node is its load balancer, beside others.
+    /// Whether this node is one of the Service's load balancers.
     pub fn is_balanced_by(&self, here: &Here) -> bool {
         self.nodes.iter().any(|address| here.addresses.contains(address))
     }
 }
 
-/// One address behind a Service.
+/// An endpoint of a Service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
-    /// Where.
     pub ip: IpAddr,
-    /// Its name below a headless Service's, if it has one.
+    /// The endpoint's hostname under a headless Service's name.
     pub hostname: Option<String>,
-    /// On this node.
+    /// Whether the endpoint is on this node.
     pub is_local: bool,
-    /// Takes new connections.
+    /// Whether the endpoint accepts new connections.
     pub ready: bool,
-    /// Still answers while it ends.
+    /// Whether the endpoint can serve, even while it is terminating.
     pub serving: bool,
-    /// The nodes whose connections it is meant for; all if there are none.
+    /// The node hints; empty if there are none.
     pub for_nodes: Vec<String>,
-    /// The zones whose connections it is meant for; all if there are none.
+    /// The zone hints; empty if there are none.
     pub for_zones: Vec<String>,
 }
 
-/// What is spoken at a port, as far as it makes a difference to who speaks for others (KEP-3726).
+/// The application protocol of a port, as far as it matters to a proxy (KEP-3726).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Speech {
-    /// HTTP/1.1, or something that is nobody's business.
+    /// HTTP/1.1, or an unknown protocol.
     #[default]
     Plain,
-    /// HTTP/2 without TLS, gRPC among it.
+    /// HTTP/2 without TLS, including gRPC.
     Http2,
-    /// HTTP in TLS.
+    /// HTTP over TLS.
     Tls,
-    /// HTTP/1.1 in TLS, without an offer of HTTP/2.
+    /// HTTP/1.1 over TLS, without offering HTTP/2.
     TlsHttp1,
 }
 
 impl Speech {
-    /// By a port's `appProtocol`.
+    /// Parses a port's `appProtocol`.
     pub fn of(app_protocol: Option<&str>) -> Self {
         match app_protocol.map(str::to_ascii_lowercase).as_deref() {
             Some("kubernetes.io/h2c" | "h2c" | "http2" | "grpc") => Speech::Http2,
@@ -155,26 +150,24 @@ impl Speech {
 /// A port of a slice's endpoints.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EndpointPort {
-    /// As the Service's port.
+    /// The name of the Service's port.
     pub name: String,
     /// The transport protocol.
     pub protocol: Protocol,
     /// The endpoints' port.
     pub port: u16,
-    /// What is spoken there.
     pub speech: Speech,
 }
 
 /// An EndpointSlice.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Slice {
-    /// That of its endpoints' addresses.
+    /// The IP family of the endpoints' addresses.
     pub family: Family,
     /// It has the label `service.kubernetes.io/headless`, so it is used for DNS only.
     pub is_headless: bool,
     /// The ports of all its endpoints.
     pub ports: Vec<EndpointPort>,
-    /// Its endpoints.
     pub endpoints: Vec<Endpoint>,
 }
 
@@ -184,9 +177,9 @@ pub struct Services {
     services: BTreeMap<Name, Service>,
     /// By Service, then by the slice's own name.
     slices: BTreeMap<Name, BTreeMap<String, Slice>>,
-    /// Whose each slice is: its label may say something else by the time it goes.
+    /// The Service of each slice, because the label may have changed by the time the slice is deleted.
     owners: BTreeMap<Name, Name>,
-    /// Whether all Services, and all slices, have been told once.
+    /// Whether the Services and the slices have been listed once.
     listed: (bool, bool),
 }
 
@@ -198,7 +191,7 @@ impl Services {
         all.iter().for_each(|service| self.apply_service(service));
     }
 
-    /// A Service is new or has changed.
+    /// Adds or updates a Service.
     pub fn apply_service(&mut self, object: &core::Service) {
         let Some(name) = name_of(&object.metadata) else { return };
         match service(object) {
@@ -207,7 +200,7 @@ impl Services {
         };
     }
 
-    /// A Service is gone.
+    /// Removes a Service.
     pub fn delete_service(&mut self, object: &core::Service) {
         name_of(&object.metadata).and_then(|name| self.services.remove(&name));
     }
@@ -228,7 +221,7 @@ impl Services {
         all.iter().for_each(|slice| self.apply_slice(slice, node));
     }
 
-    /// A slice is new or has changed; `node` is this node's name.
+    /// Adds or updates a slice. `node` is this node's name.
     pub fn apply_slice(&mut self, object: &discovery::EndpointSlice, node: &str) {
         self.delete_slice(object);
         let Some((name, service)) = slice_names(object) else { return };
@@ -237,7 +230,7 @@ impl Services {
         self.slices.entry(service).or_default().insert(name, slice);
     }
 
-    /// A slice is gone.
+    /// Removes a slice.
     pub fn delete_slice(&mut self, object: &discovery::EndpointSlice) {
         let Some(name) = name_of(&object.metadata) else { return };
         let Some(service) = self.owners.remove(&name) else { return };
@@ -248,7 +241,7 @@ impl Services {
         }
     }
 
-    /// Whether this is all there is: not yet while one of the first lists is missing.
+    /// Whether both initial lists have arrived.
     pub fn are_complete(&self) -> bool {
         self.listed == (true, true)
     }
@@ -258,7 +251,6 @@ impl Services {
         self.services.iter()
     }
 
-    /// One Service.
     pub fn get(&self, name: &Name) -> Option<&Service> {
         self.services.get(name)
     }
@@ -277,13 +269,13 @@ impl Services {
         local.len()
     }
 
-    /// The slices of a Service's first family, in which each of its pods stands once.
+    /// The slices of a Service's primary IP family, in which each pod appears once.
     pub fn primary_slices(&self, service: &Name) -> impl Iterator<Item = &Slice> {
         let family = self.get(service).map(|service| service.family);
         self.slices(service).filter(move |slice| Some(slice.family) == family)
     }
 
-    /// The slices of a Service, of both families.
+    /// The slices of a Service, of both IP families.
     pub fn slices(&self, service: &Name) -> impl Iterator<Item = &Slice> {
         self.slices.get(service).into_iter().flat_map(BTreeMap::values)
     }

@@ -1,4 +1,4 @@
-//! Services and EndpointSlices as the API has them, in the few fields that count here.
+//! Converts Services and EndpointSlices from the API to the reduced form that nodes keep.
 
 use super::{Endpoint, EndpointPort, Port, Service, Slice, Speech, Target};
 use crate::nft::Protocol;
@@ -8,18 +8,18 @@ use rkube_api::balancer;
 use rkube_api::family::{Dual, Family};
 use std::str::FromStr;
 
-/// The label of Services that somebody else serves (KEP-2447).
+/// The label of Services that another proxy implements (KEP-2447).
 const PROXY_NAME: &str = "service.kubernetes.io/service-proxy-name";
 const HEADLESS: &str = "service.kubernetes.io/headless";
-/// How long a client stays with an endpoint if the Service doesn't say it, in seconds.
+/// The default session affinity timeout, in seconds.
 const AFFINITY: u32 = 10_800;
 
-/// Those that can be read.
+/// Parses the valid values and skips the rest.
 fn parsed<'a, T: FromStr>(texts: impl IntoIterator<Item = &'a String>) -> Vec<T> {
     texts.into_iter().filter_map(|text| text.trim().parse().ok()).collect()
 }
 
-/// None for what has no address yet.
+/// `None` for a Service that has no cluster IP yet.
 pub(super) fn service(object: &core::Service) -> Option<Service> {
     let spec = object.spec.as_ref()?;
     let target = match (spec.type_.as_deref(), spec.cluster_ip.as_deref()) {
@@ -29,7 +29,7 @@ pub(super) fn service(object: &core::Service) -> Option<Service> {
             spec.cluster_ip.iter().chain(spec.cluster_ips.iter().flatten()),
         ))?),
     };
-    // What is told to go to one machine is not led anywhere else on its way.
+    // Traffic to an IP with `ipMode: Proxy` must reach that machine, so other nodes do not translate it.
     let (nodes, everywhere): (Vec<&Ingress>, Vec<&Ingress>) = balancer::ingress(object)
         .iter()
         .partition(|entry| entry.ip_mode.as_deref() == Some("Proxy"));
@@ -69,7 +69,7 @@ pub(super) fn service(object: &core::Service) -> Option<Service> {
     })
 }
 
-/// None for one of names.
+/// `None` for a slice of the address type FQDN.
 pub(super) fn slice(object: &discovery::EndpointSlice, node: &str) -> Option<Slice> {
     let port = |port: &discovery::EndpointPort| {
         Some(EndpointPort {
@@ -81,7 +81,7 @@ pub(super) fn slice(object: &discovery::EndpointSlice, node: &str) -> Option<Sli
     };
     let endpoint = |endpoint: &discovery::Endpoint| {
         let conditions = endpoint.conditions.as_ref();
-        // What isn't said counts as ready, and as serving if it is ready.
+        // An unset `ready` means true, and an unset `serving` follows `ready`.
         let ready = conditions.and_then(|c| c.ready).unwrap_or(true);
         let hints = endpoint.hints.as_ref();
         let nodes = hints.and_then(|h| h.for_nodes.as_ref()).into_iter().flatten();

@@ -1,4 +1,4 @@
-//! Which endpoints a connection to a Service's port may go to.
+//! Selects the endpoints that may receive a connection to a Service port.
 
 use super::{Endpoint, EndpointPort, Here, Name, Port, Services};
 use rkube_api::family::Family;
@@ -8,9 +8,8 @@ use std::net::IpAddr;
 /// An endpoint's address and port.
 pub type Place = (IpAddr, u16);
 
-/// Where a port of a Service leads to from this node: to those nearby if the endpoints' hints say so, or to
-/// this node's alone with `local`. Endpoints that only finish what they do get new connections if there are no
-/// others (KEP-1669).
+/// The endpoints of a Service port for this node: the nearby ones according to the topology hints, or with `local` only
+/// those on this node. Terminating endpoints that still serve are used if none is ready (KEP-1669).
 pub(super) fn places(
     services: &Services,
     service: &Name,
@@ -39,8 +38,8 @@ pub(super) fn places(
     places.into_iter().collect()
 }
 
-/// Keeps the endpoints that are meant for this node, or else for its zone. Hints count only if every endpoint has
-/// one, and if there is one for us.
+/// Keeps the endpoints that are hinted for this node, or else for its zone. Hints apply only if every endpoint has one
+/// and at least one matches.
 fn keep_near(ready: &mut Vec<&(&Endpoint, u16)>, here: &Here) {
     let for_node = |e: &Endpoint| e.for_nodes.contains(&here.name);
     let for_zone = |e: &Endpoint| here.zone.as_ref().is_some_and(|zone| e.for_zones.contains(zone));
@@ -58,8 +57,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    /// The last numbers of the addresses where a connection goes from `n1` in zone `a`, with these hints for
-    /// the endpoints.
+    /// The last octets of the endpoints that are selected for `n1` in zone `a`, given these hints.
     fn near(hints: &[(&[&str], &[&str])]) -> Vec<u8> {
         let addresses: Vec<String> = (1..=hints.len()).map(|n| format!("10.42.1.{n}")).collect();
         let endpoints: Vec<(&str, &str)> =
@@ -105,7 +103,7 @@ mod tests {
         assert_eq!(near(&[(&[], &["b"]), (&[], &["c"])]), [1, 2]);
         assert_eq!(near(&[(&[], &["a"]), (&[], &[])]), [1, 2]);
         assert_eq!(near(&[(&["n1"], &["a"]), (&["n2"], &["a"])]), [1]);
-        // Nobody on this node: then the zone.
+        // No endpoint is hinted for this node, so the zone hints apply.
         assert_eq!(near(&[(&["n2"], &["a"]), (&["n3"], &["b"])]), [1]);
     }
 }

@@ -1,13 +1,12 @@
-//! Services as rules of nftables: a connection to a Service's address, or to a node's port, is led
-//! to one of its endpoints, drawn at random.
+//! Implements Services with nftables: a connection to a Service IP or a node port is translated to a random endpoint.
 //!
-//! Each family has a table [`NAME`]. Verdict maps lead from address, protocol and port to a chain of the
-//! Service's port, so a packet costs the same whatever the number of Services. What is addressed to
-//! a Service and led nowhere is refused at once.
+//! Each IP family has a table [`NAME`]. Verdict maps lead from address, protocol and port to the chain of a Service
+//! port, so the cost per packet does not depend on the number of Services. Traffic to a Service IP that matches no
+//! endpoint is rejected immediately.
 //!
-//! Ports of load balancers are ports of the node like any other: a program of the node that listens on one
-//! has it, which the kernel looks up for every connection (`socket`). What the node's own programs ask for
-//! there goes by [`crate::loopback`].
+//! Load balancer ports are ordinary ports of the node: a local process that listens on one takes precedence, which the
+//! kernel checks for every connection (`socket`). Connections from local processes to those ports go through
+//! [`crate::loopback`].
 
 use super::chains::{ADDRESSES, BALANCERS, NODE_PORTS, UNLESS_TAKEN};
 use super::ruleset::Ruleset;
@@ -22,7 +21,7 @@ use std::net::IpAddr;
 /// The tables' name.
 pub const NAME: &str = "rkube-services";
 
-/// What never changes. Node ports are not served on loopback: see [`crate::loopback`].
+/// The static part of the table. Node ports are not served on loopback: see [`crate::loopback`].
 fn base(Ranges { services: service_cidr, pods, dns }: Ranges) -> String {
     let family = service_cidr.family();
     let (table, ip) = (family.table(NAME), family.word());
@@ -69,14 +68,14 @@ table {table} {{
     )
 }
 
-/// What is whose in one family of the cluster's network.
+/// The cluster's address ranges in one IP family.
 #[derive(Clone, Copy, Debug)]
 pub struct Ranges {
-    /// Services' addresses.
+    /// The Service CIDR.
     pub services: IpNet,
-    /// Pods' addresses.
+    /// The cluster's pod CIDR.
     pub pods: IpNet,
-    /// The address of cluster DNS, which the node itself serves; it may be of the other family.
+    /// The address of cluster DNS, which the node itself serves. It may be of the other IP family.
     pub dns: IpAddr,
 }
 
@@ -84,11 +83,11 @@ pub struct Ranges {
 #[derive(Debug)]
 pub struct Proxy {
     ranges: Ranges,
-    /// None if it isn't known what is there.
+    /// The last written rules; `None` if the kernel's state is unknown.
     made: Option<Ruleset>,
     /// The elements of the set `further`: addresses of Services outside the primary range.
     further: BTreeSet<IpAddr>,
-    /// Whether the kernel can look up who listens; None if nobody has needed that yet.
+    /// Whether the kernel supports the `socket` expression; `None` until that is first needed.
     sees_listeners: Option<bool>,
 }
 
@@ -98,16 +97,16 @@ impl Proxy {
         Proxy { ranges, made: None, further: BTreeSet::new(), sees_listeners: None }
     }
 
-    /// That of its Services' addresses.
+    /// The IP family of this proxy's Services.
     pub fn family(&self) -> Family {
         self.ranges.services.family()
     }
 
-    /// Makes these the kernel's rules, in one transaction. `further` are the addresses of Services
-    /// outside the primary range.
+    /// Syncs the kernel's rules in one transaction. `further` are the addresses of Services outside the primary range.
     ///
     /// # Errors
-    /// When `nft` refuses; the next call then writes the whole table anew.
+    ///
+    /// Fails if `nft` does. The next call then rewrites the whole table.
     pub async fn sync(
         &mut self,
         mut wanted: Ruleset,
@@ -138,12 +137,13 @@ impl Proxy {
         Ok(())
     }
 
-    /// The table is gone. The next [`Proxy::sync`] writes it anew.
+    /// Records that the table was removed. The next [`Proxy::sync`] recreates it.
     pub fn forget(&mut self) {
         self.made = None;
     }
 
-    /// Without that no port of a load balancer is led anywhere: it might be the API server's.
+    /// Whether the kernel can match local listeners. Without that, no load balancer port is forwarded, because it might
+    /// be the API server's.
     async fn sees_listeners(&mut self) -> bool {
         if let Some(known) = self.sees_listeners {
             return known;

@@ -1,33 +1,33 @@
-//! An nftables table as data, and the script that leads from one to another.
+//! An nftables table as data, and the script that changes one table into another.
 //!
-//! Only what differs is written, in one transaction: a table of ten thousand Services changes in
-//! the time of one, and no packet meets half of a change.
+//! Only the difference is written, in one transaction: a change takes as long with ten thousand Services as with one,
+//! and no packet sees a partial change.
 
 use crate::family::Spelling;
 use rkube_api::family::Family;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-/// The chains, sets and map elements of one table, besides those that never change.
+/// The chains, sets and map elements of one table, without its static part.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ruleset {
-    /// Sets of clients' addresses by name, with their family and the seconds after which one is forgotten.
+    /// Sets of client addresses by name, with their IP family and their timeout in seconds.
     pub sets: BTreeMap<String, (Family, u32)>,
-    /// Chains by name, a rule a line.
+    /// Chains by name, with one rule per line.
     pub chains: BTreeMap<String, String>,
     /// Which chain a key of a verdict map leads to, by map and key.
     pub elements: BTreeMap<(&'static str, String), String>,
 }
 
 impl Ruleset {
-    /// The script that makes `self` of `old` in `table` (family and name); empty if they are alike.
+    /// The script that changes `old` into `self` in `table` (family and name); empty if they are equal.
     pub fn script(&self, old: &Ruleset, table: &str) -> String {
         let mut out = String::new();
         let mut line = |text: std::fmt::Arguments| {
             // Writing to a string can't fail.
             let _ = writeln!(out, "{text}");
         };
-        // A set whose time has changed is made anew, and so is what names it.
+        // A set whose timeout has changed is recreated, and the chains that reference it are rewritten.
         let is_same_set = |name: &String| self.sets.get(name) == old.sets.get(name);
         let renewed: Vec<String> =
             old.sets.keys().filter(|name| !is_same_set(name)).map(|n| format!("@{n} ")).collect();
@@ -54,7 +54,7 @@ impl Ruleset {
                 family.addresses()
             ));
         }
-        // All chains first: rules name others.
+        // Add all chains first, because rules reference other chains.
         for name in self.chains.keys().filter(|name| !old.chains.contains_key(*name)) {
             line(format_args!("add chain {table} {name}"));
         }

@@ -1,4 +1,5 @@
-//! The node's own ports that lead to Services, for programs of the node itself: see [`crate::loopback`].
+//! The ports and virtual IPs that this node serves for Services, and their forwarding rules for local processes: see
+//! [`crate::loopback`].
 
 use super::places::places;
 use super::{Here, Name, Services, Target};
@@ -8,7 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-/// The ports of this node that are a load balancer's, and whose.
+/// This node's load balancer ports, with their Services.
 pub fn balanced(services: &Services, here: &Here) -> BTreeMap<(Protocol, u16), Name> {
     let served = services.iter().filter(|(_, service)| service.is_balanced_by(here));
     let ports = served.flat_map(|(name, service)| {
@@ -17,7 +18,7 @@ pub fn balanced(services: &Services, here: &Here) -> BTreeMap<(Protocol, u16), N
     ports.collect()
 }
 
-/// The addresses of load balancers that this node may take, and whose they are.
+/// The virtual IPs that this node may claim, with their Services.
 pub fn own_addresses(services: &Services, here: &Here) -> BTreeMap<IpAddr, Name> {
     let serves = |name: &Name, service: &super::Service| {
         !here.is_excluded && (!service.external_local || services.local_endpoints(name) > 0)
@@ -27,7 +28,7 @@ pub fn own_addresses(services: &Services, here: &Here) -> BTreeMap<IpAddr, Name>
     own.flat_map(|(ips, name)| ips.iter().map(|ip| (ip, name.clone()))).collect()
 }
 
-/// The load balancer that has a TCP port of this node, and had it at a moment already.
+/// The LoadBalancer Service that uses this TCP port of the node and was created before `moment`.
 pub fn balanced_since<'a>(
     services: &'a Services,
     here: &Here,
@@ -43,7 +44,7 @@ pub fn balanced_since<'a>(
     services.iter().find_map(|(name, service)| has(service).then_some(name))
 }
 
-/// Where node ports and those of load balancers lead to.
+/// The forwarding rules for node ports and load balancer ports.
 pub fn ways(services: &Services, here: &Here) -> Ways {
     let mut ways = Ways::new();
     let own = |service: &&super::Service| {

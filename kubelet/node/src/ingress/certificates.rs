@@ -1,5 +1,5 @@
-//! The Secrets with certificates or for access control, each watched by its name: a node may read only those that
-//! Ingresses and Gateways name.
+//! Watches the Secrets for TLS and access control, each by name: a node may read only those that Ingresses and Gateways
+//! reference.
 
 use k8s_openapi::api::core::v1::Secret;
 use kube::{Api, Client};
@@ -13,10 +13,10 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
-/// News that may wait; a watch that has more waits itself.
+/// The capacity of the update channel. A watch blocks when it is full.
 const WAITING: usize = 16;
 
-/// A Secret's name, and what it holds now.
+/// A Secret's name and current content.
 type News = (Name, Option<Secret>);
 
 /// The Secrets that are watched.
@@ -26,15 +26,15 @@ pub struct Secrets {
     watched: BTreeMap<Name, Watched>,
     tell: mpsc::Sender<News>,
     news: mpsc::Receiver<News>,
-    /// Grows with each change.
+    /// Incremented on each change.
     pub changes: u64,
 }
 
 struct Watched {
     is_read: bool,
-    /// It has the type that Gateways ask for; Ingresses take any.
+    /// Whether the Secret has the type that Gateways require. Ingresses accept any type.
     is_typed: bool,
-    /// A certificate is expected in it.
+    /// Whether the Secret must contain a certificate.
     is_for_tls: bool,
     certificate: Option<Certificate>,
     credentials: Option<Arc<Credentials>>,
@@ -74,7 +74,7 @@ impl Secrets {
         }
     }
 
-    /// Waits until one is read or has changed.
+    /// Waits until a Secret is first read or changes.
     pub async fn next(&mut self) {
         let Some((name, secret)) = self.news.recv().await else { return };
         let Some(watched) = self.watched.get_mut(&name) else { return };
@@ -87,7 +87,7 @@ impl Secrets {
             None => watched.certificate = None,
             Some(Ok(certificate)) => watched.certificate = Some(certificate),
             Some(Err(_)) if !watched.is_for_tls => {}
-            // One that served until now is better than none.
+            // Keep the previous certificate, which is better than none.
             Some(Err(why)) => {
                 let (namespace, name) = name;
                 tracing::warn!(
@@ -100,12 +100,12 @@ impl Secrets {
         }
     }
 
-    /// Whether all have been read once.
+    /// Whether every Secret has been read once.
     pub fn are_read(&self) -> bool {
         self.watched.values().all(|watched| watched.is_read)
     }
 
-    /// The certificates of a table's hosts and listeners, as far as there are some.
+    /// The available certificates of a table's hosts and listeners.
     pub fn of(&self, table: &Table) -> Certificates {
         let of_host = |(host, secret): (&String, &Name)| {
             Some((host.clone(), self.watched.get(secret)?.certificate.clone()?))

@@ -1,5 +1,5 @@
-//! The proxy of this node: there as long as it has something to serve. Who has its ports is told to the
-//! Ingresses and Gateways that wait for them.
+//! Runs this node's Ingress proxy while it has something to serve. Port conflicts are reported as events on the
+//! affected Ingresses and Gateways.
 
 use super::IngressArgs;
 use super::certificates::Secrets;
@@ -18,25 +18,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Error;
 use std::sync::Arc;
 
-/// So many of each kind are told of a port that can't be opened: each node tells them.
+/// How many objects of each kind get an event about a port that cannot be opened. The limit is low because every node
+/// emits them.
 const MOST_TOLD: usize = 10;
 
-/// What decides about the ports, and who is told.
+/// The cluster state that decides who owns a port and which objects get events.
 pub struct Around<'a> {
-    /// Those of the cluster.
+    /// All Ingresses of the cluster.
     pub ingresses: &'a BTreeMap<Name, Ingress>,
     pub services: &'a Services,
     pub here: &'a Here,
 }
 
-/// Those who are served at a socket, each kind the oldest first.
+/// The objects served on a socket, oldest first within each kind.
 struct Users<'a> {
     ingresses: Vec<&'a Ingress>,
     gateways: &'a [Arc<Object>],
 }
 
 impl Around<'_> {
-    /// Of these and a load balancer that want one port, the oldest has it on every node.
+    /// If a LoadBalancer Service wants the same port as `users`, the oldest object gets it on every node.
     fn may_open(&self, users: &Users, port: u16) -> Result<(), Error> {
         let ingresses = users.ingresses.iter().map(|ingress| &ingress.metadata);
         let all = ingresses.chain(users.gateways.iter().map(|gateway| &gateway.metadata));
@@ -50,7 +51,7 @@ impl Around<'_> {
     }
 }
 
-/// The node's ports.
+/// Owns the node's Ingress proxy and its ports.
 pub struct Door {
     settings: Settings,
     node: String,
@@ -58,9 +59,9 @@ pub struct Door {
     tasks: Tasks,
     recorder: Recorder,
     proxy: Option<Proxy>,
-    /// What the proxy knows, with the count of the certificates' changes.
+    /// The proxy's current configuration, with the Secrets' change counter.
     shown: Option<(Arc<Table>, Vec<Upstream>, u64)>,
-    /// The ports that can't be opened, and the uids of those who were told.
+    /// The ports that cannot be opened, with the UIDs of the objects that got an event.
     told: BTreeSet<(Socket, Option<String>)>,
     /// The value of [`CLOSED_PORTS`].
     closed: String,
@@ -90,12 +91,12 @@ impl Door {
         Door { settings, node, metrics, tasks, recorder, proxy, shown, told, closed, annotation }
     }
 
-    /// Whether requests are answered.
+    /// Whether the proxy is running.
     pub fn is_open(&self) -> bool {
         self.proxy.is_some()
     }
 
-    /// Serves this from now on, or closes if it is nothing; false if something is to be tried again.
+    /// Serves this table, or stops the proxy if the table is empty. Returns false if a retry is needed.
     pub fn serve(&mut self, table: &Arc<Table>, secrets: &Secrets, around: &Around) -> bool {
         let has_ingresses = !table.ingresses.is_empty() && !self.settings.sockets().is_empty();
         self.closed = if self.settings.sockets().is_empty() { "http,https" } else { "" }.into();
@@ -153,7 +154,7 @@ impl Door {
         }
     }
 
-    /// Says what keeps a port closed, once to each.
+    /// Emits an event about a closed port, once for each object.
     fn tell(&mut self, socket: Socket, error: &Error, users: &Users) {
         let fault = format!("node {} cannot listen on port {}: {error}", self.node, socket.port);
         if !self.told.iter().any(|(closed, _)| *closed == socket) {

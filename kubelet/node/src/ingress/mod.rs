@@ -1,7 +1,8 @@
-//! The cluster's Ingresses and Gateways on this node: served from the first one on, whose ports the last one closes.
+//! Serves the cluster's Ingresses and Gateways on this node. The ports open with the first object and close with the
+//! last.
 //!
-//! As long as there is none, their watches are all that this costs. Then classes and certificates are followed too;
-//! Services and endpoints are those that the node knows anyway.
+//! While there is none, the only cost is their watches. After that, classes and Secrets are watched too. Services and
+//! endpoints come from the node's existing watches.
 
 mod certificates;
 mod door;
@@ -33,9 +34,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// How long the first answers wait for certificates: a node that starts again shows no others.
+/// How long the proxy's start waits for certificates, so that a restarted node does not serve the wrong ones.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// How often a port is tried that somebody else has.
+/// The delay before binding a port again that another process is using.
 const RETRY: Duration = Duration::from_secs(5);
 
 /// The flags of the node's Ingress proxy.
@@ -64,19 +65,19 @@ pub struct IngressArgs {
     pub ingress_proxy_protocol: bool,
 }
 
-/// What the node knows of Services.
+/// The Service state that the node shares with the Ingress proxy.
 pub struct Known<'a> {
-    /// All of them, with their endpoints.
+    /// All Services, with their endpoints.
     pub services: &'a RwLock<Services>,
-    /// What the cluster knows of this node.
+    /// This node as the cluster sees it.
     pub here: watch::Receiver<Here>,
-    /// Tells that something of this has changed.
+    /// Signals a change of `services` or `here`.
     pub news: watch::Receiver<()>,
-    /// Where it is told which address Ingresses have that is no machine's.
+    /// Receives the virtual IP of the Ingresses.
     pub address: &'a watch::Sender<Option<Dual<IpAddr>>>,
 }
 
-/// Serves them as long as it is polled. `node` is this node's name.
+/// Serves Ingresses and Gateways for as long as it is polled. `node` is this node's name.
 pub async fn follow(
     client: Client,
     node: &str,
@@ -88,7 +89,7 @@ pub async fn follow(
     let mut watches = Watches { ingresses, gateways: GatewayWatch::new(client.clone()) };
     let (metrics, mut wanted) = (Metrics::default(), Wanted::default());
     loop {
-        // They are not watched meanwhile.
+        // Classes and settings are not watched while there is nothing to serve.
         (wanted.classes, wanted.address) = (None, None);
         while wanted.is_empty() {
             watches.next(&mut wanted).await;
@@ -136,11 +137,11 @@ async fn serve(
             event = classes.next() => wanted.take_class(event),
             event = settings.next() => wanted.take_settings(event),
             () = secrets.next() => {}
-            // Who tells is there as long as this is.
+            // The sender outlives this function.
             _ = known.news.changed() => {}
             () = tokio::time::sleep(retry_delay) => {}
         }
-        // What has come meanwhile is served at once too.
+        // Batch the events that have arrived meanwhile.
         while watches.next(wanted).now_or_never().is_some() {}
         wanted.take_here(&known.here.borrow_and_update());
         let Some(table) = wanted.table() else { continue };
@@ -168,7 +169,7 @@ fn show(at: &watch::Sender<Option<Dual<IpAddr>>>, address: Option<Dual<IpAddr>>)
     at.send_if_modified(|old| std::mem::replace(old, address) != address);
 }
 
-/// What is to be served.
+/// The objects to serve.
 #[derive(Default)]
 struct Wanted {
     ingresses: BTreeMap<Name, Ingress>,
@@ -179,9 +180,9 @@ struct Wanted {
     classes: Option<Classes>,
     /// Whether this node takes traffic from outside; None before that is known.
     is_entrance: Option<bool>,
-    /// The address of all Ingresses, if it is no machine's.
+    /// The virtual IP of all Ingresses, if there is one.
     address: Option<Dual<IpAddr>>,
-    /// What follows, until something changes.
+    /// The cached routing table, cleared on each change.
     table: Option<Arc<Table>>,
 }
 
@@ -248,7 +249,7 @@ impl Wanted {
         }
     }
 
-    /// Where requests go, once all is known that decides on it.
+    /// The routing table; `None` until all its inputs are known.
     fn table(&mut self) -> Option<Arc<Table>> {
         let (classes, is_entrance) = (self.classes.as_ref()?, self.is_entrance?);
         let ours = |ingress: &&Ingress| is_entrance && classes.serve(ingress);

@@ -1,5 +1,5 @@
-//! Tries the way to the pods of other nodes when this one joins, and says what stands in it. A network that
-//! drops what is not the nodes' own gets VXLAN, unless an administrator wants something else.
+//! Probes connectivity to other nodes' pods when this node joins, and reports what blocks it. If the network drops
+//! packets with pod IPs, the node falls back to VXLAN, unless the administrator chose a mode.
 
 use super::{Path, Paths, told};
 use futures::future::join_all;
@@ -14,19 +14,19 @@ use tokio::net::TcpSocket;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-/// So many other nodes are tried.
+/// How many other nodes are probed.
 const COUNT: usize = 2;
-/// How often, since they may just be setting up their side, and how long each answer may take.
+/// Probes are repeated, because the other node may still be setting up its side.
 const TRIES: u32 = 10;
 const PATIENCE: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(200);
-/// How long after a failure all is tried again.
+/// The delay before the whole check is repeated after a failure.
 const AGAIN: Duration = Duration::from_secs(5);
-/// A port at which nobody listens: that this is said is answer enough.
+/// A closed port. A refused connection proves connectivity.
 const PORT: u16 = 9;
 
-/// Ends once pods of other nodes can be reached. `chosen` is how packets have to travel, `kubelets` the port of
-/// the other nodes' agents.
+/// Returns once other nodes' pods are reachable. `chosen` is the configured mode, `kubelets` the other nodes' kubelet
+/// port.
 pub async fn check(
     client: &Client,
     node: &str,
@@ -38,7 +38,7 @@ pub async fn check(
     loop {
         let known = paths.wait_for(|paths| !paths.all.is_empty()).await.map(|known| known.clone());
         let Ok(Paths { all, are_blocked, fault }) = known else { return };
-        // What we have said ourselves is known here before it comes back.
+        // Prefer what this node last reported, which the watch may not have delivered yet.
         let is_told = has_complained.unwrap_or(are_blocked);
         let some: Vec<&Path> = all.choose_multiple(&mut rand::rng(), COUNT).collect();
         let told = match closed(&some, kubelets).await {
@@ -76,7 +76,7 @@ pub async fn check(
     }
 }
 
-/// One of these ways on which nothing comes back, without a tunnel if there is such a one: that can be helped.
+/// One of these paths that does not respond. A direct path is preferred, because falling back to VXLAN can fix it.
 async fn closed<'a>(paths: &[&'a Path], kubelets: u16) -> Option<&'a Path> {
     let tried = paths.iter().map(|path| async { (*path, is_open(path, kubelets).await) });
     let closed = join_all(tried).await.into_iter().filter(|(_, is_open)| !is_open);
@@ -86,7 +86,7 @@ async fn closed<'a>(paths: &[&'a Path], kubelets: u16) -> Option<&'a Path> {
 async fn is_open(Path { nodes, inner: [own, other], .. }: &Path, kubelets: u16) -> bool {
     for _ in 0..TRIES {
         let families = join_all(own.zip(*other).map(|ends| answers(ends.into(), PORT))).await;
-        // A node that is gone says nothing of the way.
+        // A node that is down proves nothing about the path.
         if !families.contains(&false) || !answers(*nodes, kubelets).await {
             return true;
         }
@@ -95,7 +95,7 @@ async fn is_open(Path { nodes, inner: [own, other], .. }: &Path, kubelets: u16) 
     false
 }
 
-/// Whether something comes back from there, be it a refusal.
+/// Whether the address responds, even if only by refusing the connection.
 async fn answers([from, to]: [IpAddr; 2], port: u16) -> bool {
     let connect = async {
         let socket = if to.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };

@@ -1,5 +1,5 @@
-//! The pod network of this node, kept as the cluster's nodes say: its own pod range makes the CNI
-//! configuration and the rules, the others' ranges make routes.
+//! Keeps this node's pod network in sync with the Node objects. Its own pod CIDR determines the CNI configuration and
+//! the nftables rules; the other nodes' pod CIDRs determine the routes.
 
 mod check;
 mod told;
@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How long after a failure the network is set up again, if no node has news before.
+/// The delay before a failed setup is retried, unless a Node changes first.
 const RETRY: Duration = Duration::from_secs(5);
 
 /// The flags of the pod network.
@@ -59,7 +59,7 @@ pub struct PodNetworkArgs {
     pub pod_mtu: Option<u32>,
 }
 
-/// What does not change while the node runs.
+/// The pod network's fixed configuration and output channels.
 pub struct NodeNetwork {
     pub name: String,
     pub ips: Dual<IpAddr>,
@@ -67,61 +67,60 @@ pub struct NodeNetwork {
     pub cluster_cidr: Dual<IpNet>,
     /// Where the container runtime may look for the pod network's configuration.
     pub conf_dirs: Vec<PathBuf>,
-    /// Where the address allocator keeps its leases.
+    /// The directory in which the IPAM plugin keeps its leases.
     pub ipam_dir: PathBuf,
     /// The pods that run here.
     pub pods: Arc<Pods>,
-    /// The range of this node's pods, once their network is set up.
+    /// This node's pod CIDRs, once the network is set up.
     pub own_range: watch::Sender<Option<Dual<IpNet>>>,
-    /// Where it is told what the cluster knows of this node.
+    /// Publishes this node as the cluster sees it.
     pub here: watch::Sender<Here>,
     /// The source addresses of all nodes' Ingress proxies.
     pub proxies: watch::Sender<Vec<IpAddr>>,
-    /// Where it is told how other nodes' pods are reached.
+    /// Publishes how other nodes' pods are reached.
     pub paths: watch::Sender<Paths>,
 }
 
-/// The ways to the pods of other nodes.
+/// The network paths to other nodes' pods.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Paths {
-    /// To those that can be asked.
+    /// The paths to the nodes that can be probed.
     pub all: Vec<Path>,
-    /// The cluster believes that some don't work.
+    /// Whether this Node has the `PodNetworkBlocked` condition.
     pub are_blocked: bool,
-    /// Why this node can't encrypt what it has to.
+    /// Why this node cannot set up the required encryption.
     pub fault: Option<String>,
 }
 
-/// The way to the pods of one other node.
+/// The network path to the pods of one other node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Path {
-    /// The node.
+    /// The other node's name.
     pub name: String,
-    /// The nodes' own addresses, this one's first.
+    /// The two node IPs, this node's first.
     pub nodes: [IpAddr; 2],
-    /// Those that they have among their pods.
+    /// The two nodes' addresses within their pod CIDRs.
     pub inner: [Dual<IpAddr>; 2],
-    /// What it leads through.
     pub transport: Transport,
 }
 
-/// What is known of the cluster's nodes, and what was done here.
+/// The known Nodes, and what has been set up on this one.
 #[derive(Default)]
 struct State {
     peers: BTreeMap<String, Peer>,
-    /// Those that can be asked whether the way to their pods is open.
+    /// The nodes that can be probed.
     answering: BTreeSet<String>,
-    /// What the cluster is told of how this node wants to be reached.
+    /// The mode in this Node's annotation.
     announced: Option<String>,
     are_blocked: bool,
-    /// The range and the largest packet for which this node is set up.
+    /// The pod CIDRs and MTU for which this node is set up.
     made: Option<(Dual<IpNet>, u32)>,
     has_links: bool,
     routes: Routes,
 }
 
 impl NodeNetwork {
-    /// Follows the cluster's nodes for ever.
+    /// Watches the cluster's Nodes forever.
     pub async fn follow(&self, client: Client) -> Infallible {
         let mut state = State::default();
         let mut nodes = ListWatch::<Node>::new(Api::all(client.clone()));
@@ -139,7 +138,7 @@ impl NodeNetwork {
                     state.has_links = false;
                     None
                 }
-                // What failed is tried again.
+                // Retry after a failure.
                 () = tokio::time::sleep(retry_delay) => None,
             };
             match event {
@@ -236,7 +235,7 @@ impl NodeNetwork {
         }
     }
 
-    /// Tells other nodes how this one is reached, unless they know.
+    /// Publishes how this node is reached, unless its annotations are up to date.
     async fn announce(&self, client: &Client, state: &State) -> kube::Result<()> {
         told::announce(client, &self.name, self.args.pod_network, state.announced.as_deref())
             .await?;
@@ -251,7 +250,7 @@ impl NodeNetwork {
     }
 
     async fn set_up(&self, pod_cidrs: Dual<IpNet>, mtu: u32) -> Result<()> {
-        // For good: pods outlive the agent.
+        // Never reverted, because pods outlive the agent.
         forwarding::enable(pod_cidrs.families())?;
         let rules: String =
             pod_cidrs.zip(self.cluster_cidr).map(|(own, all)| nft::base_rules(own, all)).collect();
@@ -264,7 +263,7 @@ impl NodeNetwork {
             .context("failed to write the CNI configuration")
     }
 
-    /// Lets the cluster's packets pass this machine's firewall, for ever.
+    /// Keeps the host firewall open for cluster traffic, forever.
     pub async fn keep_passage(&self, cluster_dns: IpAddr) -> Infallible {
         let mut range = self.own_range.subscribe();
         loop {
@@ -308,7 +307,7 @@ fn paths(local: &Local, state: &State) -> Paths {
     Paths { all: others.map(path).collect(), are_blocked: state.are_blocked, fault }
 }
 
-/// What Services here depend on.
+/// Extracts the properties of this Node that Services depend on.
 fn here(node: &Node, cluster_cidr: Dual<IpNet>) -> Here {
     let addresses = node.status.iter().flat_map(|s| s.addresses.iter().flatten());
     let labels = node.metadata.labels.as_ref();

@@ -1,4 +1,4 @@
-//! What nodes tell each other of the way to their pods, by their objects.
+//! The annotations and the condition through which nodes publish how their pods are reached.
 
 use crate::annotate::annotate;
 use k8s_openapi::api::core::v1::Node;
@@ -8,28 +8,28 @@ use rkube_net::Mode;
 use rkube_net::routes::WireguardEnd;
 use serde_json::{Value, json};
 
-/// On a Node: how packets for its pods have to travel. Who says it has an address among its own pods; agents
-/// of earlier versions have none.
+/// The Node annotation for the transport to the node's pods. A node that sets it also has an address within its pod
+/// CIDR; agents of earlier versions have none.
 const ANNOTATION: &str = "rkube.dev/pod-network";
-/// There: VXLAN, which nobody chose. The node has found that nothing else gets through.
+/// The annotation's value after an automatic fallback to VXLAN.
 const FOUND: &str = "auto/vxlan";
-/// On a Node: its end of WireGuard.
+/// The Node annotation for the node's WireGuard key and endpoint.
 const WIREGUARD: &str = "rkube.dev/wireguard";
-/// A Node's condition: pods of other nodes can't be reached.
+/// The Node condition that other nodes' pods are unreachable.
 const BLOCKED: &str = "PodNetworkBlocked";
 
-/// What a node has said.
+/// The mode in a Node's annotation.
 pub fn announced(node: &Node) -> Option<String> {
     node.annotations().get(ANNOTATION).cloned()
 }
 
-/// Its end of WireGuard, if it has one.
+/// A Node's WireGuard key and endpoint, if it has them.
 pub fn wireguard(node: &Node) -> Option<WireguardEnd> {
     WireguardEnd::read(node.annotations().get(WIREGUARD)?)
 }
 
-/// How a node is reached that was started with `chosen` and has said this; of another one only the latter
-/// is known.
+/// The effective mode of a node, from its configured mode and its annotation. For other nodes only the annotation is
+/// known.
 pub fn mode(chosen: Mode, announced: Option<&str>) -> Mode {
     match (chosen, announced) {
         (Mode::Auto, Some(FOUND)) => Mode::Vxlan,
@@ -38,7 +38,7 @@ pub fn mode(chosen: Mode, announced: Option<&str>) -> Mode {
     }
 }
 
-/// Whether something has to come back from the node's address among its pods.
+/// Whether the node's address within its pod CIDR is expected to respond to probes.
 pub fn has_to_answer(node: &Node) -> bool {
     has_condition(node, "Ready") && announced(node).is_some()
 }
@@ -53,7 +53,7 @@ fn has_condition(node: &Node, kind: &str) -> bool {
     conditions.any(|condition| condition.type_ == kind && condition.status == "True")
 }
 
-/// Says how this node was started, unless the cluster knows.
+/// Publishes this node's configured mode, unless the annotation is up to date.
 pub async fn announce(
     client: &Client,
     node: &str,
@@ -70,12 +70,12 @@ pub async fn announce(
     }
 }
 
-/// Says that only VXLAN gets through to this node.
+/// Publishes that this node is reachable only over VXLAN.
 pub async fn announce_found(client: &Client, node: &str) -> kube::Result<()> {
     say(client, node, FOUND).await
 }
 
-/// Says what this node's end of WireGuard is, or that it has none.
+/// Publishes this node's WireGuard key and endpoint, or removes them.
 pub async fn announce_wireguard(
     client: &Client,
     node: &str,
@@ -89,7 +89,7 @@ async fn say(client: &Client, node: &str, word: &str) -> kube::Result<()> {
     annotate(client, node, ANNOTATION, Some(word)).await
 }
 
-/// Says why pods of another node can't be reached, or that they can.
+/// Sets the `PodNetworkBlocked` condition with the reason, or clears it if `why` is `None`.
 pub async fn complain(client: &Client, node: &str, why: Option<&str>) -> kube::Result<()> {
     let now = jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
     let (status, reason, message) = match why {

@@ -1,4 +1,4 @@
-//! Volumes that a claim stands for: what the claim is bound to, and where that is on this node.
+//! Resolves a PersistentVolumeClaim to its bound volume, and that to its location on this node.
 
 use super::disk::Disk;
 use super::nfs::Export;
@@ -15,17 +15,17 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// What a pod mounts for a claim.
+/// A claim and the volume that it is bound to.
 #[derive(Debug)]
 pub struct Bound {
     pub claim: PersistentVolumeClaim,
     pub volume: PersistentVolume,
 }
 
-/// Finds what a pod's volume is bound to; None if no claim stands behind it.
+/// Finds the claim and the bound volume of a pod's volume; `None` if it does not use a claim.
 ///
 /// # Errors
-/// The claim or its volume is not there, or not ready for this pod.
+/// The claim or its volume is missing, or not ready for this pod.
 pub async fn find(pod: &Pod, volume: &Volume, objects: &Objects) -> Result<Option<Bound>, String> {
     let Some(name) = claims::claim_name(&pod.metadata, volume) else { return Ok(None) };
     let namespace = pod.namespace().unwrap_or_default();
@@ -34,7 +34,8 @@ pub async fn find(pod: &Pod, volume: &Volume, objects: &Objects) -> Result<Optio
         let pod_name = format!("{namespace}/{}", pod.name_any());
         claims::check_owner(&claim, &pod_name, &pod.uid().unwrap_or_default())?;
     }
-    // Its protection may have been lifted before this pod came. One that has run is what holds it.
+    // A terminating claim's protection finalizer may have been removed before this pod arrived. A running pod is what
+    // keeps the finalizer in place.
     let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
     if claim.metadata.deletion_timestamp.is_some() && phase != Some("Running") {
         return Err(format!("PVC {name:?} is being deleted"));
@@ -48,7 +49,7 @@ pub async fn find(pod: &Pod, volume: &Volume, objects: &Objects) -> Result<Optio
     Ok(Some(Bound { claim, volume }))
 }
 
-/// The name of the volume that a claim has.
+/// The name of the volume that a claim is bound to.
 fn bound_volume(claim: &PersistentVolumeClaim) -> Result<&str, String> {
     let phase = claim.status.as_ref().and_then(|status| status.phase.as_deref());
     match (phase, claims::volume_name(claim)) {
@@ -58,10 +59,10 @@ fn bound_volume(claim: &PersistentVolumeClaim) -> Result<&str, String> {
 }
 
 impl Bound {
-    /// Where the volume's data is on this node.
+    /// The location of the volume's data on this node.
     ///
     /// # Errors
-    /// It is of a kind that this node can't use, or not there.
+    /// The volume's type is unsupported, or its data is missing.
     pub async fn source(&self, sources: &Sources<'_>) -> Result<Source, String> {
         let spec = self.volume.spec.as_ref().ok_or("the volume has no spec")?;
         let (name, is_block) =
@@ -88,7 +89,7 @@ impl Bound {
             (None, Some(host)) => {
                 let path = PathBuf::from(&host.path);
                 super::host_path::prepare(&path, host.type_.as_deref().unwrap_or_default())?;
-                // A folder of the node keeps the owners that its administrator gave it.
+                // A hostPath keeps the ownership that the administrator gave it.
                 Ok(Source::Files { path, takes_group: false })
             }
             (None, None) => Err(format!("{} volumes are not supported", kind(spec))),
@@ -96,7 +97,7 @@ impl Bound {
     }
 }
 
-/// A folder or a device that an administrator has made a volume of.
+/// The source of a `local` volume: a directory or device that an administrator provides.
 fn of_node(
     volume: &str,
     local: &LocalVolumeSource,
@@ -115,7 +116,7 @@ fn of_node(
     }
 }
 
-/// The field that says where a volume comes from.
+/// The name of the volume's source field.
 fn kind(spec: &PersistentVolumeSpec) -> String {
     let fields = serde_json::to_value(spec).unwrap_or_default();
     let mut names = fields.as_object().into_iter().flat_map(|fields| fields.keys());

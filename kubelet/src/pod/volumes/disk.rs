@@ -1,4 +1,4 @@
-//! A block device of the node whose file system is the volume. A blank one gets a file system first.
+//! Mounts the filesystem of a host block device as a volume. A blank device is formatted first.
 
 use super::mounter::{output, run};
 use k8s_openapi::api::core::v1::{LocalVolumeSource, PersistentVolumeSpec};
@@ -9,13 +9,13 @@ use std::process::Output;
 use std::time::Duration;
 use tokio::sync::Mutex;
 
-/// Making a file system on a large disk takes its time.
+/// Formatting a large disk is slow.
 const MADE: Duration = Duration::from_secs(600);
 const DONE: Duration = Duration::from_secs(30);
-/// Of two pods that find the same disk blank one makes the file system.
+/// Ensures that only one of two pods that find the same disk blank formats it.
 static MAKING: Mutex<()> = Mutex::const_new(());
 
-/// A device, as it is to be mounted.
+/// A device with its filesystem type and mount options.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Disk {
     device: PathBuf,
@@ -24,7 +24,7 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// What a volume names.
+    /// The disk that a `local` volume specifies.
     pub fn of(local: &LocalVolumeSource, spec: &PersistentVolumeSpec) -> Self {
         Self {
             device: PathBuf::from(&local.path),
@@ -33,10 +33,10 @@ impl Disk {
         }
     }
 
-    /// Mounts it.
+    /// Mounts the disk, formatting it first if it is blank.
     ///
     /// # Errors
-    /// It has something else on it, or a tool is missing or refuses.
+    /// The disk holds another filesystem, or a tool is missing or fails.
     pub async fn mount(&self, target: &Path) -> Result<(), String> {
         fs::create_dir_all(target).map_err(|error| format!("{}: {error}", target.display()))?;
         let _making = MAKING.lock().await;
@@ -51,8 +51,7 @@ impl Disk {
         run("mount", "mount", arguments, Path::new("/"), DONE).await.map_err(|why| self.told(&why))
     }
 
-    /// Whether nothing that anybody knows is on the disk: neither files nor partitions, nor a part of
-    /// something larger.
+    /// Whether the disk has no known signature: no filesystem, partition table, or RAID or LVM membership.
     async fn is_blank(&self) -> Result<bool, String> {
         let arguments = [OsString::from("--probe"), (&self.device).into()];
         let probed = output("blkid", "util-linux", arguments, Path::new("/"), DONE).await;
@@ -73,7 +72,7 @@ impl Disk {
             }
         };
         tracing::info!(device = %self.device.display(), kind = self.kind, "formatting device");
-        // No blocks held back for root.
+        // No blocks are reserved for root.
         let options: &[&str] = if self.kind.starts_with("ext") { &["-q", "-m0"] } else { &["-q"] };
         let arguments = options.iter().map(OsString::from).chain([(&self.device).into()]);
         let made = run(tool, package, arguments, Path::new("/"), MADE).await;
@@ -100,7 +99,7 @@ mod tests {
     use super::*;
     use std::process::Command;
 
-    /// A loop device for a file of this size, detached at the end.
+    /// A loop device backed by a 64 MiB file, detached on drop.
     struct Loop(String);
 
     impl Loop {

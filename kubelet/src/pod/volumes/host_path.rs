@@ -1,10 +1,10 @@
-//! hostPath volumes: what the path has to be, and what may be made.
+//! hostPath volumes: checks the path's type, and creates the path for the `…OrCreate` types.
 
 use std::fs::{self, FileType};
 use std::os::unix::fs::{FileTypeExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
-/// Checks that the path is of the wanted type; makes it for the types that say so.
+/// Checks that the path has the requested type, creating it first for the `…OrCreate` types.
 pub fn prepare(path: &Path, kind: &str) -> Result<(), String> {
     let failed = |error: std::io::Error| format!("hostPath {}: {error}", path.display());
     match kind {

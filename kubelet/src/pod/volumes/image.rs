@@ -1,14 +1,12 @@
-//! The files of an image as a volume: read-only, and none of them can be run.
+//! Image volumes: an image's files, mounted read-only and `noexec`.
 //!
-//! The runtime keeps them under a key as long as nobody tells it otherwise. So before it is asked, a note of the
-//! image is made in the pod's folder:
+//! The runtime keeps the files under a key until it is explicitly removed. So before the runtime is called, the image
+//! is recorded in the pod's directory:
 //!
-//! ```text
-//! images/VOLUME/image.json    which image the pod has mounted
-//! images/VOLUME/none          an empty folder
-//! ```
+//! - `images/VOLUME/image.json`: the image that the pod has mounted
+//! - `images/VOLUME/none`: an empty directory
 //!
-//! By that who removes the pod lets go of them, after the agent's death too, and the image is known to be in use.
+//! The record lets pod cleanup release the files, even after an agent crash, and marks the image as in use.
 
 use super::mounter::run;
 use super::source::{files_path, is_shown};
@@ -26,23 +24,23 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const VERSION: u32 = 1;
-/// Nobody far away is asked: more than this is a fault.
+/// The mount is local, so a longer wait indicates a failure.
 const MOUNTED: Duration = Duration::from_secs(30);
 
 /// An image that a pod has mounted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Note {
     version: u32,
-    /// The runtime's id of it.
+    /// The runtime's ID of the image.
     id: String,
-    /// By name and digest, as a container's status tells it.
+    /// The name and digest, as reported in a container's status.
     reference: String,
 }
 
-/// Mounts the images of a container's volumes that were pulled; gives their references by volume.
+/// Mounts the already pulled images of a container's volumes. Returns their references by volume name.
 ///
 /// # Errors
-/// Names the image that can't be mounted.
+/// Names the image that cannot be mounted.
 pub async fn mount(
     runtime: &dyn Runtime,
     pod_dir: &Path,
@@ -90,10 +88,10 @@ async fn mount_one(
     Ok(note)
 }
 
-/// Lets go of a pod's images, once nothing of it runs any more.
+/// Releases a pod's image volumes, once nothing of the pod runs.
 ///
 /// # Errors
-/// The runtime does not answer, or they are still mounted.
+/// The runtime does not respond, or unmounting fails.
 pub async fn let_go(runtime: &dyn Runtime, pod_dir: &Path, uid: &str) -> Result<(), String> {
     for volume in volumes(pod_dir) {
         unmount_below(&files_path(pod_dir, &volume))
@@ -130,11 +128,11 @@ fn key(uid: &str, volume: &str) -> String {
     format!("rkube-volume/{uid}/{volume}")
 }
 
-/// What `mount` is told but for the target, and the folder that it works in.
+/// The working directory and the arguments of `mount`, without the target.
 ///
-/// A container's runtime may take "read-only" off a mount that it passes on, but never off a file system, so
-/// layers always become one of their own. It needs two, and the second may be an empty folder. Layers
-/// are named from the folder that they share: the kernel takes no more than a page of text.
+/// A container runtime may drop the read-only flag of a bind mount but never that of a filesystem, so the layers are
+/// always mounted as a separate overlay. An overlay needs two layers, and the second may be an empty directory. Layers
+/// are named relative to their common parent, because the kernel limits mount options to one page.
 fn command(view: &View, none: &Path) -> (PathBuf, Vec<OsString>) {
     let lower = view.options.iter().find_map(|option| option.strip_prefix("lowerdir="));
     let mut layers: Vec<&Path> = match lower {
@@ -164,7 +162,7 @@ fn command(view: &View, none: &Path) -> (PathBuf, Vec<OsString>) {
     (shared, arguments.map(OsString::from).into())
 }
 
-/// The deepest folder above all of these.
+/// The deepest common parent directory of these paths.
 fn shared_folder(paths: &[&Path]) -> PathBuf {
     let mut above = paths.first().and_then(|path| path.parent()).unwrap_or(Path::new("/"));
     while !paths.iter().all(|path| path.starts_with(above)) {

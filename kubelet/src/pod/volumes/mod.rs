@@ -1,7 +1,7 @@
-//! A pod's volumes: folders of the node that are mounted into its containers.
+//! Sets up a pod's volumes: host directories that are mounted into its containers.
 //!
-//! Everything lies below `<pod dir>/volumes/<name>`. Making volumes is safe to repeat: what is
-//! there stays, and files from objects are replaced all at once when the objects have changed.
+//! Each volume is at `<pod dir>/volumes/<name>`. Setup is idempotent: existing contents are kept, and files projected
+//! from objects are replaced atomically when the objects change.
 
 mod claim;
 mod disk;
@@ -43,7 +43,7 @@ pub use source::{device_path, files_path};
 pub use subpath::{mount_sub_path, open_beneath};
 pub use writer::{Payload, PayloadFile, write_atomically};
 
-/// Where a volume is to be found on the node.
+/// A volume's path on the node.
 pub fn source_path(pod_dir: &Path, volume: &Volume) -> PathBuf {
     match &volume.host_path {
         Some(host) => PathBuf::from(&host.path),
@@ -51,7 +51,7 @@ pub fn source_path(pod_dir: &Path, volume: &Volume) -> PathBuf {
     }
 }
 
-/// Whether a pod has volumes whose data lies elsewhere: others may wait for them.
+/// Whether a pod has CSI, NFS or claim volumes, which other pods may be waiting for.
 pub fn has_others(pod: &Pod) -> bool {
     let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     volumes.any(|volume| is_elsewhere(pod, volume))
@@ -68,25 +68,23 @@ pub fn claims_of(pod: &Pod) -> BTreeSet<Key> {
     names.map(|name| Key::Claim(namespace.clone(), name)).collect()
 }
 
-/// Objects that the pod's volumes are made from.
+/// The objects that back the pod's volumes.
 pub fn objects_of(pod: &Pod) -> BTreeSet<Key> {
     let namespace = pod.namespace().unwrap_or_default();
     mounted::volumes(pod).flat_map(|volume| payload::objects_of(volume, &namespace)).collect()
 }
 
-/// What a pod's volumes are made from.
+/// The inputs for setting up a pod's volumes.
 pub struct Sources<'a> {
-    /// The pod.
     pub pod: &'a Pod,
-    /// Its folder.
+    /// The pod's directory.
     pub dir: &'a Path,
-    /// The node, for what pods may ask of it.
+    /// The node and pod facts for the downward API.
     pub place: &'a Place,
-    /// Objects of the API.
     pub objects: &'a Objects,
-    /// The node's own volumes.
+    /// The node's local volumes.
     pub kept: &'a Arc<Volumes>,
-    /// Those of storage drivers.
+    /// CSI volumes.
     pub csi: &'a Csi,
 }
 
@@ -104,7 +102,7 @@ impl Sources<'_> {
         Ok(())
     }
 
-    /// Where the data of a volume is, if that is not the pod's folder.
+    /// The location of a volume's data, unless it is in the pod's directory.
     async fn source(&self, volume: &Volume) -> Result<Option<Source>, String> {
         if let Some(nfs) = &volume.nfs {
             return Ok(Some(Source::Export(Export::of(nfs, &[]))));
@@ -126,7 +124,7 @@ impl Sources<'_> {
         }
     }
 
-    /// What a storage driver is to be asked for, if one stands behind a volume.
+    /// The CSI publish request for a volume, if a driver backs it.
     fn of_driver<'b>(&'b self, volume: &'b Volume, bound: Option<&'b Bound>) -> Option<Wanted<'b>> {
         let claim = volume.persistent_volume_claim.as_ref();
         let read_only = claim.is_some_and(|claim| claim.read_only == Some(true));
@@ -141,8 +139,7 @@ impl Sources<'_> {
         })
     }
 
-    /// Has a storage driver bring a volume up to date that the pod has already: it goes on with what it has
-    /// if that fails.
+    /// Refreshes a CSI volume that the pod already has. If that fails, the pod keeps the volume as it is.
     async fn refresh(&self, volume: &Volume) {
         if self.csi.refresh_seconds(&self.pod.uid().unwrap_or_default()).is_none() {
             return;
@@ -159,12 +156,12 @@ impl Sources<'_> {
         }
     }
 
-    /// The group that the pod's files are to have.
+    /// The pod's `fsGroup`.
     fn group(&self) -> Option<Group> {
         self.group_with_default("Always")
     }
 
-    /// The same, with the `fsGroupChangePolicy` that applies if the pod sets none.
+    /// The pod's `fsGroup`, with the `fsGroupChangePolicy` that applies if the pod sets none.
     fn group_with_default(&self, policy: &str) -> Option<Group> {
         let context = self.pod.spec.as_ref()?.security_context.as_ref()?;
         let id = u32::try_from(context.fs_group?).ok()?;
@@ -175,7 +172,7 @@ impl Sources<'_> {
     async fn prepare_one(&self, volume: &Volume) -> Result<(), String> {
         let path = source_path(self.dir, volume);
         if volume.image.is_some() {
-            // Containers that mount it wait for it as for their own images.
+            // Containers that mount it wait for it as for their own image.
             return Ok(());
         }
         if is_elsewhere(self.pod, volume)
@@ -208,14 +205,14 @@ impl Sources<'_> {
     }
 }
 
-/// Waits for the disk where nobody else does.
+/// Runs disk I/O on a blocking thread.
 async fn in_background<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
     tokio::task::spawn_blocking(work).await.map_err(|error| error.to_string())?
 }
 
-/// The field that says where a volume comes from.
+/// The name of the volume's source field.
 fn kind(volume: &Volume) -> String {
     let fields = serde_json::to_value(volume).unwrap_or_default();
     let names = fields.as_object().into_iter().flat_map(|fields| fields.keys());
@@ -249,10 +246,10 @@ fn mount_tmpfs(path: &Path, size_bytes: Option<i64>) -> io::Result<()> {
     Ok(())
 }
 
-/// Unmounts everything below a pod's folder and removes the folder.
+/// Unmounts everything below a pod's directory and removes the directory.
 ///
 /// # Errors
-/// When something can't be unmounted: nothing below a mount is ever removed.
+/// Something cannot be unmounted; nothing below a mount is ever removed.
 pub fn remove(pod_dir: &Path) -> io::Result<()> {
     unmount_below(pod_dir)?;
     removal::remove_tree(pod_dir)

@@ -1,4 +1,4 @@
-//! `mount` and its like, which may wait for ever: each runs as a process that can be killed.
+//! Runs `mount` and similar tools, which may hang forever, as processes that can be killed.
 
 use std::ffi::OsStr;
 use std::io::ErrorKind;
@@ -7,10 +7,10 @@ use std::process::{Output, Stdio};
 use std::time::Duration;
 use tokio::process::Command;
 
-/// Runs a tool in a folder; one that takes longer than `limit` is ended.
+/// Runs a tool in a directory and kills it after `limit`.
 ///
 /// # Errors
-/// The tool's own words, that it did not come to an end, or the package that has it.
+/// The tool's error output, a timeout, or the package to install if the tool is missing.
 pub async fn run<S: AsRef<OsStr>>(
     tool: &str,
     package: &str,

@@ -1,7 +1,7 @@
-//! Volumes on an NFS server.
+//! NFS volumes.
 //!
-//! Whoever touches a file of a server that is gone waits in the kernel until it comes back. So the agent
-//! leaves that to processes that it can kill, and takes such a mount away without asking the server.
+//! A process that accesses a file of an unreachable server blocks in the kernel until the server returns. The agent
+//! therefore leaves such accesses to processes that it can kill, and unmounts without contacting the server.
 
 use super::mounter::run;
 use crate::mounts::{is_network, kind_of};
@@ -12,12 +12,12 @@ use std::net::Ipv6Addr;
 use std::path::Path;
 use std::time::Duration;
 
-/// A server that has not answered by then is asked again later; until then the pod can't be removed.
+/// A mount that takes longer is retried later. The pod cannot be removed during an attempt.
 const MOUNTED: Duration = Duration::from_secs(30);
 const ANSWERED: Duration = Duration::from_secs(10);
 const PACKAGE: &str = "nfs-common, or nfs-utils";
 
-/// A folder of a server, as it is to be mounted.
+/// An NFS export with its mount options.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Export {
     source: String,
@@ -25,7 +25,7 @@ pub struct Export {
 }
 
 impl Export {
-    /// What a volume names, with the options of a persistent one.
+    /// The export that a volume specifies. `options` are a PersistentVolume's `mountOptions`.
     pub fn of(volume: &NFSVolumeSource, options: &[String]) -> Self {
         let server = match volume.server.parse::<Ipv6Addr>() {
             Ok(address) => format!("[{address}]"),
@@ -44,10 +44,10 @@ impl Export {
         arguments
     }
 
-    /// Mounts it.
+    /// Mounts the export.
     ///
     /// # Errors
-    /// The server's or the kernel's, or the node lacks the tool.
+    /// The mount fails, or `mount.nfs` is not installed.
     pub async fn mount(&self, target: &Path) -> Result<(), String> {
         fs::create_dir_all(target).map_err(|error| format!("{}: {error}", target.display()))?;
         let mounted = run("mount.nfs", PACKAGE, self.arguments(target), Path::new("/"), MOUNTED);
@@ -55,10 +55,10 @@ impl Export {
     }
 }
 
-/// Makes sure that a volume can be looked into without waiting for ever.
+/// Checks that a volume can be accessed without hanging.
 ///
 /// # Errors
-/// Its server does not answer.
+/// Its NFS server does not respond.
 pub async fn check(volume: &Path) -> Result<(), String> {
     let kind = kind_of(volume).map_err(|error| error.to_string())?;
     if !kind.is_some_and(|kind| is_network(&kind)) {
@@ -127,7 +127,7 @@ mod tests {
         sh("rpc.nfsd 0");
         let told = check(&files("data")).await.unwrap_err();
         assert_eq!(told, "the volume's NFS server is not responding: stat timed out after 10 s");
-        // Somebody has written what the server never gets.
+        // A write that never reaches the server.
         let late = files("data").join("late");
         let mut writer =
             Command::new("sh").args(["-c", "echo 1 >\"$0\""]).arg(late).spawn().unwrap();
@@ -136,7 +136,7 @@ mod tests {
         assert!(!pod.path().exists() && began.elapsed() < Duration::from_secs(30));
         writer.kill().unwrap();
         writer.wait().unwrap();
-        // Else the machine would wait for it at its end.
+        // Otherwise the VM's shutdown would wait for the server.
         sh("rpc.nfsd --no-nfs-version 3 1; echo Y >/proc/fs/nfsd/v4_end_grace");
     }
 }

@@ -1,7 +1,7 @@
-//! `fsGroup`: the files of a volume belong to a group that all of the pod's processes are in.
+//! Applies `fsGroup`: a volume's files get a group that all of the pod's processes are in.
 //!
-//! Other pods may change the volume meanwhile, so nothing is reached by a path that leads through
-//! folders: each entry is opened from the folder that holds it, and no link is followed.
+//! Other pods may change the volume meanwhile, so no multi-component path is used: each entry is opened relative to its
+//! parent directory, and no link is followed.
 
 use super::subpath::{LOOK, fd_path};
 use nix::fcntl::{open, openat};
@@ -12,33 +12,33 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, lchown};
 use std::path::Path;
 
-/// Folders may lie in each other to this depth: each holds a file descriptor while it is gone through.
+/// The maximum directory depth; each level holds a file descriptor during the walk.
 const DEPTH: usize = 500;
-/// What the group may do with files, and with folders, where new files get the group too.
+/// The mode bits added to files and to directories. Setgid makes new files inherit the group.
 const FILE: u32 = 0o660;
 const FOLDER: u32 = 0o2770;
 
-/// The group that a volume's files are given to.
+/// The `fsGroup` to apply to a volume.
 #[derive(Debug, Clone, Copy)]
 pub struct Group {
-    /// Its number.
+    /// The GID.
     pub id: u32,
-    /// Nothing is done where the volume's own folder is right already.
+    /// `OnRootMismatch`: skip the walk if the volume's root already has the group and mode.
     pub only_if_root_differs: bool,
 }
 
 impl Group {
-    /// Gives everything in a volume to the group.
+    /// Applies the group to everything in a volume.
     ///
     /// # Errors
-    /// The disk's, or folders lie too deep in each other.
+    /// I/O fails, or directories are nested too deeply.
     pub fn give(self, volume: &Path) -> io::Result<()> {
         let root = fs::metadata(volume)?;
         let is_right = root.gid() == self.id && root.mode() & FOLDER == FOLDER;
         if self.only_if_root_differs && is_right {
             return Ok(());
         }
-        // The root comes last: a walk that broke off is done again.
+        // The root is changed last, so that an interrupted walk is repeated.
         let opened = open(volume, LOOK, Mode::empty())?;
         if root.is_dir() {
             self.give_entries(&opened, 0)?;
@@ -56,7 +56,7 @@ impl Group {
         for entry in fs::read_dir(&path)? {
             let name = entry?.file_name();
             let opened = match openat(folder, name.as_os_str(), LOOK, Mode::empty()) {
-                // Somebody has removed it.
+                // The entry was removed concurrently.
                 Err(nix::errno::Errno::ENOENT) => continue,
                 opened => opened?,
             };
@@ -78,7 +78,7 @@ impl Group {
         let path = fd_path(opened);
         chown(&path, None, Some(self.id))?;
         let wanted = mode & 0o7777 | if is_dir { FOLDER } else { FILE };
-        // A change of the group takes bits away, so they are set in any case.
+        // `chown` clears the setuid and setgid bits, so the mode is always set.
         fs::set_permissions(&path, Permissions::from_mode(wanted))
     }
 }

@@ -1,4 +1,4 @@
-//! Files from ConfigMaps, Secrets, the pod's own fields and tokens.
+//! Collects the files of ConfigMap, Secret, downward API and projected volumes.
 
 use super::writer::{Payload, PayloadFile};
 use crate::objects::{Key, Objects};
@@ -13,10 +13,10 @@ use kube::ResourceExt;
 use std::collections::BTreeMap;
 
 const DEFAULT_MODE: i32 = 0o644;
-/// Without a wish of its own a token is good for an hour.
+/// The lifetime of a token without `expirationSeconds`.
 const TOKEN_SECONDS: i64 = 3600;
 
-/// Objects that one volume is made from.
+/// The objects that back one volume.
 pub fn objects_of(volume: &Volume, namespace: &str) -> Vec<Key> {
     let map = |name: &str| Key::ConfigMap(namespace.to_owned(), name.to_owned());
     let secret = |name: &str| Key::Secret(namespace.to_owned(), name.to_owned());
@@ -31,7 +31,7 @@ pub fn objects_of(volume: &Volume, namespace: &str) -> Vec<Key> {
     keys
 }
 
-/// How long the shortest-lived token among a pod's volumes is good for; none without tokens.
+/// The shortest token lifetime among a pod's volumes; `None` without tokens.
 pub fn token_seconds(pod: &Pod) -> Option<i64> {
     let projected =
         crate::pod::mounted::volumes(pod).filter_map(|volume| volume.projected.as_ref());
@@ -47,7 +47,7 @@ pub fn is_secret(volume: &Volume) -> bool {
         || sources.any(|s| s.secret.is_some() || s.service_account_token.is_some())
 }
 
-/// The volume's files; none if it is not made of files.
+/// The volume's files; `None` for other volume types.
 pub async fn collect(
     pod: &Pod,
     volume: &Volume,
@@ -115,7 +115,7 @@ async fn project(
     Ok(())
 }
 
-/// A token's file: for the pod's group or its one user alone, where it has such, as upstream.
+/// A token's file. As upstream, it is restricted to the pod's `fsGroup` or its only user, if the pod has either.
 fn token_file(pod: &Pod, data: Vec<u8>, mode: Option<i32>) -> PayloadFile {
     let context = pod.spec.as_ref().and_then(|s| s.security_context.as_ref());
     let owner = only_user(pod);
@@ -125,8 +125,7 @@ fn token_file(pod: &Pod, data: Vec<u8>, mode: Option<i32>) -> PayloadFile {
     }
 }
 
-/// The user that all of a pod's containers are to run as; none if it is not said of one, or they
-/// differ.
+/// The user that all of a pod's containers run as; `None` if one does not specify a user, or they differ.
 fn only_user(pod: &Pod) -> Option<u32> {
     let spec = pod.spec.as_ref()?;
     let usual = spec.security_context.as_ref().and_then(|c| c.run_as_user);

@@ -1,7 +1,7 @@
-//! Removes folders in which volumes may be mounted, and never what is mounted there.
+//! Removes directories in which volumes may be mounted, without ever removing mounted contents.
 //!
-//! All was unmounted before, but something may be mounted again at any moment, by an action that was under way.
-//! So each folder is entered only if it is no place of a mount, and emptied by what was opened then.
+//! Everything was unmounted before, but an action in flight may mount something again at any moment. So a directory is
+//! entered only if it is not a mount point, and is emptied through the descriptor opened then.
 
 use nix::dir::{Dir, Type};
 use nix::errno::Errno;
@@ -16,10 +16,10 @@ use std::path::Path;
 
 const FOLDER: OFlag = OFlag::O_RDONLY.union(OFlag::O_DIRECTORY).union(OFlag::O_CLOEXEC);
 
-/// Removes a folder with all that is in it; one that is not there is no error.
+/// Removes a directory with its contents. A missing directory is not an error.
 ///
 /// # Errors
-/// `EXDEV` or `EBUSY` where something is mounted, or the disk's.
+/// `EXDEV` or `EBUSY` where something is mounted, or another I/O error.
 pub fn remove_tree(path: &Path) -> io::Result<()> {
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(io::ErrorKind::InvalidInput.into());
@@ -27,7 +27,7 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
     let name = CString::new(name.as_encoded_bytes())?;
     match open(parent, FOLDER, Mode::empty()).and_then(|parent| remove(&parent, &name)) {
         Ok(()) | Err(Errno::ENOENT) => Ok(()),
-        // Linux before 5.6 can't tell.
+        // Linux before 5.6 has no `openat2`.
         Err(Errno::ENOSYS) => fs::remove_dir_all(path),
         Err(error) => Err(error.into()),
     }
@@ -48,7 +48,7 @@ fn remove(parent: &OwnedFd, name: &CStr) -> nix::Result<()> {
     for (name, kind) in entries {
         let removed = match kind {
             Some(Type::Directory) => remove(&folder, &name),
-            // Not every file system tells: what is a folder says so.
+            // Not every filesystem reports entry types; unlinking a directory fails with `EISDIR`.
             _ => match unlinkat(&folder, &*name, UnlinkatFlags::NoRemoveDir) {
                 Err(Errno::EISDIR) => remove(&folder, &name),
                 removed => removed,
@@ -79,7 +79,7 @@ mod tests {
         fs::create_dir(&data).unwrap();
         fs::write(data.join("kept"), "").unwrap();
         symlink(&data, pod.join("link")).unwrap();
-        // Mounts of the test's own thread.
+        // The thread has a private mount namespace.
         let run = std::thread::spawn(move || {
             unshare(CloneFlags::CLONE_NEWNS).expect("this needs root");
             let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;

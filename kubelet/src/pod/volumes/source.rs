@@ -1,7 +1,7 @@
-//! How a pod comes to see the data of a volume that lies elsewhere on the node.
+//! Mounts a volume whose data is outside the pod's directory into that directory.
 //!
-//! Files are mounted at `<pod dir>/volumes/<name>`, a block device at `<pod dir>/devices/<name>`. So whoever
-//! finds one of them mounted has nothing left to do, and what a pod had is let go with its folder.
+//! Files are mounted at `<pod dir>/volumes/<name>`, a block device at `<pod dir>/devices/<name>`. An existing mount
+//! there means that setup is complete, and removing the pod's directory releases the volume.
 
 use super::disk::Disk;
 use super::nfs::Export;
@@ -16,22 +16,22 @@ use std::sync::Arc;
 /// Where a volume's data is on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Source {
-    /// A folder or a file.
+    /// A directory or a file.
     Files {
         /// Its path.
         path: PathBuf,
-        /// Whether they come to belong to the pod's `fsGroup`.
+        /// Whether the pod's `fsGroup` is applied to the files.
         takes_group: bool,
     },
     /// The directory of a volume of the built-in provisioner.
     Provisioned(PathBuf),
-    /// A folder of a server.
+    /// An NFS export.
     Export(Export),
     /// The file system of a block device.
     Disk(Disk),
     /// A block device.
     Device(PathBuf),
-    /// The block device of one of the node's own volumes, by its name: attached only while pods have it.
+    /// A local block volume, by name. Its device is attached only while pods use it.
     KeptDevice(String),
 }
 
@@ -45,20 +45,17 @@ pub fn device_path(pod_dir: &Path, volume: &str) -> PathBuf {
     pod_dir.join("devices").join(volume)
 }
 
-/// Whether a pod has the volume already.
+/// Whether a volume is already mounted for a pod.
 ///
 /// # Errors
-/// The kernel does not tell what is mounted.
+/// `mountinfo` cannot be read.
 pub fn is_shown(pod_dir: &Path, volume: &str) -> io::Result<bool> {
     Ok(!mounts_below(&files_path(pod_dir, volume))?.is_empty()
         || !mounts_below(&device_path(pod_dir, volume))?.is_empty())
 }
 
 impl Source {
-    /// Shows it to a pod, once its files are the group's.
-    ///
-    /// # Errors
-    /// The disk's, the kernel's or the server's.
+    /// Mounts the volume for a pod and applies its `fsGroup`.
     pub async fn show(self, sources: &Sources<'_>, volume: &str) -> Result<(), String> {
         let (files, device) = (files_path(sources.dir, volume), device_path(sources.dir, volume));
         match self {
@@ -75,7 +72,7 @@ impl Source {
                 let group = sources.group();
                 in_background(move || {
                     let given = group.map_or(Ok(()), |group| group.give(&files));
-                    // What is mounted counts as done.
+                    // A mounted volume counts as set up, so unmount it on failure.
                     given.or_else(|error| unmount_below(&files).and(Err(error))).map_err(text)
                 })
                 .await
@@ -109,7 +106,7 @@ fn bind(source: &Path, target: &Path) -> Result<(), String> {
         .map_err(|errno| format!("failed to bind-mount {}: {errno}", source.display()))
 }
 
-/// Something to mount on, of the source's kind.
+/// Creates a mount point of the same type as the source.
 fn make_place(source: &Path, target: &Path) -> io::Result<()> {
     if fs::metadata(source)?.is_dir() {
         return fs::create_dir_all(target);

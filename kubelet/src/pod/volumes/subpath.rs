@@ -1,12 +1,11 @@
-//! subPath: one entry of a volume mounted instead of the whole.
+//! subPath: mounts one entry of a volume instead of the whole.
 //!
-//! A container may have put symbolic links into the volume, so the path is resolved, checked to
-//! lie inside, and then opened part by part without following links. What was opened is bound to a
-//! place of the kubelet's own: whatever is renamed afterwards, the runtime mounts what was checked.
+//! A container may have put symbolic links into the volume, so the path is resolved, checked to be inside, and then
+//! opened component by component without following links. The opened entry is bind-mounted to a path that the kubelet
+//! owns, so the runtime mounts what was checked, whatever is renamed afterwards.
 //!
-//! The entry may be another one at each start: files of ConfigMaps and Secrets are replaced as a
-//! whole, and the kernel mounts nothing that was removed. So a binding is kept only while it
-//! shows what the path leads to.
+//! The entry may differ at each start: ConfigMap and Secret files are replaced as a whole, and the kernel cannot mount
+//! a deleted file. So a bind mount is reused only while it still refers to the path's target.
 
 use crate::mounts::mounts_below;
 use nix::errno::Errno;
@@ -19,13 +18,13 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 
-/// A version of a volume's files may be replaced between looking a path up and opening it.
+/// A volume's files may be replaced between resolving a path and opening it, so it is retried.
 const ATTEMPTS: usize = 5;
 
-/// Binds `sub_path` of `volume` to `target`, making missing folders; gives the path to mount.
+/// Bind-mounts `sub_path` of `volume` to `target`, creating missing directories. Returns the path to mount.
 ///
 /// # Errors
-/// A path that leads out of the volume, or the disk's error.
+/// The path leads out of the volume, or I/O fails.
 pub fn mount_sub_path(volume: &Path, sub_path: &str, target: &Path) -> Result<PathBuf, String> {
     bind(volume, sub_path, target)
         .map_err(|error| format!("failed to prepare subPath {sub_path:?} of volume: {error}"))
@@ -51,7 +50,7 @@ fn is_same(wanted: &FileStat, target: &Path) -> bool {
         .is_ok_and(|there| (there.dev(), there.ino()) == (wanted.st_dev, wanted.st_ino))
 }
 
-/// An empty folder or file to mount on; the entry may have been of the other kind before.
+/// Creates an empty directory or file to mount on. The entry may have had the other type before.
 fn make_place(target: &Path, is_dir: bool) -> io::Result<()> {
     if let Some(parent) = target.parent() {
         fs::create_dir_all(parent)?;
@@ -74,7 +73,7 @@ fn kind(stat: &FileStat) -> SFlag {
     SFlag::from_bits_truncate(stat.st_mode & SFlag::S_IFMT.bits())
 }
 
-/// Opens the entry; what of its path does not exist is made.
+/// Opens the entry, creating the missing part of its path.
 fn find(volume: &Path, sub_path: &str) -> io::Result<OwnedFd> {
     for _ in 1..ATTEMPTS {
         match try_find(volume, sub_path) {
@@ -106,11 +105,11 @@ pub fn open_beneath(root: &Path, path: &str) -> io::Result<fs::File> {
     fs::File::open(fd_path(&opened))
 }
 
-/// A path without links, relative to the volume.
+/// A resolved path without links, relative to the volume.
 #[derive(Debug, PartialEq, Eq)]
 struct Found {
     there: PathBuf,
-    /// The rest, as it was given.
+    /// The remaining components, which do not exist.
     missing: PathBuf,
 }
 
@@ -125,7 +124,7 @@ fn resolve(volume: &Path, sub_path: &str) -> io::Result<Found> {
         match there.canonicalize() {
             Ok(path) => break path,
             Err(error) if error.kind() == io::ErrorKind::NotFound && there != root => {
-                // A link to nowhere is not a folder that may be made.
+                // A dangling link must not be created as a directory.
                 if fs::symlink_metadata(&there).is_ok() {
                     return Err(outside(&there));
                 }
@@ -139,10 +138,10 @@ fn resolve(volume: &Path, sub_path: &str) -> io::Result<Found> {
     Ok(Found { there: inside.to_owned(), missing: missing.into_iter().rev().collect() })
 }
 
-/// Opens an entry to look at it, even if it is a link.
+/// Opens an entry for inspection only, without following a link.
 pub(super) const LOOK: OFlag = OFlag::O_PATH.union(OFlag::O_CLOEXEC).union(OFlag::O_NOFOLLOW);
 
-/// Opens each part from the one before it, never following a link.
+/// Opens each component relative to the previous one, never following a link.
 fn open_inside(volume: &Path, relative: &Path) -> io::Result<OwnedFd> {
     let mut at = open(&volume.canonicalize()?, LOOK, Mode::empty())?;
     for part in relative.components() {
@@ -155,7 +154,7 @@ fn open_inside(volume: &Path, relative: &Path) -> io::Result<OwnedFd> {
     Ok(at)
 }
 
-/// Makes folders that whoever may write to the volume may write to as well.
+/// Creates directories with the same mode as the volume's root.
 fn make_inside(mut at: OwnedFd, missing: &Path, volume: &Path) -> io::Result<OwnedFd> {
     let mode = fs::metadata(volume)?.mode() & 0o7777;
     for name in missing {
@@ -167,7 +166,7 @@ fn make_inside(mut at: OwnedFd, missing: &Path, volume: &Path) -> io::Result<Own
         at = openat(&at, name, LOOK, Mode::empty())?;
         match kind(&fstat(&at)?) {
             SFlag::S_IFLNK => return Err(outside(missing)),
-            // The umask has taken bits away. By what was opened: the name may be a link by now.
+            // Restores the bits that the umask cleared. Uses the descriptor, because the name may be a link by now.
             SFlag::S_IFDIR if is_new => {
                 fs::set_permissions(fd_path(&at), fs::Permissions::from_mode(mode))?;
             }
@@ -177,7 +176,7 @@ fn make_inside(mut at: OwnedFd, missing: &Path, volume: &Path) -> io::Result<Own
     Ok(at)
 }
 
-/// The path by which what is open is reached, whatever became of its name.
+/// The path of an open descriptor, which stays valid whatever happens to the file's name.
 pub(super) fn fd_path(opened: &OwnedFd) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}", opened.as_raw_fd()))
 }
@@ -218,7 +217,7 @@ mod tests {
         }
     }
 
-    /// Mounts of this thread alone, which end with it.
+    /// Runs a test in a thread with a private mount namespace.
     fn with_own_mounts(test: impl FnOnce(&Path) + Send) {
         let dir = tempfile::tempdir().unwrap();
         std::thread::scope(|scope| {

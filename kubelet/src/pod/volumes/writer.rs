@@ -1,8 +1,8 @@
-//! Files that change all at once.
+//! Updates a volume's files atomically, like upstream's `AtomicWriter`.
 //!
-//! A volume holds `..<version>` folders with the files, `..data` pointing at the current one, and
-//! links `name -> ..data/name` for what a user sees. A new version is complete before `..data` is
-//! renamed onto it, so a reader sees one version or the other and never a mixture.
+//! A volume holds `..<version>` directories with the files, `..data` pointing at the current one, and a link `name ->
+//! ..data/name` for each visible entry. A new version is complete before `..data` is switched to it, so a reader sees
+//! one version or the other and never a mixture.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Permissions};
@@ -27,16 +27,16 @@ pub type Payload = BTreeMap<String, PayloadFile>;
 const DATA: &str = "..data";
 const DATA_NEW: &str = "..data_tmp";
 
-/// Makes `dir` show just the files of `payload`; nothing is written if it does so already.
+/// Makes `dir` contain exactly the files of `payload`; nothing is written if it already does.
 ///
 /// # Errors
-/// A path that leads out of the volume, or the disk's error; the old version stays.
+/// A path leads out of the volume, or I/O fails. The old version is kept.
 pub fn write_atomically(dir: &Path, payload: &Payload, group: Option<u32>) -> io::Result<()> {
     for path in payload.keys() {
         check(path)?;
     }
     if is_current(dir, payload)? {
-        // Who was ended in the midst of a change may have left names without links.
+        // An interrupted update may have left names without links.
         return link_names(dir, payload);
     }
     let version = fresh_version(dir)?;
@@ -125,7 +125,7 @@ fn link_names(dir: &Path, payload: &Payload) -> io::Result<()> {
         let link = dir.join(name);
         match fs::symlink_metadata(&link) {
             Ok(there) if there.is_symlink() => continue,
-            // Made for a subPath while there was no such file.
+            // Created for a subPath while the file did not exist.
             Ok(_) => fs::remove_dir_all(&link)?,
             Err(_) => {}
         }

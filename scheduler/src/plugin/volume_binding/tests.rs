@@ -1,4 +1,4 @@
-//! Where pods with claims go, and what they are told.
+//! Tests of where pods with claims are scheduled, and of the unschedulable messages.
 
 use crate::plan::{Decision, Planner};
 use crate::pod::info;
@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 
 const GIB: i64 = 1 << 30;
 
-/// A cluster with a class for volumes that are there, and the built-in one. The nodes' folders have so
-/// many GiB left.
+/// A cluster with a class for static volumes and the built-in local class. Each node has the given GiB free for local
+/// volumes.
 fn cluster(nodes: &[(&str, i64)]) -> Snapshot {
     let mut s = Snapshot::default();
     for (name, room) in nodes {
@@ -74,7 +74,7 @@ fn the_smallest_volume_that_suits_is_nobody_elses() {
     for (name, size) in [("x", "2Gi"), ("y", "1Gi"), ("z", "1Gi")] {
         set_claim(&mut s, claim(name, size, "disks"));
     }
-    // Only there are two.
+    // Only node `a` has two volumes.
     assert_eq!(
         decide(&mut s, using("p", &["x", "y"])),
         gets("a", &[("y", "small"), ("x", "large")])
@@ -117,7 +117,7 @@ fn folders_promise_no_more_than_they_have() {
          claim b requests 6 GiB"
     );
     assert_eq!(decide(&mut s, using("r", &["c"])), gets("n1", &[("c", "new")]));
-    // The same holds for what an earlier scheduler has asked for, and what is bound counts no more.
+    // Provisioning that an earlier scheduler requested counts too, and a bound claim no longer does.
     for name in ["p", "r"] {
         s.forget(name);
     }

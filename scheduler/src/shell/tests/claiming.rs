@@ -1,4 +1,4 @@
-//! Pods with claims, from the decision to the Binding. The tests play binder and provisioner.
+//! Tests of pods with PVCs, from the decision to the Binding. The tests act as the PV binder and the provisioner.
 
 use super::*;
 use crate::volumes::tests::{claim, using, volume, volume_on};
@@ -7,25 +7,25 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use rkube_api::claims::{BIND_COMPLETED, LOCAL_FREE, SELECTED_NODE};
 use rkube_api::patch::merge;
 
-/// What becomes of a write to a claim or volume.
+/// A fault injected into a write to a claim or volume.
 #[derive(Clone, Copy)]
 enum Note {
     /// 503, nothing has changed.
     Lost,
-    /// It is written; no answer, and the watch does not show it.
+    /// The write is applied, but there is no response and no watch event.
     Unseen,
     /// 403
     Forbidden,
 }
 
-/// Claims and volumes of the API server.
+/// The fake API server's claims and volumes.
 pub(super) struct Storage {
     claims: Store<PersistentVolumeClaim>,
     volumes: Store<PersistentVolume>,
     classes: Store<StorageClass>,
-    /// All as they are, by name.
+    /// The current objects, by name.
     live: Mutex<HashMap<String, Value>>,
-    /// Of the next writes.
+    /// The faults for the next writes.
     notes: Mutex<Vec<Note>>,
     /// How many writes were tried.
     tried: Mutex<usize>,
@@ -65,7 +65,7 @@ impl Storage {
         (!matches!(note, Some(Note::Unseen))).then(|| (200, object.clone()))
     }
 
-    /// Somebody else writes an object, or changes it.
+    /// Creates or changes an object, as another client would.
     fn write(&self, name: &str, change: Value) {
         let mut live = self.live.lock();
         let object = live.entry(name.into()).or_insert(json!({}));
@@ -75,7 +75,7 @@ impl Storage {
         self.show(name);
     }
 
-    /// The watch shows an object as it is.
+    /// Delivers the object's current state to the watch.
     fn show(&self, name: &str) {
         let object = self.live.lock()[name].clone();
         match object["spec"]["capacity"].is_object() {
@@ -90,7 +90,7 @@ impl Storage {
         self.classes.apply(serde_json::from_value(class).unwrap());
     }
 
-    /// Claim and volume are bound for good.
+    /// Completes the binding of the claim and the volume.
     fn bind(&self, claim: &str, volume: &str) {
         let reference =
             json!({"namespace": "default", "name": claim, "uid": format!("{claim}-uid")});
@@ -99,21 +99,21 @@ impl Storage {
         self.write(claim, json!({"metadata": done, "spec": {"volumeName": volume}}));
     }
 
-    /// A volume is made on a node for a claim.
+    /// Provisions a volume for the claim on the node.
     fn provision(&self, claim: &str, node: &str) {
         let name = format!("pvc-{claim}");
         self.write(&name, volume_on(node, &name, "9Gi", "local"));
         self.bind(claim, &name);
     }
 
-    /// Waits until the API server says so.
+    /// Waits until the live object satisfies the predicate.
     async fn until(&self, name: &str, is_so: impl Fn(&Value) -> bool) {
         while !self.live.lock().get(name).is_some_and(&is_so) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
 
-    /// Waits until a volume for the claim is asked for; tells on which node.
+    /// Waits until the claim has a selected node, and returns that node.
     async fn selected(&self, claim: &str) -> String {
         let node = |object: &Value| object["metadata"]["annotations"][SELECTED_NODE].clone();
         self.until(claim, |object| node(object).is_string()).await;
@@ -121,7 +121,7 @@ impl Storage {
     }
 }
 
-/// A new version of the object, as every write makes one.
+/// Increments the `resourceVersion`, as every write does.
 fn renew(object: &mut Value) {
     let version = object["metadata"]["resourceVersion"].as_str().unwrap_or("0");
     let next = version.parse::<u64>().unwrap() + 1;
@@ -129,7 +129,7 @@ fn renew(object: &mut Value) {
 }
 
 impl Running {
-    /// A node whose folders have so many GiB left; `version` grows.
+    /// Adds a node with this many GiB free for local volumes. `version` must increase.
     fn add_roomy(&self, name: &str, room: i64, version: u64) {
         let mut node = node(name, "4");
         node["metadata"]["annotations"] = json!({LOCAL_FREE: (room << 30).to_string()});
@@ -137,7 +137,7 @@ impl Running {
         self.nodes.apply(serde_json::from_value(node).unwrap());
     }
 
-    /// The message of the next event of that reason.
+    /// The message of the next event with this reason.
     async fn message(&mut self, reason: &str) -> String {
         loop {
             let event = self.events.recv().await.unwrap();
@@ -148,7 +148,7 @@ impl Running {
     }
 }
 
-/// With the class `local`, a claim of it, and nodes with room for it.
+/// Starts with the class `local`, a claim of that class, and nodes with enough capacity for it.
 fn start_with_claim(config: SchedulerConfig, nodes: &[&str]) -> Running {
     let r = start_with(config, &[]);
     r.fake.storage.class("local", "local.rkube.io");
@@ -167,7 +167,7 @@ async fn a_pod_is_bound_once_its_volume_is_made() {
     }
     let told = r.fake.patches.lock()[0]["status"]["conditions"][0].clone();
     assert_eq!(told["message"], "waiting on node n for volumes of PVC data");
-    // Others go on meanwhile.
+    // Other pods are scheduled in the meantime.
     r.add_pod(pod("b", "1"));
     r.bound_to("b").await;
     assert_eq!(r.bindings(), pairs(&[("b", "n")]));
@@ -272,7 +272,7 @@ async fn answers_about_claims_get_lost() {
     *r.fake.storage.notes.lock() = vec![Note::Lost, Note::Unseen];
     r.add_pod(using("a", &["data"]));
     assert_eq!(r.fake.storage.selected("data").await, "n");
-    // The third one is a conflict with the second, of which nobody knows.
+    // The third write conflicts with the second, which the scheduler has not observed.
     while *r.fake.storage.tried.lock() < 3 {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }

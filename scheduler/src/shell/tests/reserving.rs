@@ -1,4 +1,4 @@
-//! Pods with resource claims, from the decision to the Binding. The watch shows no write of the scheduler.
+//! Tests of pods with ResourceClaims, from the decision to the Binding. The watch never shows the scheduler's writes.
 
 use super::*;
 use crate::devices::tests::{claim, class, gpus, one, slice, using, write};
@@ -6,13 +6,13 @@ use k8s_openapi::api::resource::v1::{DeviceClass, ResourceClaim, ResourceSlice};
 use rkube_runtime::resource_claim::FINALIZER;
 use serde_json::from_value;
 
-/// The resource claims of the API server.
+/// The fake API server's ResourceClaims.
 #[derive(Default)]
 pub(super) struct Claims {
     live: HashMap<String, Value>,
     /// The code with which writes to a claim's status fail.
     failing: HashMap<&'static str, u16>,
-    /// The last write that failed so.
+    /// The last patch that failed in this way.
     failed: Value,
     conflicts: usize,
 }
@@ -36,7 +36,7 @@ impl Claims {
         Some((200, live.clone()))
     }
 
-    /// What must hold when a pod is bound.
+    /// Asserts that the pod's claims are allocated, reserved for it and protected by the finalizer.
     pub fn assert_reserved_for(&self, pod: &Pod) {
         let pod = PodInfo::of(pod);
         for claim in &pod.resource_claims {
@@ -57,7 +57,7 @@ impl Running {
         r
     }
 
-    /// With the claims `a` and `b`, which both want it.
+    /// Starts with one device and the claims `a` and `b`, which both request it.
     fn with_one_device() -> Self {
         let r = Running::with_a_node();
         r.add_device_class();
@@ -86,7 +86,7 @@ impl Running {
         self.caches.store::<ResourceClaim>().apply(from_value(live.clone()).unwrap());
     }
 
-    /// Waits for an event of the pod with these words.
+    /// Waits for an event on the pod whose message contains `words`.
     async fn hears(&mut self, pod: &str, words: &str) {
         loop {
             let next = tokio::time::timeout(Duration::from_secs(30), self.events.recv());

@@ -1,5 +1,5 @@
-//! The part of etcd's v3 API that the benches speak: to etcd, and to the replicated store beside
-//! it. Nothing is written by hand here.
+//! Generated bindings for the part of etcd's v3 API that the benchmarks use, against both etcd and the replicated
+//! store.
 
 #![allow(clippy::all, clippy::pedantic)]
 tonic::include_proto!("etcdserverpb");

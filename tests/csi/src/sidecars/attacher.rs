@@ -1,4 +1,4 @@
-//! external-attacher: does what VolumeAttachments ask for and says so in their status.
+//! external-attacher: attaches and detaches volumes for VolumeAttachments and updates their status.
 
 use super::{Failure, Sidecar, capability, changes, finalizers, follow, is_held};
 use jiff::Timestamp;
@@ -10,7 +10,7 @@ use rkube_proto::csi::{ControllerPublishVolumeRequest, ControllerUnpublishVolume
 use serde_json::json;
 use std::collections::BTreeMap;
 
-/// On an attachment: the node as the driver knows it, which a node that is gone can't tell any more.
+/// Annotation on an attachment: the driver's node ID, kept because the node may be deleted.
 const NODE_ID: &str = "csi.alpha.kubernetes.io/node-id";
 
 pub(super) async fn run(sidecar: &Sidecar) {
@@ -49,7 +49,7 @@ pub(super) async fn run(sidecar: &Sidecar) {
 }
 
 impl Sidecar {
-    /// What holds attachments and their volumes until they are detached.
+    /// The finalizer that keeps attachments and their volumes until they are detached.
     fn attached(&self) -> String {
         let name = self.driver.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' });
         format!("external-attacher/{}", name.collect::<String>())

@@ -1,7 +1,7 @@
-//! The driver's part in the cluster: the API calls of external-provisioner, -attacher, -resizer and
-//! -snapshotter, in their order and with their names, for what the driver's controller half does.
+//! The driver's sidecars: the API calls of external-provisioner, -attacher, -resizer and -snapshotter, in the same
+//! order and with the same names.
 //!
-//! Each is a loop that looks at all objects whenever one changes.
+//! Each is a loop that reconciles all objects whenever one changes.
 
 mod attacher;
 mod provisioner;
@@ -32,10 +32,10 @@ use tonic::transport::Channel;
 
 type Failure = Box<dyn Error + Send + Sync>;
 
-/// Before a pass that failed is done again.
+/// Delay before a failed pass is retried.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// What each of them has.
+/// State shared by all sidecars.
 #[derive(Clone)]
 struct Sidecar {
     client: Client,
@@ -47,10 +47,10 @@ struct Sidecar {
     events: Recorder,
 }
 
-/// Serves the controller's half of a driver on a socket and does its part in the cluster, for ever.
+/// Serves the controller plugin on a socket and runs the sidecars forever.
 ///
 /// # Errors
-/// The driver can't be reached.
+/// The driver is unreachable.
 pub async fn run(client: Client, driver: &Driver, socket: &Path) -> Result<(), Failure> {
     let _serving = serve_controller(driver, socket)?;
     let mut controller = ControllerClient::new(dial(socket)?);
@@ -80,7 +80,7 @@ pub async fn run(client: Client, driver: &Driver, socket: &Path) -> Result<(), F
     Ok(())
 }
 
-/// Tells that an object of a kind has changed.
+/// A stream that yields whenever an object of this kind changes.
 fn changes<K>(api: Api<K>) -> BoxStream<'static, ()>
 where
     K: Resource + Clone + DeserializeOwned + Debug + Send + 'static,
@@ -88,7 +88,7 @@ where
     watcher(api, watcher::Config::default()).default_backoff().map(drop).boxed()
 }
 
-/// Does a pass now, whenever something changes, and soon again if any of it failed.
+/// Runs `pass` now, after every change, and after a delay if it failed.
 async fn follow(
     name: &str,
     changes: Vec<BoxStream<'static, ()>>,
@@ -124,11 +124,11 @@ impl Sidecar {
             action: reason.to_owned(),
             secondary: None,
         };
-        // An event that is lost stops nobody.
+        // Events are best effort.
         let _ = self.events.publish(&event, &object.object_ref(&())).await;
     }
 
-    /// What a secret holds; nothing if none is named.
+    /// The data of a Secret; empty if there is no reference.
     async fn secret(
         &self,
         reference: Option<&SecretReference>,
@@ -141,7 +141,7 @@ impl Sidecar {
         data.into_iter().map(|(key, value)| Ok((key, text(value.0)?))).collect()
     }
 
-    /// The volume's source, if the driver made it.
+    /// The volume's CSI source, if it belongs to this driver.
     fn source<'a>(
         &self,
         volume: &'a PersistentVolume,
@@ -151,7 +151,7 @@ impl Sidecar {
     }
 }
 
-/// How a volume is to be used, in the driver's words.
+/// Converts access modes and volume mode to a CSI capability.
 fn capability(
     modes: Option<&Vec<String>>,
     volume_mode: Option<&String>,
@@ -176,12 +176,11 @@ fn capability(
     }
 }
 
-/// Whether an object has a finalizer.
 fn is_held<K: Resource>(object: &K, finalizer: &str) -> bool {
     object.meta().finalizers.iter().flatten().any(|other| other == finalizer)
 }
 
-/// The patch that adds a finalizer or takes it off, as long as nobody has written the object since.
+/// A patch that adds or removes a finalizer, conditional on the object's resource version.
 fn finalizers<K: Resource>(object: &K, finalizer: &str, is_held: bool) -> serde_json::Value {
     let meta = object.meta();
     let mut all = meta.finalizers.clone().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! external-provisioner: a claim that names the driver gets a volume, and a released volume goes.
+//! external-provisioner: provisions volumes for the driver's claims and deletes released volumes.
 
 use super::{Failure, Sidecar, capability, changes, finalizers, follow, is_held, reference};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, SecretReference};
@@ -19,9 +19,9 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tonic::Code;
 
-/// On a volume: its provisioner is to delete what it stands for first.
+/// Keeps a PersistentVolume until the provisioner has deleted its backing volume.
 const FINALIZER: &str = "external-provisioner.volume.kubernetes.io/finalizer";
-/// On a volume: where the secret for its deletion is, which a class may not be there to tell any more.
+/// Annotations on a volume that name its deletion secret, kept because the class may be deleted.
 const DELETION_SECRET: [&str; 2] = [
     "volume.kubernetes.io/provisioner-deletion-secret-name",
     "volume.kubernetes.io/provisioner-deletion-secret-namespace",
@@ -90,7 +90,7 @@ fn is_asked(claim: &PersistentVolumeClaim, driver: &str) -> bool {
         && who.into_iter().find(|who| !who.is_empty()) == Some(driver)
 }
 
-/// Whether a claim's volume may be made already: the scheduler may have to choose a node first.
+/// Whether a claim can be provisioned now; the scheduler may have to select a node first.
 fn is_time(claim: &PersistentVolumeClaim, class: &StorageClass) -> bool {
     class.volume_binding_mode.as_deref() != Some("WaitForFirstConsumer")
         || !annotation(&claim.metadata, SELECTED_NODE).is_empty()
@@ -190,7 +190,7 @@ impl Sidecar {
         }
     }
 
-    /// What a claim's volume is to begin with.
+    /// The content source of a claim's volume.
     async fn content(
         &self,
         claim: &PersistentVolumeClaim,
@@ -212,7 +212,7 @@ impl Sidecar {
         Ok(Some(VolumeContentSource { r#type: Some(from) }))
     }
 
-    /// Where the volume has to be reached: from the node that the scheduler chose, or from any.
+    /// Where the volume must be accessible: from the selected node, or from any node.
     async fn topology(
         &self,
         claim: &PersistentVolumeClaim,

@@ -1,4 +1,5 @@
-//! external-resizer: a bound claim that asks for more gets it from the driver, and then from its node.
+//! external-resizer: expands the volume of a bound claim whose request has grown, and marks the claim for node
+//! expansion.
 
 use super::{Failure, Sidecar, capability, changes, claim_of, follow, provisioner::bytes};
 use jiff::Timestamp;

@@ -1,5 +1,5 @@
-//! snapshot-controller and csi-snapshotter: a VolumeSnapshot gets a VolumeSnapshotContent, and that a copy of
-//! the volume. Their kinds come with their definitions, so they may be missing or come late.
+//! snapshot-controller and csi-snapshotter: creates a VolumeSnapshotContent for each VolumeSnapshot, and a snapshot of
+//! the volume for each content. Their CRDs may be missing or installed later.
 
 use super::{
     Failure, Sidecar, changes, finalizers, follow, is_held, provisioner::bytes, reference,
@@ -18,12 +18,12 @@ use rkube_proto::csi::{CreateSnapshotRequest, DeleteSnapshotRequest};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// On a snapshot and on its content, as long as the other one is there.
+/// Finalizers on a snapshot and on its content, while the other exists.
 const BOUND: [&str; 2] = [
     "snapshot.storage.kubernetes.io/volumesnapshot-bound-protection",
     "snapshot.storage.kubernetes.io/volumesnapshotcontent-bound-protection",
 ];
-/// On a content whose snapshot goes.
+/// Annotation on a content whose snapshot is being deleted.
 const BEING_DELETED: &str = "snapshot.storage.kubernetes.io/volumesnapshot-being-deleted";
 
 fn api(client: &Client, kind: &str, namespace: Option<&str>) -> Api<DynamicObject> {
@@ -48,7 +48,7 @@ pub(super) async fn run(sidecar: &Sidecar) {
     let any = ListParams::default();
     follow("snapshotter", all, async || {
         let all = match snapshots.list(&any).await {
-            // Nobody has defined them.
+            // The CRDs are not installed.
             Err(kube::Error::Api(status)) if status.code == 404 => return Ok(Vec::new()),
             listed => listed?,
         };
@@ -71,7 +71,7 @@ fn text(value: &Value) -> &str {
 }
 
 impl Sidecar {
-    /// The driver's name of a snapshot that is ready.
+    /// The driver's handle of a snapshot that is ready.
     pub(super) async fn snapshot_handle(
         &self,
         namespace: &str,
@@ -87,7 +87,7 @@ impl Sidecar {
         Ok(text(&content.data["status"]["snapshotHandle"]).to_owned())
     }
 
-    /// snapshot-controller's share.
+    /// Reconciles a snapshot as snapshot-controller does.
     async fn snapshot(&self, snapshot: &DynamicObject) -> Result<(), Failure> {
         let namespace = snapshot.namespace().unwrap_or_default();
         let snapshots = api(&self.client, "VolumeSnapshot", Some(&namespace));
@@ -130,7 +130,7 @@ impl Sidecar {
         Ok(())
     }
 
-    /// Makes the content of a snapshot.
+    /// Creates the VolumeSnapshotContent of a snapshot.
     async fn bind(&self, snapshot: &DynamicObject, name: &str) -> Result<(), Failure> {
         let namespace = snapshot.namespace().unwrap_or_default();
         let spec = &snapshot.data["spec"];
@@ -161,7 +161,7 @@ impl Sidecar {
         Ok(())
     }
 
-    /// csi-snapshotter's share.
+    /// Reconciles a content as csi-snapshotter does.
     async fn content_of(&self, content: &DynamicObject) -> Result<(), Failure> {
         let contents = api(&self.client, "VolumeSnapshotContent", None);
         let (name, params) = (content.name_any(), PatchParams::default());

@@ -1,4 +1,4 @@
-//! What these tests share.
+//! Helpers that the store's integration tests share.
 
 use rkube_store::{
     Command, Header, Key, NewObject, Outcome, Precondition, Store, StoreConfig, Write,
@@ -6,7 +6,7 @@ use rkube_store::{
 use serde_json::json;
 use std::path::Path;
 
-/// A small store that also meets its bounds.
+/// A configuration with small limits, so that tests reach them.
 pub fn config(dir: &Path) -> StoreConfig {
     StoreConfig { segment_bytes: 256 << 10, snapshot_every_bytes: 1 << 20, ..StoreConfig::new(dir) }
 }
@@ -15,7 +15,7 @@ pub fn pod(namespace: &str, name: &str) -> Key {
     Key::new("pods", namespace, name)
 }
 
-/// An object whose bytes say `value`.
+/// An object whose JSON contains `value`.
 pub fn object(key: &Key, value: &str) -> NewObject {
     let json = json!({
         "kind": "Pod",
@@ -46,7 +46,7 @@ pub async fn apply(store: &Store, command: Command) -> u64 {
     }
 }
 
-/// What the object's bytes say.
+/// The `value` in the object's JSON.
 pub fn value_of(object: &rkube_store::Object) -> String {
     let read: serde_json::Value = serde_json::from_slice(&object.json()).unwrap();
     assert_eq!(read["metadata"]["resourceVersion"], object.revision.to_string());

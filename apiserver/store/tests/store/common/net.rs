@@ -1,5 +1,5 @@
-//! Members in one process, over channels in the place of a network. Who includes this has `Member`,
-//! `Store` and `Transport` in scope: the crate's own tests name them otherwise than those beside it.
+//! An in-process network of channels between members. The including module must have `Member`, `Store` and `Transport`
+//! in scope, because unit tests and integration tests import them by different paths.
 
 use super::{Member, Store, Transport};
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 type Inboxes = HashMap<u64, UnboundedSender<(u64, Bytes)>>;
 
-/// Who can be reached.
+/// The inboxes of the reachable members.
 #[derive(Clone, Default)]
 pub struct Net(pub Arc<Mutex<Inboxes>>);
 
@@ -33,7 +33,7 @@ impl Net {
     pub fn connect(&self, store: &Store) {
         let id = store.identity().member_id;
         let (inbox, mut frames) = unbounded_channel();
-        // The handle goes with the inbox, when another takes its place.
+        // Replacing the inbox ends the old task, which drops its store handle.
         self.0.lock().unwrap().insert(id, inbox);
         let receiver = store.clone();
         tokio::spawn(async move {
